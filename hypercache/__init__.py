@@ -1,7 +1,8 @@
 """HyperCache: a distributed cache that speaks RESP to clients and its own binary protocol between nodes.
 
-The public API is `Client`, the embedded `Node`, and `listen`, `connect` and `Message` for custom services. `cached`,
-`cached_batch` and `invalidate_tags` need redis-py, so ``import *`` and `dir` omit them. Each is imported on first use.
+The public API is `Client`, the embedded `Node`, and for message services `Message`, `Plugin`, `handles`, `MessageStream`,
+`listen`, `connect`, `LinkFactory` and `LinkService`. `cached`, `cached_batch` and `invalidate_tags` need redis-py, so ``import *``
+and `dir` omit them. Each is imported on first use.
 """
 
 from importlib import import_module
@@ -15,21 +16,41 @@ if TYPE_CHECKING:
     from hypercache.caching import cached_batch as cached_batch
     from hypercache.caching import invalidate_tags as invalidate_tags
     from hypercache.client import Client
-    from hypercache.roles.custom_links import connect, listen
+    from hypercache.framework.application import LinkFactory, LinkService
+    from hypercache.framework.plugin import Plugin, handles
+    from hypercache.framework.programs import connect, listen
+    from hypercache.net.streams.message_stream import MessageStream
     from hypercache.roles.embedded import Node
     from hypercache.wire import Message
 
-__all__ = ["Client", "Message", "Node", "__version__", "connect", "listen"]
+__all__ = [
+    "Client",
+    "LinkFactory",
+    "LinkService",
+    "Message",
+    "MessageStream",
+    "Node",
+    "Plugin",
+    "__version__",
+    "connect",
+    "handles",
+    "listen",
+]
 
 _MODULES = {
     "Client": "hypercache.client",
+    "LinkFactory": "hypercache.framework.application",
+    "LinkService": "hypercache.framework.application",
     "Message": "hypercache.wire",
+    "MessageStream": "hypercache.net.streams.message_stream",
     "Node": "hypercache.roles.embedded",
+    "Plugin": "hypercache.framework.plugin",
     "cached": "hypercache.caching",
     "cached_batch": "hypercache.caching",
-    "connect": "hypercache.roles.custom_links",
+    "connect": "hypercache.framework.programs",
+    "handles": "hypercache.framework.plugin",
     "invalidate_tags": "hypercache.caching",
-    "listen": "hypercache.roles.custom_links",
+    "listen": "hypercache.framework.programs",
 }
 
 install()

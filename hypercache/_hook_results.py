@@ -6,6 +6,9 @@ from concurrent.futures import Future
 from inspect import isasyncgen, isawaitable, iscoroutine, isgenerator
 from typing import Any, Final
 
+FAILURES: Final = (Exception, SystemExit)
+"""The exceptions of a plug-in that must harm only that plug-in."""
+
 _PLAIN: Final = frozenset((type(None), bool, int, float, str, bytes, tuple, list, range))
 """Results of these types skip the slower checks: some functions are called for each command or frame."""
 

@@ -118,6 +118,10 @@ class PeerAbsentError(PassingError):
     """A peer has closed a new link or is not ready for it: it is starting or stopping, or has another link to this node."""
 
 
+class StreamError(RequestError):
+    """A stream was aborted or refused, or a message was sent after its end. The link is still open."""
+
+
 class DeadlineError(RequestError):
     """No response arrived in time. Whether the peer executed the request is unknown."""
 

@@ -38,6 +38,14 @@ class IMessageHandlerFactory(Interface):
         """
 
 
+class IPluginClass(Interface):
+    """A subclass of `hypercache.Plugin`, which provides this interface as a class. Each node creates one instance."""
+
+    name = Attribute("str: the plug-in's name.")
+    messages = Attribute("sequence of `hypercache.wire.Message` classes: added to the schema; types 0x80 to 0xEF.")
+    Settings = Attribute("a `msgspec.Struct` class: the settings under ``[plugins.NAME]``.")
+
+
 class IRESPCommand(Interface):
     """A command for Redis clients. `hypercache.resp.table.Command` provides this interface."""
 

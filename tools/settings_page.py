@@ -5,12 +5,12 @@ from __future__ import annotations
 
 import re
 from pathlib import Path
-from typing import Final, get_type_hints
+from typing import Final
 
 import msgspec
 
 from hypercache.config import Settings
-from hypercache.config.sections import setting_specs
+from hypercache.config.sections import setting_names, setting_specs
 from hypercache.roles.settings.reload import CLUSTER_WIDE, LIMITS, PARAMETERS
 
 ROOT: Final = Path(__file__).parents[1]
@@ -84,13 +84,15 @@ def page() -> str:
     """Return the page."""
     said = comments()
     lines = [*HEAD.strip().splitlines(), ""]
-    for section, cls in get_type_hints(Settings).items():
+    for section in Settings.__struct_fields__:
         lines += [f"## `[{section}]`", ""]
         if said[section]:
             lines += [said[section], ""]
         lines += ["| setting | default | values | description |", "|---|---|---|---|"]
-        for key, kind in get_type_hints(cls).items():
-            name = f"{section}.{key}"
+        for name, kind in setting_names().items():
+            own_section, _, key = name.partition(".")
+            if own_section != section:
+                continue
             shown = default(name, getattr(getattr(Settings(), section), key))
             # The TLS sections share the comments of cluster_tls.
             text = (said[name] or said.get(f"cluster_tls.{key}", "")) + reload_note(name)

@@ -18,6 +18,7 @@ from hypercache.admin.metrics import Kind, MetricSpec, Section
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
 
+    from hypercache.framework._metrics import PluginMetrics
     from hypercache.net.histogram import Latency
     from hypercache.net.metrics import MessageMetrics
 
@@ -42,9 +43,10 @@ def _family(spec: MetricSpec, *labels: str, **value: float) -> Any:
 class NodeCollector(Collector):
     """Converts the statistics of `/stats` to Prometheus metrics at each scrape."""
 
-    def __init__(self, metrics: MessageMetrics, stats: Callable[[], dict[str, Any]]) -> None:
+    def __init__(self, metrics: MessageMetrics, stats: Callable[[], dict[str, Any]], plugins: PluginMetrics | None = None) -> None:
         self._metrics = metrics
         self._stats = stats
+        self._plugins = plugins
 
     def collect(self) -> Iterator[Metric]:
         """Yield all metrics."""
@@ -73,6 +75,8 @@ class NodeCollector(Collector):
         for spec in specs.LINKS.metrics:
             yield _family(spec, value=getattr(self._metrics, spec.key))
         yield from self._message_metrics()
+        if self._plugins is not None:
+            yield from self._plugins.families(stats["plugin_metrics"])
 
     def _message_metrics(self) -> Iterator[Metric]:
         families = [_family(spec, specs.MESSAGES.label) for spec in specs.MESSAGES.metrics]
@@ -122,12 +126,12 @@ def _add_histogram(family: HistogramMetricFamily, label: tuple[str], latency: La
 class Exposition:
     """Renders `/metrics` and `/stats`: the node's statistics and the process metrics."""
 
-    def __init__(self, metrics: MessageMetrics, stats: Callable[[], dict[str, Any]]) -> None:
+    def __init__(self, metrics: MessageMetrics, stats: Callable[[], dict[str, Any]], plugins: PluginMetrics | None = None) -> None:
         # A private registry, so that several nodes can run in one process.
         self._registry = CollectorRegistry(auto_describe=False)
         self._metrics = metrics
         self._stats = stats
-        self._registry.register(NodeCollector(metrics, stats))
+        self._registry.register(NodeCollector(metrics, stats, plugins))
         for collector in (ProcessCollector, PlatformCollector, GCCollector):
             collector(registry=self._registry)
 

@@ -16,7 +16,7 @@ from hypercache.limits import CLOCK_SKEW_MAX_SECONDS
 from hypercache.values import Encoded
 from hypercache.values._decoded_ahead import DecodedAhead
 from hypercache.wire import ErrorCode, Operation, Status
-from hypercache.wire.messages import ReplicateData, ReplicateResponse, SlotRecords
+from hypercache.wire.messages import DONE, ReplicateData, ReplicateResponse, SlotRecords
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -33,7 +33,6 @@ _EXPIRE: Final = int(Operation.EXPIRE)
 _APPLY: Final = int(Operation.APPLY)
 _RECORDS: Final = int(Operation.RECORDS)
 
-DONE: Final = ReplicateResponse(Status.SUCCESS, 0)
 RETRY_LATER: Final = ReplicateResponse(Status.RETRY_LATER, 0)
 FULL: Final = ReplicateResponse(Status.RETRY_LATER, ErrorCode.CLUSTER_FULL)
 """Out of memory: the primary has to evict (consistency.md, rule 10)."""

@@ -6,12 +6,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.changes._forecast import Forecast, move_in, swap_in
 from hypercache.changes._relocation_codec import MOVE, SWAP
-from hypercache.changes.apply import DONE, NO_STORE, NOT_A_MEMBER, REFUSED, RETRY_LATER
+from hypercache.changes.apply import NO_STORE, NOT_A_MEMBER, REFUSED, RETRY_LATER
 from hypercache.changes.record_codec import SETS, value_in
 from hypercache.errors import MalformedMessageError
 from hypercache.levels import QUORUM
 from hypercache.wire import Operation
-from hypercache.wire.messages import ReplicateResponse, SlotRecords
+from hypercache.wire.messages import DONE, ReplicateResponse, SlotRecords
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence

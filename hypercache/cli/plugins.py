@@ -8,7 +8,7 @@ from twisted.internet.task import Clock
 
 from hypercache.cli.settings import read, settings_options
 from hypercache.config import PluginSettings
-from hypercache.plugin_loader import Plugin, Plugins, complaint, load_plugins
+from hypercache.plugin_loader import PluginInfo, Plugins, complaint, load_plugins
 from hypercache.plugin_loader.containment import contained
 from hypercache.values.rdb_modules import Converters
 from hypercache.wire import Schema
@@ -64,5 +64,5 @@ def as_text(plugins: Plugins) -> str:
     return "\n".join([*(lines or ["No plug-ins are installed."]), ""])
 
 
-def _origin(plugin: Plugin) -> str:
+def _origin(plugin: PluginInfo) -> str:
     return f"  {plugin.distribution} {plugin.version}" if plugin.distribution else ""

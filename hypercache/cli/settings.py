@@ -9,10 +9,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 import msgspec
+from msgspec.structs import replace
 
 from hypercache.cli.paths import HomePath
 from hypercache.config import Reading, as_toml, read_settings
 from hypercache.config.sections import masked_settings, secret_names
+from hypercache.config.toml import as_data
 from hypercache.errors import ConfigurationError
 from hypercache.masking import masked_value
 
@@ -91,10 +93,27 @@ def show(file: str | None, overrides: tuple[str, ...], as_json: bool, masks: boo
     """Show the effective settings and their origin."""
     reading = read(file, overrides)
     settings = masked_settings(reading.settings) if masks else reading.settings
+    settings = replace(settings, plugins=replace(settings.plugins, sections=_plugin_values(reading, masks=masks)))
     if as_json:
-        click.echo(msgspec.json.format(msgspec.json.encode(settings)).decode())
+        click.echo(msgspec.json.format(msgspec.json.encode(as_data(settings))).decode())
     else:
         click.echo(as_toml(settings, reading.origins), nl=False)
+
+
+def _plugin_values(reading: Reading, *, masks: bool) -> tuple[tuple[str, Any], ...]:
+    """Return the effective settings of the installed plug-ins."""
+    # Imported late, as in `validate`.
+    from hypercache.framework._link_plugins import check_sections, installed_plugins, valid_classes
+    from hypercache.framework.plugin import section_of
+
+    settings = reading.settings.plugins
+    installed, errors = installed_plugins(settings)
+    classes = valid_classes(installed)
+    try:
+        check_sections(settings, classes, classes, may_be_others=bool(errors))
+    except ConfigurationError as error:
+        raise click.ClickException("\n".join(map(reading.placed, str(error).splitlines()))) from None
+    return tuple(value for cls in classes for value in section_of(cls).shown(settings, masks=masks))
 
 
 @config.command()

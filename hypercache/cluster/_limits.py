@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from hypercache.limits import DRAIN_SECONDS, KIB, MIB, SMALL_FRAME_BYTES
+from hypercache.limits import DRAIN_SECONDS, KIB, SMALL_FRAME_BYTES
 
 # Wire protocol (wire-protocol.md, section 2)
 
@@ -28,8 +28,6 @@ RELAY_PROBES_COUNT: Final = 3
 # The data of one Relay message, and the unacknowledged bytes in one direction of a tunnel; at that limit its link waits.
 RELAY_PIECE_BYTES: Final = 32 * KIB
 TUNNEL_WINDOW_BYTES: Final = 512 * KIB
-# Messages that wait while `hypercache.connect`'s link reconnects. The last one may exceed it.
-RECONNECT_QUEUE_MAX_BYTES: Final = 64 * MIB
 
 # Plug-ins
 

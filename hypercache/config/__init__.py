@@ -4,6 +4,7 @@
 all errors at once.
 """
 
+from hypercache.config.bounds import Spec
 from hypercache.config.reading import Reading, given_settings, load_settings, names_in, read_settings
 from hypercache.config.sections import (
     AdminSettings,
@@ -49,6 +50,7 @@ __all__ = [
     "RespSettings",
     "SecuritySettings",
     "Settings",
+    "Spec",
     "StorageSettings",
     "TLSSettings",
     "TracingSettings",

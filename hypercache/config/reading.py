@@ -38,6 +38,7 @@ _KUBERNETES_VARIABLE: Final = re.compile(r"HYPERCACHE_(\w+_)?(SERVICE_(HOST|PORT
 _MIN_SIMILARITY: Final = 0.8
 _IN_FILE, _IN_ENVIRONMENT, _OPTION = range(3)
 _NAME: Final = re.compile(r"\s*[\w.-]*\s*")
+_PLUGIN_SETTING: Final = re.compile(r"\bplugins\.\w+\.[\w.]*\w")
 _SETTING: Final = re.compile(r"\b[a-z_]+\.[a-z_]+\b")
 
 
@@ -65,10 +66,17 @@ class Reading(msgspec.Struct, frozen=True):
         """
         fault = masked_in(fault, (attrgetter(name)(self.settings) for name in setting_names()))
         named = names_in(fault)
+        if of_plugin := _PLUGIN_SETTING.search(fault):
+            named[:0] = [name for name in self.origins if variable_of(name) == variable_of(of_plugin[0])]
         sections = tuple(f"{name.partition('.')[0]}." for name in named)
         near = [name for name in self.origins if name.startswith(sections)]
         place = next((self.origins[name] for name in (*named, *near) if self.origins.get(name)), "")
         return f"{place}: {fault}" if place else fault
+
+
+def variable_of(name: str) -> str:
+    """Return the environment variable of a setting."""
+    return f"{VARIABLE}{name.replace('.', '_').upper()}"
 
 
 def names_in(text: str) -> list[str]:
@@ -139,6 +147,7 @@ class _Collector:
 
     def __init__(self) -> None:
         self._written: dict[str, Written] = {}
+        self._of_plugins: dict[str, tuple[str, Written]] = {}  # the name and the value, by environment variable
         self._errors: list[str] = []
         self._warnings: list[str] = []
         self._misread: set[str] = set()
@@ -147,6 +156,8 @@ class _Collector:
         """Add a value, or an error if the setting is unknown."""
         if name in setting_names():
             self._written[name] = written
+        elif _PLUGIN_SETTING.fullmatch(normalized := name.replace("-", "_")):
+            self._of_plugins[variable_of(normalized)] = normalized, written
         else:
             self._add_error(written.place, f"unknown setting {name}{_suggestion(name)}")
 
@@ -171,13 +182,19 @@ class _Collector:
 
     def add_environment(self, environment: Mapping[str, str]) -> None:
         """Add the environment variables. Empty ones are ignored."""
-        settings = {f"{VARIABLE}{name.replace('.', '_').upper()}": name for name in setting_names()}
+        settings = {variable_of(name): name for name in setting_names()}
         for variable, value in environment.items():
             if not value or not variable.startswith(VARIABLE) or variable in _NO_SETTINGS:
                 continue
             if variable in settings:
                 self.add(settings[variable], Written(value, variable, _IN_ENVIRONMENT))
-            elif not _KUBERNETES_VARIABLE.fullmatch(variable):
+            elif _KUBERNETES_VARIABLE.fullmatch(variable):
+                continue
+            elif (rest := variable.removeprefix(variable_of("plugins."))) != variable and "_" in rest:
+                # Where the plug-in's name ends is unknown until the plug-ins are loaded.
+                name = self._of_plugins[variable][0] if variable in self._of_plugins else f"plugins.{rest.lower()}"
+                self._of_plugins[variable] = name, Written(value, variable, _IN_ENVIRONMENT)
+            else:
                 hint = did_you_mean(variable, settings, _MIN_SIMILARITY)
                 self._warnings.append(f"the environment variable {variable} is not a setting{hint}")
 
@@ -207,9 +224,13 @@ class _Collector:
             derive_timeouts(sections)
         except ConfigurationError as error:
             self._add_error(self._written["cluster.failover_after"].place, str(error))
+        of_plugins = dict(self._of_plugins.values())
+        if of_plugins:
+            values = tuple((name.removeprefix("plugins."), written.value) for name, written in of_plugins.items())
+            sections.setdefault("plugins", {})["sections"] = values
         defaults = Settings()
         changed = {section: replace(getattr(defaults, section), **content) for section, content in sections.items()}
-        origins = {name: written.place for name, written in self._written.items()}
+        origins = {name: written.place for name, written in (self._written | of_plugins).items()}
         return Reading(replace(defaults, **changed), origins, tuple(self._errors), frozenset(self._misread), tuple(self._warnings))
 
     def _read_secret(self, name: str) -> None:

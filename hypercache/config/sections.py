@@ -12,11 +12,11 @@ from hypercache import limits
 from hypercache.config import _limits
 from hypercache.config.bounds import Spec
 from hypercache.former_names.orders import FormerOrders
-from hypercache.masking import masked_repr, masked_value
+from hypercache.masking import MASK, masked_repr, masked_value
 from hypercache.releases import FEATURE_LEVEL_MAX
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Iterator, Mapping
 
 _INT_MAX: Final = (1 << 31) - 1
 
@@ -315,13 +315,16 @@ class LogSettings(_Section, frozen=True):
 
     level: Annotated[str, Spec(choices=("debug", "info", "warning", "error"))] = "info"
     format: Annotated[str, Spec(choices=("text", "json"))] = "text"
+    frames: tuple[str, ...] = ()
 
 
 class PluginSettings(_Section, frozen=True):
-    """``[plugins]``."""
+    """``[plugins]``, and the sections ``[plugins.NAME]`` (`hypercache.config._plugin_sections`)."""
 
     strict: bool = False
     disabled: tuple[str, ...] = ()
+    # The unparsed values of those sections, by ``NAME.key``. The name from an environment variable has no dot.
+    sections: Annotated[tuple[tuple[str, Any], ...], Spec(secret=True)] = ()
 
 
 class JSONSettings(_Section, frozen=True):
@@ -400,21 +403,20 @@ class Settings(_Section, frozen=True):
 @cache
 def setting_names() -> Mapping[str, Any]:
     """Return every ``section.key`` and its type."""
-    return MappingProxyType(
-        {f"{section}.{key}": kind for section, cls in get_type_hints(Settings).items() for key, kind in get_type_hints(cls).items()}
-    )
+    return MappingProxyType({name: hint.__origin__ if hasattr(hint, "__metadata__") else hint for name, hint in _hints()})
 
 
 @cache
 def setting_specs() -> Mapping[str, Spec]:
     """Return every ``section.key`` and its rules."""
-    return MappingProxyType(
-        {
-            f"{section}.{key}": getattr(hint, "__metadata__", (Spec(),))[0]
-            for section, cls in get_type_hints(Settings).items()
-            for key, hint in get_type_hints(cls, include_extras=True).items()
-        }
-    )
+    return MappingProxyType({name: getattr(hint, "__metadata__", (Spec(),))[0] for name, hint in _hints()})
+
+
+def _hints() -> Iterator[tuple[str, Any]]:
+    for section, cls in get_type_hints(Settings).items():
+        for key, hint in get_type_hints(cls, include_extras=True).items():
+            if (section, key) != ("plugins", "sections"):
+                yield f"{section}.{key}", hint
 
 
 def secret_names() -> list[str]:
@@ -428,4 +430,7 @@ def masked_settings(settings: Settings) -> Settings:
     for name, section in sections.items():
         values, secrets = msgspec.structs.asdict(section), _secret_keys(type(section))
         sections[name] = type(section)(**{key: masked_value(value, is_secret=key in secrets) for key, value in values.items()})
+    sections["plugins"] = msgspec.structs.replace(
+        sections["plugins"], sections=tuple((name, MASK) for name, _ in settings.plugins.sections)
+    )
     return Settings(**sections)

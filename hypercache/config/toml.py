@@ -122,12 +122,11 @@ def _section(content: dict[str, Any]) -> str:
 def _named(section: str, content: dict[str, Any]) -> Iterator[tuple[str, Any]]:
     """Yield the assignments of a statement with their full names."""
     for key, value in content.items():
-        if section:
-            yield f"{section}.{_normalized(key)}", value
-        elif isinstance(value, dict):
-            yield from _named(_normalized(key), value)
+        name = f"{section}.{_normalized(key)}" if section else _normalized(key)
+        if isinstance(value, dict) and section in ("", "plugins"):
+            yield from _named(name, value)
         else:
-            yield _normalized(key), value
+            yield name, value
 
 
 def _normalized(name: str) -> str:
@@ -167,20 +166,38 @@ def _quoting_hint(line: str) -> str:
     return ""
 
 
+def as_data(settings: Settings) -> dict[str, dict[str, Any]]:
+    """Return the settings by section and key. A plug-in's section is named ``plugins.NAME``."""
+    data: dict[str, dict[str, Any]] = msgspec.to_builtins(settings)
+    for name, value in data["plugins"].pop("sections"):
+        section, _, key = f"plugins.{name}".rpartition(".")
+        data.setdefault(section, {})[key] = value
+    return data
+
+
 def as_toml(settings: Settings, origins: Mapping[str, str] | None = None) -> str:
     """Return the settings as TOML that loads to the same values. Comments name their ``origins``."""
     lines: list[str] = []
-    for section, content in msgspec.to_builtins(settings).items():
+    for section, content in as_data(settings).items():
         lines.append(f"[{section}]")
         for key, value in content.items():
             # A secret that came from a file is not printed.
-            printed = "" if content.get(f"{key}_file") else value
+            printed = "" if content.get(f"{key}_file") and not section.startswith("plugins.") else value
             origin = (origins or {}).get(f"{section}.{key}")
-            lines.append(f"{key} = {_toml(printed)}{f'  # {origin}' if origin else ''}")
+            lines.append(f"{key} = {as_toml_value(printed)}{f'  # {origin}' if origin else ''}")
         lines.append("")
     return "\n".join(lines)
 
 
-def _toml(value: Any) -> str:
-    # JSON strings, numbers, booleans and lists are also valid TOML.
-    return msgspec.json.encode(value).decode()
+def as_toml_value(value: Any) -> str:
+    """Return a value as it stands after the equals sign."""
+    if isinstance(value, dict):
+        return (
+            "{"
+            + ", ".join(f"{as_toml_value(str(key))} = {as_toml_value(each)}" for key, each in value.items() if each is not None)
+            + "}"
+        )
+    if isinstance(value, list | tuple):
+        return f"[{','.join(map(as_toml_value, value))}]"
+    # JSON strings, numbers and booleans are also valid TOML.
+    return msgspec.json.encode(value, enc_hook=str).decode()

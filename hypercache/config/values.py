@@ -9,7 +9,7 @@ from decimal import Decimal
 from math import isfinite
 from typing import Any, Final, NoReturn, get_args
 
-from hypercache.config.bounds import MAX_INTEGER, MAX_SECONDS
+from hypercache.config.bounds import MAX_INTEGER, MAX_SECONDS, Spec
 from hypercache.config.choices import choose
 from hypercache.config.saved_text import at_home
 from hypercache.config.sections import secret_names, setting_specs
@@ -33,61 +33,59 @@ _UNITS: Final = {"bytes": _BYTES, "seconds": _SECONDS}
 _SHOWN_CHARACTERS: Final = 200
 
 
-def typed(name: str, kind: Any, value: Any) -> Any:
-    """Convert a value to the type of its setting.
+class _InvalidError(Exception):
+    """A value breaks a rule. The text has only the rule."""
+
+
+def typed(name: str, kind: Any, value: Any, spec: Spec | None = None) -> Any:
+    """Convert a value to the type of its setting. ``spec`` has the rules of a plug-in's setting.
 
     The value comes from TOML, or is a string from an option or the environment. Raises ConfigurationError if it has the wrong type,
     is out of range, or is too long to send to other nodes.
     """
-    if kind is str:
-        return _string(name, value)
-    if get_args(kind):
-        return _strings(name, value)
-    if kind is bool:
-        return _boolean(name, value)
-    number = _number(name, kind, value)
-    spec = setting_specs()[name]
-    lowest, highest = spec.min, spec.max or (MAX_INTEGER if kind is int else MAX_SECONDS)
-    if number < lowest:
-        refuse(name, value, f"must be at least {lowest}")
-    if number > highest:
-        refuse(name, value, f"must be at most {highest}")
-    return number
+    spec = spec or setting_specs()[name]
+    try:
+        if kind is str:
+            return _string(name, spec, value)
+        if get_args(kind):
+            return _strings(value)
+        return _boolean(value) if kind is bool else _number(spec, kind, value)
+    except _InvalidError as error:
+        refuse(name, value, str(error), is_secret=spec.secret)
 
 
-def refuse(name: str, value: Any, reason: str) -> NoReturn:
+def refuse(name: str, value: Any, reason: str, *, is_secret: bool = False) -> NoReturn:
     """Raise a ConfigurationError for a setting. The value of a secret is hidden."""
-    shown = "…" if name in secret_names() else repr(masked_value(value))
+    shown = "…" if is_secret or name in secret_names() else repr(masked_value(value))
     if len(shown) > _SHOWN_CHARACTERS:
         shown = f"{shown[:_SHOWN_CHARACTERS]}…"
-    raise ConfigurationError(f"{name} = {shown}: {reason}")
+    raise ConfigurationError(f"{name} = {shown}: {reason}") from None
 
 
-def _string(name: str, value: Any) -> str:
-    spec = setting_specs()[name]
+def _string(name: str, spec: Spec, value: Any) -> str:
     is_number = isinstance(value, int | float) and not isinstance(value, bool)
     if is_number and (spec.choices or name.endswith(".listen")):
         value = str(value)
     if not isinstance(value, str):
-        refuse(name, value, "must be a quoted string")
+        raise _InvalidError("must be a quoted string")
     if spec.secret and value == MASK:
-        refuse(name, value, "is a mask, not the secret; print the settings with --no-mask-secrets")
+        raise _InvalidError("is a mask, not the secret; print the settings with --no-mask-secrets")
     if spec.choices:
         return choose(name, value, {each: each for each in spec.choices})
     if spec.path:
         if "\0" in value:
-            refuse(name, value, "a path cannot contain a zero byte")
+            raise _InvalidError("a path cannot contain a zero byte")
         return at_home(value)
     try:
         length = len(value.encode())
     except UnicodeEncodeError:
-        refuse(name, value, "is not UTF-8")
+        raise _InvalidError("is not UTF-8") from None
     if spec.advertised and length > MEMBER_TEXT_MAX_BYTES:
-        refuse(name, value, f"has {length} bytes in UTF-8, and may have {MEMBER_TEXT_MAX_BYTES}: it is sent to other nodes")
+        raise _InvalidError(f"has {length} bytes in UTF-8, and may have {MEMBER_TEXT_MAX_BYTES}: it is sent to other nodes")
     return value
 
 
-def _strings(name: str, value: Any) -> tuple[str, ...]:
+def _strings(value: Any) -> tuple[str, ...]:
     if isinstance(value, str) and value.lstrip().startswith("["):
         # A TOML list, unless it is an IPv6 address, which also starts with a bracket.
         with suppress(tomllib.TOMLDecodeError):
@@ -95,40 +93,44 @@ def _strings(name: str, value: Any) -> tuple[str, ...]:
     if isinstance(value, str):
         return tuple(part.strip() for part in value.split(",") if part.strip())
     if not isinstance(value, list) or not all(isinstance(part, str) for part in value):
-        refuse(name, value, 'must be a list of strings, as in ["…", "…"]')
+        raise _InvalidError('must be a list of strings, as in ["…", "…"]')
     return tuple(part.strip() for part in value)
 
 
-def _boolean(name: str, value: Any) -> bool:
+def _boolean(value: Any) -> bool:
     truth = _BOOLEANS.get(value.strip().lower()) if isinstance(value, str) else value
     if not isinstance(truth, bool):
-        refuse(name, value, "must be true or false")
+        raise _InvalidError("must be true or false")
     return truth
 
 
-def _number(name: str, kind: Any, value: Any) -> int | float:
-    number = _from_text(name, kind, value.strip()) if isinstance(value, str) else value
+def _number(spec: Spec, kind: Any, value: Any) -> int | float:
+    number = _from_text(spec, kind, value.strip()) if isinstance(value, str) else value
     if isinstance(number, bool) or not isinstance(number, int if kind is int else int | float) or not isfinite(number):
-        refuse(name, value, f"must be {_expected(name, kind)}")
+        raise _InvalidError(f"must be {_expected(spec, kind)}")
+    highest = (MAX_INTEGER if kind is int else MAX_SECONDS) if spec.max is None else spec.max
+    if number < spec.min:
+        raise _InvalidError(f"must be at least {spec.min}")
+    if number > highest:
+        raise _InvalidError(f"must be at most {highest}")
     return kind(number)  # type: ignore[no-any-return]
 
 
-def _from_text(name: str, kind: Any, text: str) -> int | float | None:
+def _from_text(spec: Spec, kind: Any, text: str) -> int | float | None:
     """Parse a number with an optional unit; return None if it is invalid."""
     try:
         return kind(text)  # type: ignore[no-any-return]
     except ValueError:
-        units = _UNITS.get(setting_specs()[name].unit, {})
+        units = _UNITS.get(spec.unit, {})
     quantity = _QUANTITY.fullmatch(text.lower())
     if quantity is None or quantity[2] not in units:
         return None
     return kind(Decimal(quantity[1]) * units[quantity[2]])  # type: ignore[no-any-return]
 
 
-def _expected(name: str, kind: Any) -> str:
-    unit = setting_specs()[name].unit
-    if unit == "bytes":
+def _expected(spec: Spec, kind: Any) -> str:
+    if spec.unit == "bytes":
         return "a number of bytes, or one with kb, mb or gb"
     if kind is int:
         return "a whole number"
-    return "a number of seconds, or one with ms, s, m, h or d" if unit else "a number"
+    return "a number of seconds, or one with ms, s, m, h or d" if spec.unit else "a number"

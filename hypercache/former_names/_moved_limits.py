@@ -13,7 +13,7 @@ HOMES: Final = tuple(
     f"{package}._limits"
     for package in (
         *("admin", "admin.dashboard", "changes", "cli", "client", "cluster", "cluster.clients", "cluster_state", "config"),
-        *("external_replicas", "net", "net.peers", "net.streams", "net.tls", "persistence", "persistence.stores"),
+        *("external_replicas", "framework", "net", "net.peers", "net.streams", "net.tls", "persistence", "persistence.stores"),
         *("plugin_loader", "proxy", "proxy.filtering", "raft", "raft_driver", "raft_stores", "remote", "replication"),
         *("replication.outbound", "replication.quorum", "replication.stream", "replication.sync", "resp", "resp.execution"),
         *("resp.lua", "roles", "roles.process", "roles.workers", "routing", "scripting", "storage_tier"),

@@ -59,7 +59,7 @@ ATTRIBUTES: Final = {
             "vouches": "is_marked_in_sync",
         }
     },
-    "cluster.links.dialer": {"Reconnector": {"spoke_hello": "sent_hello"}},
+    "net.dialer": {"Reconnector": {"spoke_hello": "sent_hello"}},
     "cluster.nodes.failure_detector": {"FailureDetector": {"forgive": "discount_stall", "heard": "record_arrival"}},
     "cluster.nodes.membership": {"Membership": {"agreed": "state_changed", "agreement": "authority"}},
     "cluster.control.observer": {"ClusterObserver": {"told": "receive_state"}},

@@ -29,6 +29,11 @@ RENAMED: Final = {
         "tell_records": "encode_records_batch",
     },
     "changes.record_codec": {"AMENDED": "DELTA"},
+    "plugin_loader": {"Plugin": "PluginInfo"},
+    "plugin_loader.loading": {"Plugin": "PluginInfo"},
+    "plugin_loader.validation": {
+        name: f"framework._admission:{name}" for name in ("PLUGIN_CAPABILITIES", "PLUGIN_TYPES", "violation")
+    },
     "cli.plugins": {"understood": "known_schema"},
     "cli.rebalance": {"ring_in_words": "describe_ring"},
     "client.command_info": {"Rule": "CommandInfo", "Rules": "CommandTable", "refusal_of": "unsupported_reason"},
@@ -42,7 +47,7 @@ RENAMED: Final = {
     "cluster.nodes.admission": {"Agreeing": "AdmissionPlane"},
     "cluster.control.boot_barrier": {"Starts": "BootBarrier"},
     "cluster.links.connector": {"Joining": "Connector", "request_to_join": "build_join_request"},
-    "cluster.links.dialer": {"Reach": "Reconnector"},
+    "net.dialer": {"Reach": "Reconnector"},
     "cluster.nodes.duplicate_nodes": {
         "answer_second": "probe_incumbent",
         "are_two": "are_duplicates",

@@ -1,36 +1,41 @@
-"""The node services that are available to a plug-in's message handlers."""
+"""The services of a node that are available to a plug-in."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
+from prometheus_client import CollectorRegistry
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
 from hypercache.config import Settings
 from hypercache.net.metrics import MessageMetrics
 from hypercache.net.peers.protocol import PeerLink
-from hypercache.net.tracing import Tracer
-from hypercache.store import Keyspace
+from hypercache.net.tracing._link_tracer import LinkTracer
 from hypercache.wire import Message
+
+if TYPE_CHECKING:
+    from hypercache.store import Keyspace
 
 
 class Services(msgspec.Struct, frozen=True):
-    """The services of one node.
+    """The services of one node or program.
 
     Attributes:
         settings: the node's configuration.
         node_id: the node's id.
-        keyspace: the node's stores.
+        keyspace: the node's stores. A program has none.
         metrics: the metrics of the cluster protocol.
         clock: the reactor, for ``seconds()`` and ``callLater``.
         wall: returns the Unix time in seconds.
-        links: returns the links to all reachable members.
+        links: returns the links to all reachable members; in a program, to all peers.
         request: sends a request to the member with a given node id, retrying if that is safe (`hypercache.net.peers.retry`).
             Returns a Deferred that fires with the response or fails with a RequestError.
         tracer: creates child trace contexts for the requests that a handler sends.
+        registry: takes the plug-in's `prometheus_client` metrics, which then appear in ``/metrics``.
+        peers: returns `hypercache.Plugin.peers`.
     """
 
     settings: Settings
@@ -41,4 +46,6 @@ class Services(msgspec.Struct, frozen=True):
     wall: Callable[[], float]
     links: Callable[[], list[PeerLink]]
     request: Callable[[int, Message], Deferred[Any]]
-    tracer: Tracer
+    tracer: LinkTracer
+    registry: CollectorRegistry = msgspec.field(default_factory=CollectorRegistry)
+    peers: Callable[[], list[PeerLink]] = list

@@ -9,11 +9,12 @@ from functools import partial
 from operator import call
 from typing import TYPE_CHECKING, Any, Final
 
+from hypercache._hook_results import FAILURES
 from hypercache.errors import CommandError
 from hypercache.levels import RAFT
 from hypercache.plugin_loader.command_session import AsyncSession
 from hypercache.plugin_loader.generators import contained_walk, internal_error, relayed
-from hypercache.plugin_loader.replies import FAILURES, ReplyCheck
+from hypercache.plugin_loader.replies import ReplyCheck
 from hypercache.resp.commands.cluster.shard_queries import checked_slots, share_request
 from hypercache.resp.execution.call import DeferredReplyError, note_if_large
 from hypercache.resp.execution.failover import SLOT_LOST

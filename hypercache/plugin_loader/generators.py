@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING, Any
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
+from hypercache._hook_results import FAILURES
 from hypercache.errors import CommandError
-from hypercache.plugin_loader.replies import FAILURES, describe
+from hypercache.plugin_loader.replies import describe
 from hypercache.resp.execution.call import INTERNAL_ERROR_LINE
 from hypercache.resp.execution.incremental import Wait
 

@@ -12,6 +12,8 @@ from zope.interface import classImplements
 
 import hypercache.plugins
 from hypercache.errors import PluginError
+from hypercache.framework._link_plugins import check_sections
+from hypercache.framework.discovery import BUNDLED, PluginModule, plugin_modules
 from hypercache.interfaces import (
     IAuditObserver,
     IAuthProviderFactory,
@@ -22,12 +24,12 @@ from hypercache.interfaces import (
     ILoaderFactory,
     IMessageHandlerFactory,
     IModuleDeclaration,
+    IPluginClass,
     IRDBConverter,
     IRESPCommand,
     IStorageBackendFactory,
     IStorePluginFactory,
 )
-from hypercache.plugin_loader.modules import BUNDLED, PluginModule, plugin_modules
 from hypercache.plugin_loader.validation import INTERFACES, REPLACEABLE_NAMES, Admission
 from hypercache.resp.table import Command
 from hypercache.store import EvictionPolicy
@@ -44,7 +46,7 @@ _log = Logger()
 classImplements(Command, IPlugin, IRESPCommand)
 
 
-class Plugin(msgspec.Struct, frozen=True):
+class PluginInfo(msgspec.Struct, frozen=True):
     """Description of a plug-in, or of a module that yielded none."""
 
     name: str  # the module's name if the whole module failed
@@ -60,10 +62,10 @@ class Plugin(msgspec.Struct, frozen=True):
 class Plugins(msgspec.Struct, frozen=True):
     """The plug-ins of a node."""
 
-    found: tuple[Plugin, ...] = ()  # installed and loaded
-    bundled: tuple[Plugin, ...] = ()  # the loaded modules of `BUNDLED`
-    failed: tuple[Plugin, ...] = ()
-    disabled: tuple[Plugin, ...] = ()  # disabled by the settings, or bundled and replaced by an installed one
+    found: tuple[PluginInfo, ...] = ()  # installed and loaded
+    bundled: tuple[PluginInfo, ...] = ()  # the loaded modules of `BUNDLED`
+    failed: tuple[PluginInfo, ...] = ()
+    disabled: tuple[PluginInfo, ...] = ()  # disabled by the settings, or bundled and replaced by an installed one
     schema: Schema = SCHEMA  # built-in and plug-in messages
     messages: tuple[type[Message], ...] = ()  # plug-in messages only
     handler_factories: tuple[Any, ...] = ()  # `IMessageHandlerFactory` objects
@@ -80,6 +82,7 @@ class Plugins(msgspec.Struct, frozen=True):
     packages: frozenset[str] = frozenset()  # the modules in `hypercache.plugins` of `found`, and the packages of their code
     authenticators: dict[str, Any] = {}  # `IClientAuthenticatorFactory` objects, by name
     audit_observers: dict[str, Any] = {}  # `IAuditObserver` objects, by name
+    classes: tuple[Any, ...] = ()  # the subclasses of `hypercache.Plugin`
 
     @property
     def capabilities(self) -> int:
@@ -124,10 +127,16 @@ def load_plugins(settings: PluginSettings) -> Plugins:
         packages=frozenset(findings.packages),
         authenticators=taken[IClientAuthenticatorFactory],
         audit_observers=taken[IAuditObserver],
+        classes=tuple(taken[IPluginClass].values()),
     )
 
 
-def complaint(plugin: Plugin) -> str:
+def check_plugin_settings(plugins: Plugins, settings: PluginSettings) -> list[str]:
+    """Check the sections ``[plugins.NAME]``, and return warnings. Raises a ConfigurationError with one line for each error."""
+    return check_sections(settings, plugins.classes, plugins.classes, may_be_others=bool(plugins.failed))
+
+
+def complaint(plugin: PluginInfo) -> str:
     """Return a sentence that says why a plug-in is not loaded."""
     return f"the plug-in {plugin.name} ({plugin.file}) is not loaded: {plugin.reason}"
 
@@ -150,10 +159,10 @@ class _Findings:
 
     def __init__(self, disabled_names: Collection[str]) -> None:
         self.admission = Admission()
-        self.found: list[Plugin] = []
-        self.bundled: list[Plugin] = []
-        self.failed: list[Plugin] = []
-        self.disabled: list[Plugin] = []
+        self.found: list[PluginInfo] = []
+        self.bundled: list[PluginInfo] = []
+        self.failed: list[PluginInfo] = []
+        self.disabled: list[PluginInfo] = []
         self.packages: set[str] = set()
         self._disabled_names = disabled_names
 
@@ -169,7 +178,7 @@ class _Findings:
             for name, candidate, interfaces in candidates:
                 self._add_object(module, name, candidate, interfaces)
             if not candidates:
-                reason = "it has no object that provides twisted.plugin.IPlugin"
+                reason = "it has no object that provides twisted.plugin.IPlugin, and no subclass of hypercache.Plugin"
                 self.failed.append(_described(module, reason=reason))
 
     def _add_bundled(self, module: PluginModule, candidates: list[tuple[str, Any, list[Any]]]) -> None:
@@ -236,8 +245,8 @@ def _name_of(candidate: Any) -> str:
     return name if isinstance(name, str) else ""
 
 
-def _described(module: PluginModule, name: str = "", interface: Any = None, reason: str = "") -> Plugin:
-    return Plugin(
+def _described(module: PluginModule, name: str = "", interface: Any = None, reason: str = "") -> PluginInfo:
+    return PluginInfo(
         name or module.name.rpartition(".")[2],
         interface.__name__ if interface is not None else "",
         module.name,

@@ -17,9 +17,6 @@ _log = Logger()
 TYPE_BYTES: Final = b"+-:$*_#,(!=%|~>"
 """The first byte of each RESP2 and RESP3 reply."""
 
-FAILURES: Final = (Exception, SystemExit)
-"""The exceptions of a plug-in that must harm only that plug-in."""
-
 
 class ReplyCheck:
     """Checks the replies of one command, and logs the first invalid one."""

@@ -87,6 +87,7 @@ class Services(TypedDict, total=False):
     topology: Topology
     near: NearReads
     saving: Persistence
+    plugins: Mapping[str, Any]
     wall: Callable[[], int]
     scripts: ScriptEnvironment
     advertised: Callable[[], tuple[str, int] | None]
@@ -145,7 +146,12 @@ class ServerContext:
         self.stats = ServerStats(self, sections)
         self.admission = CommandAdmission(self, clock)
         self.local = LocalServices(
-            saving=services.get("saving"), targets=targets, snapshots=snapshots, steps=steps, fill_leases=fill_leases
+            saving=services.get("saving"),
+            targets=targets,
+            snapshots=snapshots,
+            steps=steps,
+            fill_leases=fill_leases,
+            plugins=services.get("plugins", {}),
         )
         self.cluster = ClusterServices(
             feature_level=feature_level,

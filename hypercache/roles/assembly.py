@@ -163,6 +163,7 @@ def _services(
         # The stores must not change after their files are closed.
         yield Step("loads in progress", stop=server.loading.stop)
     yield Step("tracer", stop=env.tracer.stop)
+    yield Step("plug-ins", port.plugin_host.start, port.plugin_host.stop)
     # Peers see this node only after its stores are read. The port opens first, because the node advertises its address.
     yield Step("cluster port", partial(ports.listen, "cluster", port.port_factory), partial(ports.close, "cluster"))
     yield Step("membership", lambda: port.join(ports.host_of("cluster"), *ports.advertised_addresses()), port.leave)
@@ -281,6 +282,7 @@ def _build_server(env: NodeEnvironment, data: DataParts, cluster: ClusterParts) 
         libraries=consensus.libraries,
         metadata=consensus.metadata,
         saving=data.persistence,
+        plugins=cluster.port.plugin_host.running,
         scripts=script_environment(env.reactor, env.script_clock),
         wall=lambda: int(env.wall() * 1_000_000),
     )

@@ -13,16 +13,16 @@ from twisted.logger import Logger
 
 from hypercache.cluster_state.report import GroupStatus, status_report
 from hypercache.core import COMPILED, REASON
+from hypercache.net.exposure import enforce_exposure
 from hypercache.net.reactor.epoll import epoll_reactor
 from hypercache.net.tracing import Tracer, make_exporter
 from hypercache.persistence.identity import Identity
 from hypercache.persistence.overrides import OverridesFile
-from hypercache.plugin_loader import load_plugins
+from hypercache.plugin_loader import check_plugin_settings, load_plugins
 from hypercache.plugin_loader.containment import contained
 from hypercache.plugin_loader.stopwatch import Stopwatch
 from hypercache.roles.process.fd_limits import fit_to_fd_limit
 from hypercache.roles.process.tuning import report_failure
-from hypercache.roles.settings.exposure import enforce_exposure
 from hypercache.roles.wiring.cluster_port import ClusterPort
 from hypercache.roles.wiring.ports import Ports
 from hypercache.store import built_in_policies
@@ -64,6 +64,8 @@ class RoleContext:
         self.ports = Ports(settings, sections, reactor)
         self.stopwatch = Stopwatch(reactor)
         self.plugins = self.stopwatch.over(contained(load_plugins(settings.plugins), reactor))
+        for warning in check_plugin_settings(self.plugins, settings.plugins):
+            _log.warn("{warning}", warning=warning)
         self.policies = {**built_in_policies(), **self.plugins.policies}  # eviction policies by name
         self.rng = random.Random(secrets.randbits(128))  # not for cryptographic keys
         node = settings.node

@@ -78,6 +78,7 @@ def assemble_proxy(
         "cluster": lambda: {"cluster_enabled": 0},
     }
     services = data_path.services.copy()
+    services["plugins"] = port.plugin_host.running
     if settings.resp.advertise:
         services["advertised"] = lambda: parse_address(env.ports.client_address())
     server = make_server(env, clients, keyspace, process, sections, **services)
@@ -110,6 +111,7 @@ def _services(env: Environment, parts: ProxyParts) -> Iterator[Service]:
 
     yield from client_access(env, parts.clients)
     yield Step("tracer", stop=env.tracer.stop)
+    yield Step("plug-ins", port.plugin_host.start, port.plugin_host.stop)
     # The ports open first, because the proxy advertises their addresses.
     yield Step("cluster port", partial(ports.listen, "cluster", port.port_factory), partial(ports.close, "cluster"))
     yield Step("client port", open_client_port)

@@ -98,6 +98,7 @@ class StorageService(Role):
         ports, port = self.ports, self.cluster_port
         yield Step("tracer", stop=self._context.tracer.stop)
         yield Step("backend", self._open_backend, lambda: self._within_drain_time(self.backend.close()))
+        yield Step("plug-ins", port.plugin_host.start, port.plugin_host.stop)
         yield Step("cluster port", partial(ports.listen, "cluster", port.port_factory), partial(ports.close, "cluster"))
         yield Step("membership", lambda: port.join(ports.host_of("cluster"), ""), port.leave)
         yield Step("accepted writes", stop=lambda: self._within_drain_time(self.writes.flush()))

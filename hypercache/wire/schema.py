@@ -44,6 +44,7 @@ class Message(msgspec.Struct, frozen=True):
         ANSWER: the type byte of its response; -1 for none.
         IDEMPOTENT: whether it is safe to resend if no response arrives.
         ERRORS: the subclasses of `hypercache.errors.HandlerError` that the caller of this request can tell apart.
+        OPENS_STREAM: whether it is the first message of a stream, which is sent with ``link.stream``.
         LAYOUT: the compiled core's layout, which decodes runs of frames of this type, or None.
     """
 
@@ -52,6 +53,7 @@ class Message(msgspec.Struct, frozen=True):
     ANSWER: ClassVar[int] = -1
     IDEMPOTENT: ClassVar[bool] = False
     ERRORS: ClassVar[tuple[type[Exception], ...]] = ()
+    OPENS_STREAM: ClassVar[bool] = False
     LAYOUT: ClassVar[Any] = None
 
     def encode_payload(self) -> bytes:
@@ -142,6 +144,8 @@ def _check(cls: type[Message], *, is_entry: bool = False) -> None:
         raise SchemaError(f"{cls.__name__}: the fields {fields} are not the declared {parts}, in that order")
     if not isinstance(cls.ANSWER, int):
         raise SchemaError(f"{cls.__name__}: ANSWER must be the TYPE of the response, not {cls.ANSWER!r}")
+    if cls.OPENS_STREAM and cls.ANSWER >= 0:
+        raise SchemaError(f"{cls.__name__}: a message that opens a stream has no ANSWER; its handler sends on the stream")
     announced = [part.of for part in cls.PARTS if isinstance(part, kinds.Length | kinds.Count)]
     needed = [part.name for part in cls.PARTS if isinstance(part, kinds.Blob | kinds.Text | kinds.Entries)]
     if sorted(announced) != sorted(needed):

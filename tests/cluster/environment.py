@@ -28,9 +28,9 @@ if TYPE_CHECKING:
 
     from hypercache.changes.dispatcher import Changes
     from hypercache.cluster.control.data_plane import DataPlane
-    from hypercache.cluster.links.dialer import Dialer
     from hypercache.cluster.nodes.members import NodeFacts
     from hypercache.config import Settings
+    from hypercache.net.dialer import Dialer
     from hypercache.raft_stores.machine import ClusterMachine
     from hypercache.store import Keyspace
     from tests.cluster.nodes import Peer

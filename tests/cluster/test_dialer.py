@@ -13,7 +13,7 @@ from twisted.internet.testing import MemoryReactorClock
 from twisted.python.failure import Failure
 from zope.interface import alsoProvides
 
-from hypercache.cluster.links.dialer import Dialer
+from hypercache.net.dialer import Dialer
 from tests.net.peers.stubs import peer_factory
 
 

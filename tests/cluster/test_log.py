@@ -12,8 +12,8 @@ from twisted.internet.error import ConnectionRefusedError as RefusedError
 from twisted.internet.task import Clock
 from twisted.logger import LogLevel, capturedLogs, formatEvent
 
-from hypercache.cluster.links.dialer import DUPLICATE_LINK, Reconnector
 from hypercache.errors import PassingError, PeerAbsentError
+from hypercache.net.dialer import DUPLICATE_LINK, Reconnector
 from tests.cluster.network import Endpoint
 
 if TYPE_CHECKING:

@@ -10,8 +10,8 @@ import pytest
 import xxhash
 from twisted.internet.defer import ensureDeferred
 
-from hypercache.cluster.links.dialer import Reconnector
 from hypercache.limits import HEARTBEAT_INTERVAL_SECONDS, LINK_SILENCE_SECONDS, VNODES_COUNT
+from hypercache.net.dialer import Reconnector
 from hypercache.net.peers.shutdown import GracefulShutdown
 from hypercache.wire import ErrorCode, Status
 from hypercache.wire.messages import HashRingUpdate, Heartbeat, Hello, NodeJoinRequest, NodeJoinResponse, RingNode

@@ -12,7 +12,7 @@ from hypercache.cli import main
 from hypercache.config import Settings, as_toml, load_settings, setting_names
 from hypercache.errors import ConfigurationError
 from hypercache.net.endpoints import endpoint_string, is_loopback
-from hypercache.roles.settings.exposure import check_exposure
+from hypercache.net.exposure import check_exposure
 from hypercache.tap import NodeOptions
 
 EXAMPLE = Path(__file__).parents[2] / "etc" / "node.toml"

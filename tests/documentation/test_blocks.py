@@ -21,6 +21,8 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 BLOCKS = [block for page in pages() for block in blocks_of(page)]
+NAMED = re.compile(r"^`\S+`:\n\n\Z", re.MULTILINE)
+"""Named blocks are files of the example plug-ins, which have their own tests."""
 INDENTED = re.compile(r"\n\n( {4,})(?![-*\d]).*")
 
 
@@ -30,7 +32,7 @@ def blocks_in(language: str) -> list[Block]:
 
 def test_every_page_is_in_the_index_and_every_block_has_its_language() -> None:
     assert set(pages()) == {ROOT / "README.md", *(ROOT / "docs").rglob("*.md")}
-    assert {block.language for block in BLOCKS} <= {"console", "json", "mermaid", "python", "text", "toml", "yaml"}
+    assert {block.language for block in BLOCKS} <= {"console", "diff", "json", "mermaid", "python", "text", "toml", "yaml"}
     assert [(page.name, found[0]) for page in pages() for found in INDENTED.finditer(prose_of(page))] == []
 
 
@@ -46,7 +48,7 @@ def test_json_blocks_parse() -> None:
 
 def is_program(block: Block) -> bool:
     """Return True if a block runs a reactor, and so needs its own process."""
-    return "\nreact(" in block.text
+    return "\nreact(" in block.text and not NAMED.search(block.before)
 
 
 @pytest.mark.slow
@@ -91,9 +93,7 @@ def test_a_node_answers_with_the_plugin_of_the_readme(tmp_path: Path) -> None:
 
 @pytest.mark.medium
 def test_examples_in_python_run() -> None:
-    # Named blocks are files of the example plug-in, which has its own tests.
-    named = re.compile(r"^`\S+`:\n\n\Z", re.MULTILINE)
-    examples = [block for block in blocks_in("python") if not (is_program(block) or named.search(block.before))]
+    examples = [block for block in blocks_in("python") if not (is_program(block) or NAMED.search(block.before))]
     assert len(examples) > 3
     program = "".join(f"exec(compile({block.text!r}, {block.place!r}, 'exec'), {{'__name__': 'example'}})\n" for block in examples)
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)

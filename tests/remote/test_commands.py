@@ -8,8 +8,8 @@ import pytest
 from msgspec.structs import replace
 
 from hypercache.errors import TransferError
+from hypercache.framework.link_context import LinkContext
 from hypercache.remote._limits import REMOTE_SILENCE_SECONDS
-from hypercache.roles.link_context import LinkContext
 from hypercache.transfer.loader import check_fatal
 from tests.harness.regions import LISTEN, Region, regions
 from tests.remote.pairs import LIBRARY, ask, catch_up, fields, in_store, pair, remote, status, wait_for

@@ -13,7 +13,7 @@ from hypercache.config import load_settings
 from hypercache.errors import ConfigurationError
 from hypercache.net.auth.handshake import CertificateIdentity
 from hypercache.net.auth.issuing import Authority, make_authority
-from hypercache.roles.settings.exposure import check_exposure, enforce_exposure
+from hypercache.net.exposure import check_exposure, enforce_exposure
 
 if TYPE_CHECKING:
     from pathlib import Path

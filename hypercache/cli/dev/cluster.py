@@ -36,6 +36,7 @@ _SECTIONS: Final = {
 _CLUSTER_ID: Final = 1
 _STANDBY_CLUSTER_ID: Final = 2
 _FIRST_IDS: Final = {"node": 0, "proxy": 100, "storage": 200, "standby": 300}
+_PROGRAM_ID: Final = 400
 _HIGHEST_PORT: Final = 65535
 _PORT_ATTEMPTS_COUNT: Final = 20
 _WORKER_PORTS: Final = range(20000, 32000)
@@ -74,6 +75,14 @@ class Member:
     def output(self) -> str:
         """Return the log of the current process."""
         return self.log.read_bytes()[self._log_start :].decode(errors="replace")
+
+    def is_ready(self) -> bool:
+        """Return whether the process serves. Raises ConfigurationError if it has exited."""
+        if not self.is_running:
+            lines = self.output().strip().split("\n")
+            reason = next((each for each in lines if "#critical] " in each), lines[-1])
+            raise ConfigurationError(f"{self.name} did not start: {reason}")
+        return " ready: " in self.output()
 
     def start(self, environment: Mapping[str, str] | None = None) -> None:
         """Start the process. It does not receive the terminal's Ctrl-C, and on Linux it stops if this process is killed.
@@ -174,12 +183,7 @@ class LocalCluster:
 
     def is_ready(self) -> bool:
         """Return whether all members serve. Raises ConfigurationError if one has exited."""
-        for member in self.members:
-            if not member.is_running:
-                lines = member.output().strip().split("\n")
-                reason = next((each for each in lines if "#critical] " in each), lines[-1])
-                raise ConfigurationError(f"{member.name} did not start: {reason}")
-        return all(" ready: " in member.output() for member in self.members)
+        return all([member.is_ready() for member in self.members])  # noqa: C419 - each member may raise
 
     def stop(self) -> None:
         """Stop the proxies, then the nodes, then the storage nodes, which receive the nodes' last writes."""
@@ -203,6 +207,13 @@ class LocalCluster:
             Server(f"{HOST}:{each.ports['resp']}", ca, password=self._password) for each in self.members if "resp" in each.ports
         ]
 
+    def program_settings(self) -> dict[str, Any]:
+        """Return the TLS settings with which `hypercache.connect` reaches the cluster ports."""
+        if self.ca is None:
+            return {}
+        files = {f"cluster_tls.{key}": path for key, path in _tls_files(self.ca, f"program-{self.id}").items()}
+        return files | {"cluster.id": self.id, "node.id": _PROGRAM_ID, "security.auth": "mtls"}
+
     def redis_cli(self) -> str:
         """Return the command that connects to the first node."""
         tls = f" --tls --cacert {shlex.quote(str(self.ca))}" if self.ca else ""
@@ -210,19 +221,29 @@ class LocalCluster:
 
 
 def secure_ports(ca: Path, clusters: Sequence[LocalCluster], sections: Sequence[str]) -> None:
-    """Create a CA and a certificate for each member, and enable TLS on those of its ports that ``sections`` names."""
+    """Create a CA and a certificate for each member and for a program. Enable TLS on the ports that ``sections`` names."""
     ca.parent.mkdir(mode=0o700, exist_ok=True)
     issued = make_authority("HyperCache development CA", time.time())
     ca.write_bytes(issued.certificate)
+
+    def issue(name: str, identity: CertificateIdentity) -> dict[str, Path]:
+        own, files = Authority(issued).issue_node(identity, time.time(), hosts=LOCAL_HOSTS), _tls_files(ca, name)
+        files["certificate"].write_bytes(own.certificate)
+        files["key"].touch(0o600)
+        files["key"].write_bytes(own.key)
+        return files
+
     for cluster in clusters:
+        if "cluster" in sections:
+            issue(f"program-{cluster.id}", CertificateIdentity(cluster.id, _PROGRAM_ID))
         for member in cluster.members:
-            own = Authority(issued).issue_node(CertificateIdentity(cluster.id, member.node_id), time.time(), hosts=LOCAL_HOSTS)
-            files = {"certificate": ca.with_name(f"{member.name}.pem"), "key": ca.with_name(f"{member.name}.key"), "ca": ca}
-            files["certificate"].write_bytes(own.certificate)
-            files["key"].touch(0o600)
-            files["key"].write_bytes(own.key)
+            files = issue(member.name, CertificateIdentity(cluster.id, member.node_id))
             secured = [each for each in sections if each in member.ports]
             member.arguments += [f"--set={section}_tls.{key}={path}" for section in secured for key, path in files.items()]
+
+
+def _tls_files(ca: Path, name: str) -> dict[str, Path]:
+    return {"certificate": ca.with_name(f"{name}.pem"), "key": ca.with_name(f"{name}.key"), "ca": ca}
 
 
 def _choose_ports(

@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
-import json
 import os
 import shutil
 import socket
 import ssl
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.cli.dev.cluster import HOST, LocalCluster
 from hypercache.config import given_settings, read_settings
+from hypercache.config.toml import as_toml_value
 from hypercache.errors import ConfigurationError
 from hypercache.transfer.connection import CommandParser, ReplyError, pack
 
@@ -31,6 +33,7 @@ _START_ATTEMPTS_COUNT: Final = 3
 _FAILOVER_VOTERS_COUNT: Final = 3
 
 _RESERVED: Final = ("resp.listen", "resp_cluster.listen", "cluster.listen", "node.data_dir", "node.id")
+_SHARED_WITH_PROGRAMS: Final = ("security.", "compression.", "cluster_tls.", "cluster.id", "cluster.max_frame")
 _CLEAR_CLUSTER: Final = ("FLUSHALL", "SCRIPT FLUSH", "FUNCTION FLUSH")
 _CLEAR_NODE: Final = ("SLOWLOG RESET", "ACL LOG RESET", "CONFIG RESETSTAT")
 _LIST_NODE: Final = ("CONFIG GET *", "ACL LIST", "HYPERCACHE.STORE LIST")
@@ -46,10 +49,7 @@ def as_overrides(settings: Mapping[str, Any]) -> tuple[str, ...]:
         raise ConfigurationError("; ".join(faults))
     if reserved := [name for name in _RESERVED if name in settings]:
         raise ConfigurationError(f"{reserved[0]} cannot be set, because the fixture chooses it")
-    texts = {
-        name: json.dumps(value, ensure_ascii=False, default=str) if isinstance(value, list | tuple) else value
-        for name, value in settings.items()
-    }
+    texts = {name: as_toml_value(value) if isinstance(value, list | tuple | dict) else value for name, value in settings.items()}
     return tuple(f"{name}={text}" for name, text in sorted(texts.items()))
 
 
@@ -93,18 +93,23 @@ class _Session:
 class ReusableCluster:
     """Cache nodes that keep their ports and certificates, also when their processes are replaced.
 
-    The nodes inherit the settings in the environment, and ``overrides`` take precedence.
+    The nodes inherit the settings in the environment, and ``overrides`` take precedence. ``plugins`` has a directory for
+    each node's ``PYTHONPATH``, or None.
 
     Attributes:
         local: the members and their CA.
         password: the default user's password, or an empty string.
     """
 
-    def __init__(self, directory: Path, count: int, overrides: Sequence[str], *, tls: bool) -> None:
+    def __init__(
+        self, directory: Path, count: int, overrides: Sequence[str], *, tls: bool, plugins: Sequence[Path | None] = ()
+    ) -> None:
         self._directory = directory
         self._count = count
         self._tls = tls
-        self._overrides = ["admin.listen=off", *(["cluster.listen=off"] if count == 1 else []), *overrides]
+        self._overrides = overrides
+        self._plugins = list(plugins) or [None] * count
+        self._restarter = ThreadPoolExecutor(1)  # a node stops with the thread that has started it, and this one stays
         self._has_started = False
         self._new_state: list[Any] | None = None  # None: not running, or the settings do not allow a reset
         self._new_sharding: dict[str, dict[bytes, Any]] = {}
@@ -129,6 +134,26 @@ class ReusableCluster:
         for member in self.local.members:
             member.wait(deadline=0)
             shutil.rmtree(member.data, ignore_errors=True)
+
+    def restart(self, index: int, plugins: Path | None = None) -> None:
+        """Stop a node gracefully, start it on its data, and wait until it is in sync. The next `reset` replaces all processes."""
+        member, self._new_state = self.local.members[index], None
+        member.terminate()
+        member.wait(time.monotonic() + _START_SECONDS)
+        self._restarter.submit(member.start, _environment(plugins or self._plugins[index])).result()
+        deadline = time.monotonic() + _START_SECONDS
+        while not member.is_ready():
+            self._pause(deadline)
+        with suppress(OSError), closing(self._connect(member.ports["resp"], _START_SECONDS)) as session:
+            while not any(each[b"name"] == member.name.encode() and _is_in_sync(each) for each in _members(session)):
+                self._pause(deadline)
+
+    def program_settings(self) -> dict[str, Any]:
+        """Return the settings with which `hypercache.connect` reaches the nodes."""
+        given = read_settings(None, self._overrides, environment=os.environ)
+        shared = {name: attrgetter(name)(given.settings) for name in given.origins if name.startswith(_SHARED_WITH_PROGRAMS)}
+        of_plugins = {f"plugins.{name}": value for name, value in given.settings.plugins.sections if "." in name}
+        return self.local.program_settings() | shared | of_plugins
 
     def _with_new_ports(self) -> LocalCluster:
         return LocalCluster(self._directory, {"node": self._count, "storage": 0}, 0, self._overrides, tls=self._tls)
@@ -156,8 +181,8 @@ class ReusableCluster:
             self._new_state = self._clear(_START_SECONDS)
 
     def _start_processes(self) -> None:
-        for member in self.local.members:
-            member.start(os.environ)
+        for member, plugins in zip(self.local.members, self._plugins, strict=True):
+            member.start(_environment(plugins))
         deadline = time.monotonic() + _START_SECONDS
         while not self.local.is_ready():
             self._pause(deadline)
@@ -168,7 +193,7 @@ class ReusableCluster:
         deadline = time.monotonic() + _START_SECONDS
         while True:
             members = _members(session)
-            in_sync = sum(each[b"state"] == b"up" and each[b"level"] for each in members)
+            in_sync = sum(map(_is_in_sync, members))
             if in_sync == self._count and sum(each[b"role"] in (b"leader", b"voter") for each in members) >= voters:
                 return
             self._pause(deadline)
@@ -202,6 +227,12 @@ class ReusableCluster:
         return [_sharding(session, list(self._new_sharding)), members]
 
 
+def _environment(plugins: Path | None) -> Mapping[str, str]:
+    if plugins is None:
+        return os.environ
+    return {**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, (str(plugins), os.environ.get("PYTHONPATH"))))}
+
+
 def _disconnect_active_clients(session: _Session) -> None:
     """Close the connections that could take or observe the next test's data.
 
@@ -213,6 +244,10 @@ def _disconnect_active_clients(session: _Session) -> None:
     active = [client["id"] for client in clients if _ACTIVE_FLAGS & set(client["flags"])]
     session.ask(*(f"CLIENT UNBLOCK {each}" for each in active))
     session.ask(*(f"CLIENT KILL ID {each}" for each in active))
+
+
+def _is_in_sync(member: Mapping[bytes, Any]) -> bool:
+    return bool(member[b"state"] == b"up" and member[b"level"])
 
 
 def _members(session: _Session) -> list[dict[bytes, Any]]:

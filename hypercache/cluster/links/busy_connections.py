@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 
     from twisted.internet.interfaces import IReactorTime
 
-    from hypercache.cluster.links.dialer import Dialer
+    from hypercache.net.dialer import Dialer
     from hypercache.net.peers.factory import PeerContext, PeerLink
 
 _log = Logger()

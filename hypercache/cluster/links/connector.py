@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 from twisted.logger import Logger
 
-from hypercache.cluster.links.dialer import Dialer, Reconnector
 from hypercache.cluster.nodes.duplicate_nodes import handle_duplicate_response
 from hypercache.errors import LinkLostError, PassingError, PeerAbsentError
 from hypercache.limits import JOIN_TIMEOUT_SECONDS
 from hypercache.net.addresses import format_address, parse_address
+from hypercache.net.dialer import Dialer, Reconnector
 from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.wire import ErrorCode, NodeType, Status
 from hypercache.wire.messages import NodeJoinRequest, NodeJoinResponse

@@ -30,9 +30,9 @@ if TYPE_CHECKING:
 
     from twisted.internet.interfaces import IReactorTime
 
-    from hypercache.cluster.links.dialer import Dialer
     from hypercache.cluster.nodes.membership import Membership
     from hypercache.config import ClusterSettings
+    from hypercache.net.dialer import Dialer
     from hypercache.net.peers.factory import PeerLink
     from hypercache.wire.messages import Hello, HelloReply
 

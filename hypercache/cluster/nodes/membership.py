@@ -16,7 +16,6 @@ from twisted.logger import Logger
 
 from hypercache.cluster._limits import INCUMBENT_SILENCE_SECONDS
 from hypercache.cluster.links.connector import Connector, build_join_request
-from hypercache.cluster.links.dialer import DUPLICATE_LINK
 from hypercache.cluster.nodes.duplicate_nodes import are_duplicates, probe_incumbent, reject_own_id
 from hypercache.cluster.nodes.history import History
 from hypercache.cluster.nodes.members import Member, MembershipAuthority, NodeFacts, announcement_of, hello_clock, node_hash
@@ -26,6 +25,7 @@ from hypercache.errors import ConfigurationError
 from hypercache.limits import AUTH_FAILURE_DELAY_SECONDS, MAX_NODES_COUNT, VNODES_COUNT
 from hypercache.listeners import Listeners
 from hypercache.net.addresses import ANYWHERE, format_address, parse_address
+from hypercache.net.dialer import DUPLICATE_LINK
 from hypercache.net.peers.handshake import supports_our_version
 from hypercache.net.peers.shutdown import SHUTTING_DOWN
 from hypercache.releases import describe_level
@@ -48,8 +48,8 @@ if TYPE_CHECKING:
 
     from twisted.internet.interfaces import IReactorTime
 
-    from hypercache.cluster.links.dialer import Dialer
     from hypercache.cluster.nodes.members import LinkWatcher
+    from hypercache.net.dialer import Dialer
     from hypercache.net.peers.factory import PeerLink
     from hypercache.persistence.identity import Identity
 
@@ -234,8 +234,12 @@ class Membership:
 
     def settle(self, link: PeerLink) -> str | None:
         """Decide whether to keep an authenticated link; return the reason to drop it, or None."""
-        if link.negotiation is not None and link.negotiation.greeting is not None:
-            self.greeted(link, link.negotiation.greeting)
+        greeting = None if link.negotiation is None else link.negotiation.greeting
+        if greeting is not None:
+            if greeting.is_program and not link.dialled:
+                # Its ids are those of its certificate, which may be a node's. It is no duplicate, and no other cluster.
+                return None
+            self.greeted(link, greeting)
         expected = link.expected_peer
         if expected is not None:
             self._connector.identified(expected.address, link.node_id)

@@ -1,9 +1,10 @@
-"""The built-in frame layers: signing, compression and rate limiting."""
+"""The built-in frame layers: signing, compression, rate limiting and the log of frames."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from hypercache.net.layers._frame_log import FrameLogFactory
 from hypercache.net.layers.compression import CompressionFactory
 from hypercache.net.layers.rate import RateFactory
 from hypercache.net.layers.signing import SigningFactory
@@ -20,7 +21,7 @@ def built_in_layers(settings: Settings, *, schema: Schema, count_limited: Callab
     """Return the factories of the configured layers, lowest first. Signing is always included.
 
     ``schema`` includes plug-in messages. ``count_limited`` is called with the number of frames that the rate limit delayed or
-    rejected. Raises ConfigurationError, naming the entry, for an invalid rate or cost.
+    rejected. Raises ConfigurationError, naming the entry, for an invalid rate, cost or message name.
     """
     layers: list[Any] = [SigningFactory()]
     compression, rate = settings.compression, settings.rate
@@ -31,4 +32,6 @@ def built_in_layers(settings: Settings, *, schema: Schema, count_limited: Callab
         layers.append(
             RateFactory(rate.per_second, burst=rate.burst, policy=rate.policy, costs=rate.costs, schema=schema, count=count_limited)
         )
+    if settings.log.frames:
+        layers.append(FrameLogFactory(settings.log.frames, schema))
     return layers

@@ -47,6 +47,7 @@ class LayerPipeline:
             resume=link.resume_reading,
             is_member=lambda: link.member,
             fail=link.layers_failed,
+            address=link.address,
         )
         layers = []
         for layer_factory in link.factory.layers:

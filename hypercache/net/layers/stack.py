@@ -59,6 +59,7 @@ class LinkView(msgspec.Struct, frozen=True):
         resume: undoes one ``pause``.
         is_member: returns whether the peer is a cluster member, which may change while the link is open.
         fail: closes the link. A layer that passes frames up from a timer calls it with any resulting WireError.
+        address: the peer's address.
     """
 
     dialled: bool
@@ -72,6 +73,7 @@ class LinkView(msgspec.Struct, frozen=True):
     resume: Callable[[], None]
     is_member: Callable[[], bool] = _always_member
     fail: Callable[[WireError], None] = _reraise
+    address: str = "?"
 
 
 @implementer(IFrameLayer)

@@ -10,7 +10,9 @@ from hypercache.wire.extension import PLAIN_HEAD
 from hypercache.wire.messages import Declaration
 
 if TYPE_CHECKING:
-    from hypercache.net.peers.sender import SendingLink
+    from collections.abc import Iterable
+
+    from hypercache.net.peers.protocol import PeerLink
     from hypercache.wire import Extension, Message
 
 
@@ -23,7 +25,7 @@ class PeerDeclarations:
 
     __slots__ = ("_link", "_owners", "_schema", "conflicts")
 
-    def __init__(self, link: SendingLink) -> None:
+    def __init__(self, link: PeerLink) -> None:
         self._link = link
         self._schema = link.factory.router.schema
         self._owners: dict[int, str] = {}
@@ -47,6 +49,11 @@ class PeerDeclarations:
         if reason:
             text = self.conflicts[message_type] = self.explain(message_type, reason)
             self._link.factory.reports.warn("{address}: {text}", address=self._link.address, text=text)
+        self._link.factory.introduced(self._link)
+
+    def may_know(self, messages: Iterable[type[Message]]) -> bool:
+        """Return whether the peer has declared one of these types, or is of a release that declares none."""
+        return not self._link.peer_has_lanes or any(cls.TYPE in self._owners for cls in messages)
 
     def refusal(self, message: Message, extension: Extension) -> str:
         """Return why a message must not be handled; empty if it may. A request is refused if its response would be."""

@@ -24,6 +24,7 @@ from hypercache.net.peers.lifecycle import LinkState
 from hypercache.net.peers.protocol_errors import FRAME_ERRORS, FrameError, unknown_type
 from hypercache.net.peers.responder import Responder
 from hypercache.net.streams._preparation import PreparedMessages
+from hypercache.net.streams.stream import REFUSED
 from hypercache.wire import ErrorCode, events
 from hypercache.wire.extension import TraceLoopError
 from hypercache.wire.header import BASE_VERSION, CUSTOM_TYPES, EXTENDED_VERSION
@@ -93,7 +94,8 @@ class Dispatcher:
                 frame_error = error(event)
                 self.responder.refuse(frame_error, event.extension if kind is events.UnknownType else None)
                 if frame_error.stream:
-                    link.streams.skipped(frame_error.stream, frame_error.size, is_reported=frame_error.exchange is not None)
+                    is_reported = frame_error.exchange is not None
+                    link.streams.skipped(frame_error.stream, frame_error.size, is_reported=is_reported, reason=frame_error.text)
             elif kind is events.Undecodable:
                 self._refuse_undecodable(event)
             elif kind is events.Garbage:
@@ -134,7 +136,7 @@ class Dispatcher:
         if extension.reply and extension.exchange is not None:
             link.exchanges.refuse(extension.exchange, RefusedError(error.code, text))
         elif extension.stream:
-            link.streams.skipped(extension.stream, event.size, is_reported=extension.exchange is not None)
+            link.streams.skipped(extension.stream, event.size, is_reported=extension.exchange is not None, reason=text)
 
     # Frame layers
 
@@ -366,6 +368,8 @@ class Dispatcher:
                 continue
             if stream is not None:
                 stream.consumed(event.size)
+                if handler is None and cls.OPENS_STREAM:
+                    stream.reset(REFUSED, f"there is no handler for {cls.__name__}")
         self._link.meters.meter(cls.TYPE).handled(index - start, time.perf_counter() - started, deferred)
         return index
 

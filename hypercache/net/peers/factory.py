@@ -8,6 +8,7 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
+from twisted.internet.defer import Deferred, DeferredList
 from twisted.internet.protocol import Factory
 from twisted.logger import Logger
 
@@ -21,6 +22,7 @@ from hypercache.limits import (
     REQUEST_TIMEOUT_SECONDS,
     STREAMS_MAX_COUNT,
 )
+from hypercache.listeners import Listeners
 from hypercache.net.log_limiter import LogLimiter
 from hypercache.net.peers.context import PeerContext
 from hypercache.net.peers.lifecycle import LinkState
@@ -42,7 +44,7 @@ if TYPE_CHECKING:
     from hypercache.net.peers.handler_registry import Router
     from hypercache.net.peers.handshake import HandshakePolicy
     from hypercache.net.streams._preparation import Prepare
-    from hypercache.net.tracing import Tracer
+    from hypercache.net.tracing._link_tracer import LinkTracer
     from hypercache.wire import Message
 
 __all__ = ["LinkSettings", "PeerContext", "PeerFactory", "PeerLink", "ReceiveBudget"]
@@ -85,6 +87,7 @@ class PeerFactory(Factory):
         non_member_message_bytes: the largest fragmented message that a non-member may send; 0 if it may not fragment.
         reports: rate-limited log for errors that any peer can trigger.
         links: the open links, oldest first.
+        introduced: called with a link after its handshake, and after each of the peer's declarations.
         before_responses: called when a read has been fully dispatched, before its responses are written.
         after_read: called after each read, before its responses are written.
         prepare: returns a member's reassembled message as it is handled, and the steps that must run first, if any.
@@ -106,7 +109,7 @@ class PeerFactory(Factory):
         wall: Callable[[], float] = time.time,
         budget: ReceiveBudget | None = None,
         layers: Iterable[Any] = (),
-        tracer: Tracer | None = None,
+        tracer: LinkTracer | None = None,
         before_responses: Callable[[], None] | None = None,
         after_read: Callable[[], None] | None = None,
         prepare: Prepare | None = None,
@@ -127,6 +130,7 @@ class PeerFactory(Factory):
         self.non_member_message_bytes = 0
         self.reports = LogLimiter(_log, clock, "peer errors")
         self.links: dict[PeerLink, None] = {}
+        self.introduced: Listeners[[PeerLink]] = Listeners()
         self.before_responses = before_responses or _nothing
         self.after_read = after_read or _nothing
         self.prepare = prepare
@@ -194,6 +198,14 @@ class PeerFactory(Factory):
     def _drop(self, link: PeerLink, reason: str) -> None:
         self.metrics.handshakes_dropped += 1
         link.cut(reason)
+
+    def retire(self, links: Iterable[PeerLink], reason: str) -> Deferred[Any]:
+        """Close links gracefully. The Deferred fires when the last one is closed."""
+        links = list(links)
+        lost = [link.when_lost() for link in links]
+        for link in links:
+            link.retire(reason)
+        return DeferredList(lost)
 
     def renew(self, link: PeerLink) -> None:
         """Notify the handshake policy that a link's credentials expire soon."""

@@ -13,7 +13,6 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from hypercache.changes.apply import DONE
 from hypercache.core import COMPILED
 from hypercache.limits import HEADER_BYTES, PENDING_ANSWERS_MAX_COUNT
 from hypercache.net.peers.lifecycle import LinkState
@@ -21,7 +20,7 @@ from hypercache.net.peers.pending_requests import RequestBatch, report_sink
 from hypercache.net.reactor.direct_send import event_loop_of
 from hypercache.net.tls.transport import direct_socket
 from hypercache.wire import Extension
-from hypercache.wire.messages import CommandReply
+from hypercache.wire.messages import DONE, CommandReply
 
 if TYPE_CHECKING:
     from hypercache.net.peers.protocol import PeerLink

@@ -1,21 +1,23 @@
-"""Adapter for message handlers written by users: those of plug-ins, and those given to `hypercache.listen`."""
+"""Adapters for message handlers written by users: those of plug-ins, and those given to `hypercache.listen`."""
 
 from __future__ import annotations
 
-import inspect
+from contextlib import suppress
+from inspect import isasyncgen, isawaitable
+from types import CoroutineType
 from typing import TYPE_CHECKING, Any
 
-from twisted.internet.defer import Deferred, ensureDeferred
+from twisted.internet.defer import CancelledError, Deferred, ensureDeferred
+from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from hypercache.errors import HandlerError
+from hypercache.errors import HandlerError, RequestError
 from hypercache.interfaces import IMessageHandler
 from hypercache.net.peers.handler_errors import response_for
+from hypercache.net.streams.message_stream import MessageStream
 
 if TYPE_CHECKING:
     from collections.abc import Callable
-
-    from twisted.python.failure import Failure
 
     from hypercache.net.peers.factory import PeerContext
     from hypercache.wire import Message
@@ -39,7 +41,7 @@ class FunctionHandler:
             response = self._handle(context, message)
         except HandlerError as error:
             return response_for(error, message, extended=context.link.extended)
-        if inspect.iscoroutine(response):
+        if type(response) is CoroutineType:
             response = ensureDeferred(response)
         elif not isinstance(response, Deferred):
             return response
@@ -48,6 +50,58 @@ class FunctionHandler:
             response.chainDeferred(plain)
             response = plain
         return response.addErrback(_respond_with_error, context, message)
+
+
+@implementer(IMessageHandler)
+class StreamHandler:
+    """Handles a message that opens a stream, with a function of the `MessageStream` and that message.
+
+    The stream ends when the function returns. If the caller aborts it first, the function is cancelled.
+    """
+
+    def __init__(self, message_type: int, handle: Callable[[Any, Any], Any], *, requires_auth: bool = True) -> None:
+        self.message_type = message_type
+        self.requires_auth = requires_auth
+        self._handle = handle
+
+    def handle(self, context: PeerContext, message: Message) -> Message | None:
+        """Start the function."""
+        if context.stream is None:
+            return response_for(
+                HandlerError(f"{type(message).__name__} must open a stream"), message, extended=context.link.extended
+            )
+        stream = MessageStream(context.link, context.stream, message, on_abort=lambda: running.cancel())
+        running: Deferred[None] = ensureDeferred(self._serve(stream, context, message))
+        return None
+
+    async def _serve(self, stream: MessageStream, context: PeerContext, message: Message) -> None:
+        error: Message | None = None
+        try:
+            await self._call(stream, message)
+        except HandlerError as raised:
+            error = response_for(raised, message, extended=True)
+        except (Exception, SystemExit) as raised:  # noqa: BLE001 - a handler bug must not close the link; the peer gets an error
+            assert context.stream is not None
+            if not (context.stream.given_up and isinstance(raised, RequestError | CancelledError)):
+                error = context.link.responder.internal_error(message.TYPE, Failure(), context.extension)
+        stream.discard_input()
+        if error is not None:
+            with suppress(RequestError):
+                await stream.send(error)
+        stream.finish()
+
+    async def _call(self, stream: MessageStream, message: Message) -> None:
+        result = self._handle(stream, message)
+        if isawaitable(result):
+            result = await result
+        if result is not None:
+            mistake = "yield" if isasyncgen(result) else "return"
+            raise TypeError(f"the handler of {type(message).__name__} must use `await stream.send`, and not {mistake} messages")
+
+
+def handler_of(cls: type[Message], handle: Callable[[Any, Any], Any], *, requires_auth: bool = True) -> Any:
+    """Return the `IMessageHandler` that calls a user's function for a class of messages."""
+    return (StreamHandler if cls.OPENS_STREAM else FunctionHandler)(cls.TYPE, handle, requires_auth=requires_auth)
 
 
 def _respond_with_error(failure: Failure, context: PeerContext, message: Message) -> Message | Failure:

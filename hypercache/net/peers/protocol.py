@@ -90,6 +90,7 @@ class PeerLink(SendingLink):
         busy_until: reactor time until which requests and incomplete messages do not time out, because one side has been busy.
         layering: the pipeline of frame layers.
         shutdown: the graceful shutdown of the link.
+        responder: sends the responses.
         reassembler: reassembles fragmented messages.
         declarations: the peer's versions of the custom messages.
         sealer, unsealer: sign each write, and verify received bytes before they are decoded; None without seals.
@@ -137,6 +138,7 @@ class PeerLink(SendingLink):
         self.reassembler = Reassembler(self)
         self.declarations = PeerDeclarations(self)
         self._dispatcher = Dispatcher(self)
+        self.responder = self._dispatcher.responder
         # The compiled receive path, which sees frames first; None without the compiled core.
         self._fast_path: FastPath | None = None
         self.sealer: Sealer | None = None
@@ -255,9 +257,10 @@ class PeerLink(SendingLink):
             self.declarations.announce()
         self._enable_fast_path()
         self.machine.trust()
+        self.factory.introduced(self)
 
     def _enable_fast_path(self) -> None:
-        self._fast_path = fast_path_for(self, self._dispatcher.responder)
+        self._fast_path = fast_path_for(self, self.responder)
         if self._fast_path is not None and self.extended:
             self.conn = self._fast_path.conn
 

@@ -16,7 +16,9 @@ from hypercache.net.peers.lifecycle import LinkState
 from hypercache.net.peers.pending_requests import PendingRequests, Sink, sink_of
 from hypercache.net.peers.value_references import RetainedCommands
 from hypercache.net.peers.write_queue import WriteQueue
+from hypercache.net.streams._limits import CUSTOM_STREAMS_SHARE
 from hypercache.net.streams.fragments import Fragmenter, fragment_bytes, transfer_seconds
+from hypercache.net.streams.message_stream import MessageStream
 from hypercache.net.streams.multiplexer import Stream, Streams
 from hypercache.wire import Capability, Extension
 from hypercache.wire.extension import PLAIN_HEAD, encode_extension, request_head
@@ -29,6 +31,7 @@ if TYPE_CHECKING:
 
     from hypercache.net.peers.factory import PeerFactory
     from hypercache.wire import Message
+    from hypercache.wire.extension import Trace
 
 URGENT_TYPES: Final = frozenset(
     (*range(0x10, 0x14), *range(0x15, 0x19), 0x1B, 0x1C, Heartbeat.TYPE, HeartbeatResponse.TYPE, Busy.TYPE)
@@ -106,8 +109,10 @@ class SendingLink(Protocol):
             BusyError: too much is waiting to be sent.
             SchemaError: the message has no type.
         """
-        _check_type(message)
+        _check_plain(message)
         if self.extended:
+            if extension is None and (trace := self._begin_trace(message)) is not None:
+                extension = Extension(trace=trace)
             body = message.encode_body()
             payload = PLAIN_HEAD + body if extension is None else encode_extension(extension, body)
             self.check_size(message.TYPE, len(payload))
@@ -195,8 +200,7 @@ class SendingLink(Protocol):
             SchemaError: the message has no type or no response type.
         """
         lane = self._lane_of_request(message)
-        is_counted = lane is not None and self.member and self.extended
-        self.check_can_request(lane if is_counted else None)
+        self.check_can_request(lane if self.member and self.extended else None)
         factory = self.factory
         number: int = factory.numbers.take(1)
         if timeout is None:
@@ -206,43 +210,55 @@ class SendingLink(Protocol):
             self.check_size(message.TYPE, len(frame) - HEADER_BYTES)
             self._expect(message.TYPE, number, message.ANSWER, sink, timeout)
             self.put(frame)
+            return number
+        if extension is None and factory.tracer is not None and (trace := self._begin_trace(message)) is not None:
+            trace, sink = factory.tracer.request(trace, self, message, sink)
+            extension = Extension(trace=trace)
+        if extension is None and stream is None:
+            head = request_head(number)
         else:
-            if extension is None and stream is None:
-                head = request_head(number)
-            else:
-                given = extension or Extension()
-                stream_id = stream.stream_id if stream is not None else 0
-                head = encode_extension(Extension(number, False, stream_id, given.stamp, given.trace, None, False, given.more), b"")
-            pieces = (head, *message.encode_pieces())
-            size = sum(map(len, pieces))
-            self.check_size(message.TYPE, size)
-            is_large = self.is_fragmented(message, size)
-            payload: Payload
-            if is_large:
-                timeout += transfer_seconds(self.departures.waiting_bytes + size)
-                payload = Pieces(*pieces, is_slow=True)
-            else:
-                payload = b"".join(pieces)
-            if lane is not None and lane.has_large:
-                timeout += transfer_seconds(lane.unsent_large_bytes)
-            if lane is not None and is_counted:
-                sink = partial(self._deliver_counted, lane, sink)
-            self._expect(message.TYPE, number, message.ANSWER, sink, timeout)
-            if lane is None and stream is None and not is_large:
-                self.put_frame(message.TYPE, payload)
-                return number
-            try:
-                self._put_on(stream, message.TYPE, payload)
-            except RequestError:
-                self.exchanges.forget(number)
-                raise
-            if lane is not None and is_counted:
-                self.lanes.count_pending(lane, 1)
+            given = extension or Extension()
+            stream_id = stream.stream_id if stream is not None else 0
+            head = encode_extension(Extension(number, False, stream_id, given.stamp, given.trace, None, False, given.more), b"")
+        self._send_request(message, number, head, sink, timeout, lane, stream)
         return number
+
+    def _send_request(
+        self, message: Message, number: int, head: bytes, sink: Sink, timeout: float, lane: Lane | None, stream: Stream | None
+    ) -> None:
+        """Send a request to an extended peer. ``head`` is its encoded extension."""
+        pieces = (head, *message.encode_pieces())
+        size = sum(map(len, pieces))
+        self.check_size(message.TYPE, size)
+        is_large = self.is_fragmented(message, size)
+        payload: Payload = Pieces(*pieces, is_slow=True) if is_large else b"".join(pieces)
+        if is_large:
+            timeout += transfer_seconds(self.departures.waiting_bytes + size)
+        if lane is not None and lane.has_large:
+            timeout += transfer_seconds(lane.unsent_large_bytes)
+        if lane is not None and self.member:
+            sink = partial(self._deliver_counted, lane, sink)
+        self._expect(message.TYPE, number, message.ANSWER, sink, timeout)
+        if lane is None and stream is None and not is_large:
+            self.put_frame(message.TYPE, payload)
+            return
+        try:
+            self._put_on(stream, message.TYPE, payload)
+        except RequestError:
+            self.exchanges.forget(number)
+            raise
+        if lane is not None and self.member:
+            self.lanes.count_pending(lane, 1)
+
+    def _begin_trace(self, message: Message) -> Trace | None:
+        """Return the trace context of a custom message; None if it is not traced."""
+        tracer = self.factory.tracer
+        trace = tracer.begin() if tracer is not None and message.TYPE in CUSTOM_TYPES else None
+        return trace if trace is not None and self.capabilities & Capability.TRACING else None
 
     def _lane_of_request(self, message: Message) -> Lane | None:
         """Return a request's lane; None if it needs none. Raises SchemaError if it has no type or no response type."""
-        _check_type(message)
+        _check_plain(message)
         if message.TYPE not in CUSTOM_TYPES:
             return None
         if message.ANSWER < 0:
@@ -316,8 +332,27 @@ class SendingLink(Protocol):
             self.factory.metrics.refused_requests += 1
             raise BusyError(f"{REQUESTS_MAX_COUNT} requests to {self.address} are not answered yet")
 
-    def open_stream(self) -> Stream:
-        """Open a stream for a bulk transfer that must not block other traffic.
+    def stream(self, message: Message) -> MessageStream:
+        """Open a stream to the handler of a message that has ``OPENS_STREAM``.
+
+        Raises:
+            LinkLostError: the link is closed, or the peer does not support streams.
+            BusyError: too many streams are open.
+            MessageTooLargeError: the message exceeds the peer's limit.
+            SchemaError: the message opens no stream.
+        """
+        if not message.OPENS_STREAM:
+            raise SchemaError(f"{type(message).__name__} cannot open a stream: declare OPENS_STREAM = True")
+        stream, trace = self.open_stream(CUSTOM_STREAMS_SHARE), self._begin_trace(message)
+        try:
+            self.send_on(stream, message, Extension(trace=trace))
+        except BaseException:
+            stream.reset()
+            raise
+        return MessageStream(self, stream, message)
+
+    def open_stream(self, share: float = 1.0) -> Stream:
+        """Open a stream for a bulk transfer that must not block other traffic. ``share`` is as for `Streams.open`.
 
         Raises:
             LinkLostError: the link is closed, or the peer does not support streams.
@@ -326,7 +361,7 @@ class SendingLink(Protocol):
         self.check_can_request()
         if not self.capabilities & Capability.MULTIPLEXING:
             raise LinkLostError(f"{self.address} knows no streams")
-        return self.streams.open()
+        return self.streams.open(share)
 
     def send_on(self, stream: Stream, message: Message, extension: Extension | None = None) -> None:
         """Send a message on a stream.
@@ -422,6 +457,13 @@ class SendingLink(Protocol):
         producers, self._producers = self._producers, []
         for producer in producers:
             producer.stopProducing()
+
+
+def _check_plain(message: Message) -> None:
+    """Like `_check_type`, for a request or a one-way message."""
+    _check_type(message)
+    if message.OPENS_STREAM:
+        raise SchemaError(f"{type(message).__name__} opens a stream: send it with link.stream")
 
 
 def _check_type(message: Message) -> None:

@@ -82,6 +82,7 @@ class GracefulShutdown:
         else:
             self._send_last(goodbye)
         self._link.machine.close()
+        self._link.streams.abort_endless(self._link.ending)
         self.check()
 
     @property

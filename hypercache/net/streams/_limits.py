@@ -7,6 +7,8 @@ from hypercache.limits import KIB, MIB, TRANSFER_MAX_BYTES
 STREAM_WINDOW_COUNT: Final = 100
 STREAM_WINDOW_BYTES: Final = 4 * MIB
 STREAM_OUTBOX_MAX_COUNT: Final = 100
+# The streams of plug-ins leave the rest of `cluster.streams_max` to replication and to fragmented messages.
+CUSTOM_STREAMS_SHARE: Final = 0.5
 STREAM_SHARE_BYTES: Final = 16 * KIB
 STREAMS_HELD_MAX_BYTES: Final = 256 * MIB
 # Fragmentation: concurrent transfers per link, and the memory of all incoming transfers.

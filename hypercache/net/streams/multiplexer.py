@@ -34,8 +34,7 @@ __all__ = ["CANCELLED", "FINISHED", "LOST", "OVERLOADED", "OVERRUN", "REFUSED", 
 _IDS: Final = 1 << 16
 _OPEN_MAX: Final = _IDS // 4
 """Half of one side's ids. An id is thus reused only after other streams were opened and closed after its last frame."""
-_REASON_MAX_CHARACTERS: Final = 63
-"""Fits the one-byte length field even if every character takes 4 bytes in UTF-8."""
+_REASON_MAX_BYTES: Final = 255
 
 _log = Logger()
 
@@ -102,8 +101,8 @@ class Streams:
         """Whether the first message of a stream has yet to be sent."""
         return any(stream.queued and not stream.known for stream in self._open.values())
 
-    def open(self) -> Stream:
-        """Open a stream.
+    def open(self, share: float = 1.0) -> Stream:
+        """Open a stream, if fewer than this share of the limit are open.
 
         Raises:
             BusyError: the stream limit is reached, so the peer would reject it.
@@ -111,9 +110,9 @@ class Streams:
         """
         if self._lost:
             raise LinkLostError("the link is lost")
-        if len(self._open) - self._peer_opened >= self._max_open:
+        if (open_count := len(self._open) - self._peer_opened) >= self._max_open * share:
             self.metrics.refused_requests += 1
-            raise BusyError(f"{self._max_open} streams are already open")
+            raise BusyError(f"{open_count} streams are already open")
         number = self._next
         while number in self._open:
             number = self._next_id(number)
@@ -155,7 +154,7 @@ class Streams:
             return None
         return stream
 
-    def skipped(self, stream_id: int, size: int, *, is_reported: bool) -> None:
+    def skipped(self, stream_id: int, size: int, *, is_reported: bool, reason: str = "a message was refused") -> None:
         """Account for a received message that is not handled, because a layer rejected it or its type is unknown.
 
         Args:
@@ -163,13 +162,14 @@ class Streams:
             size: as for `arrived`.
             is_reported: whether the sender gets an error that identifies the message. If not, the transfer would have an
                 undetected gap, so the stream is reset.
+            reason: the text of that reset.
         """
         stream = self.arrived(stream_id, size)
         if stream is None:
             return
         stream.consumed(size)
         if not is_reported:
-            self._abort(stream, REFUSED, "a message was refused")
+            self._abort(stream, REFUSED, reason)
 
     def withhold_credit(self, stream_id: int) -> None:
         """Call `Stream.withhold_credit`, if the stream is open."""
@@ -197,6 +197,7 @@ class Streams:
         stream.ended = reset.code
         self._release_if_closed(stream)
         if not stream.given_up:
+            stream.reason = reset.reason
             stream.reset(reset.code)
             stream.notify_end(reset.code)
 
@@ -295,7 +296,9 @@ class Streams:
             stream.ended = code
             return
         stream.closed = True
-        self.send_urgent(StreamReset(stream.stream_id, code, reason[:_REASON_MAX_CHARACTERS]))
+        self.send_urgent(
+            StreamReset(stream.stream_id, code, reason.encode(errors="replace")[:_REASON_MAX_BYTES].decode(errors="ignore"))
+        )
         self._release_if_closed(stream)
 
     def drop(self, stream: Stream) -> None:
@@ -304,6 +307,12 @@ class Streams:
         del self._open[stream.stream_id]
         # A lane may be waiting for a stream, or for the end of this one.
         self._schedule_flush()
+
+    def abort_endless(self, reason: str) -> None:
+        """Abort the streams that a graceful shutdown does not wait for. Their users see the loss of the link."""
+        for stream in [each for each in self._open.values() if each.is_endless and not each.finished]:
+            stream.reset(CANCELLED, reason)
+            stream.notify_end(LOST)
 
     def lost(self) -> None:
         """End all streams, because the link is lost."""

@@ -53,6 +53,8 @@ class Stream:
         finished: no more messages can be queued.
         closed: the closing StreamReset has been sent, after all queued messages.
         ended: the code with which the peer closed its half; None while that is open.
+        reason: why either side has aborted the stream; empty if none has.
+        is_endless: its peer may never end it, so a graceful shutdown waits for it only if this side has finished.
         given_up: the stream was aborted. Queued and arriving messages are dropped.
         on_end: called with `FINISHED` when the peer has sent everything, or with another code if the stream is aborted, except by
             this side's own `reset`. If it is None and the peer opened the stream, this half closes automatically once the peer has
@@ -80,11 +82,13 @@ class Stream:
         "ended",
         "finished",
         "given_up",
+        "is_endless",
         "known",
         "on_end",
         "on_message",
         "opened_here",
         "queued",
+        "reason",
         "served",
         "stream_id",
     )
@@ -96,7 +100,8 @@ class Stream:
         self.finished = False
         self.closed = False
         self.ended: int | None = None
-        self.given_up = False
+        self.given_up = self.is_endless = False
+        self.reason = ""
         self.on_end: Callable[[int], None] | None = None
         self.on_message: Callable[[Message, Callable[[], None]], None] | None = None
         self.queued = False
@@ -174,7 +179,7 @@ class Stream:
         assert code != FINISHED
         if self.given_up:
             return
-        self.given_up = True
+        self.given_up, self.reason = True, self.reason or reason
         self._abort()
         self._streams.give_up(self, code, reason)
 

@@ -24,7 +24,7 @@ from hypercache.remote.messages import Finding, Receipt, stamp_bytes
 from hypercache.remote.standby.findings import answer_query, note_conflicts
 from hypercache.resp.remotes import FULL, HELD
 from hypercache.wire import Extension, More, Operation
-from hypercache.wire.messages import ReplicateData
+from hypercache.wire.messages import DONE, ReplicateData
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -165,7 +165,7 @@ class Receiver:
     def _require(self, response: object) -> None:
         if response is apply.FULL:
             raise RemoteError(_OUT_OF_MEMORY, FULL)
-        if response is not apply.DONE:
+        if response is not DONE:
             raise RemoteError("the standby cannot apply a change; check that it has the source's plug-ins, and its clock")
 
     def _apply_section(self, section: Section, changes: list[Change], unit: Unit) -> Finding:

@@ -7,10 +7,9 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from hypercache.changes.apply import DONE
 from hypercache.limits import ANSWERS_DELAY_SECONDS, JOINT_ANSWERS_COUNT
 from hypercache.replication.stream._limits import JOINT_ANSWERS_SECONDS
-from hypercache.wire.messages import RecordsTaken
+from hypercache.wire.messages import DONE, RecordsTaken
 
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime

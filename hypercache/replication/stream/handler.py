@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from zope.interface import implementer
 
-from hypercache.changes.apply import DONE, REFUSED, RETRY_LATER, Applier
+from hypercache.changes.apply import REFUSED, RETRY_LATER, Applier
 from hypercache.changes.message_builder import SET_KEPT
 from hypercache.changes.record_batches import PROMPT
 from hypercache.changes.record_codec import set_message
@@ -18,7 +18,7 @@ from hypercache.errors import MalformedMessageError
 from hypercache.interfaces import IMessageHandler
 from hypercache.limits import KIB
 from hypercache.wire import Capability, Operation
-from hypercache.wire.messages import ReplicateData, ReplicateResponse, SlotRecords
+from hypercache.wire.messages import DONE, ReplicateData, ReplicateResponse, SlotRecords
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

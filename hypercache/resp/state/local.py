@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from typing import Any
+
 import msgspec
 
 from hypercache.resp.commands.keys.migrate import MigrationPool
@@ -22,4 +25,5 @@ class LocalServices(msgspec.Struct, kw_only=True):
     steps: StepScheduler | None = None  # runs long commands incrementally; if None, they run in one step
     fill_leases: FillLeaseIssuer | None = None
     store_plugins: StorePlugins | None = None  # None in a proxy
+    plugins: Mapping[str, Any] = {}  # the running instances of `hypercache.Plugin`, by name
     plugin_writes: PluginWrites = msgspec.field(default_factory=PluginWrites)

@@ -5,10 +5,10 @@ from __future__ import annotations
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
 
-from msgspec.structs import asdict, replace
+from msgspec.structs import replace
 from twisted.logger import Logger
 
-from hypercache.config import EncodingSettings, Settings
+from hypercache.config import EncodingSettings, Settings, setting_names
 from hypercache.errors import CommandError
 
 if TYPE_CHECKING:
@@ -91,6 +91,10 @@ def reloaded(settings: Settings, before: Settings, after: Settings) -> Settings:
 
 
 def _differing(before: Settings, after: Settings) -> Iterator[tuple[str, Any]]:
-    for section in before.__struct_fields__:
-        old, new = asdict(getattr(before, section)), asdict(getattr(after, section))
-        yield from ((f"{section}.{key}", value) for key, value in new.items() if value != old[key])
+    old, new = _by_name(before), _by_name(after)
+    yield from ((name, new.get(name)) for name in old | new if new.get(name) != old.get(name))
+
+
+def _by_name(settings: Settings) -> dict[str, Any]:
+    own = {name: attrgetter(name)(settings) for name in setting_names()}
+    return own | {f"plugins.{name}": value for name, value in settings.plugins.sections}

@@ -24,17 +24,17 @@ from hypercache.net.addresses import advertised_address, parse_address
 from hypercache.net.auth.providers import check_provider
 from hypercache.net.auth.users_file import UsersFile
 from hypercache.net.endpoints import endpoint_string, is_same_address, make_endpoint
+from hypercache.net.exposure import check_exposure
 from hypercache.net.layers.built_in import built_in_layers
 from hypercache.net.tls.context import check_settings, make_contexts
 from hypercache.net.tracing import make_exporter
 from hypercache.persistence.identity import check_directory
 from hypercache.persistence.stores.saver import save_points
-from hypercache.plugin_loader import Plugins, complaint, load_plugins
+from hypercache.plugin_loader import Plugins, check_plugin_settings, complaint, load_plugins
 from hypercache.proxy.replica_choice import ReadPolicies
 from hypercache.raft_driver.settings import raft_options
 from hypercache.resp import built_in_commands
 from hypercache.resp.acl.catalogue import Catalogue
-from hypercache.roles.settings.exposure import check_exposure
 from hypercache.roles.settings.remote_port import has_remote_port, remote_link_settings
 from hypercache.roles.wiring.client_port import event_classes, stores_by_number
 from hypercache.roles.wiring.ports import CLUSTER_CLIENTS
@@ -54,7 +54,8 @@ _HIGHEST_PORT: Final = 65535
 def validation_errors(reading: Reading, role: str, reactor: IReactor) -> list[str]:
     """Return the errors in a role's settings, one line each, prefixed with the origin of the setting.
 
-    Plug-ins check their settings only when the role is built. ``role`` is a key of `PORTS`. ``reactor`` is passed on, and not run.
+    The factories of plug-ins check settings only when the role is built. ``role`` is a key of `PORTS`. ``reactor`` is passed on,
+    and not run.
     """
     settings = reading.settings
     # Load leniently, to find all failing plug-ins instead of only the first.
@@ -64,7 +65,7 @@ def validation_errors(reading: Reading, role: str, reactor: IReactor) -> list[st
         try:
             check()
         except ConfigurationError as error:
-            errors.append(str(error))
+            errors += str(error).splitlines()
     # A setting that failed to parse has its default here, so errors that mention it are only consequences.
     errors = [message for message in errors if reading.misread.isdisjoint(names_in(message))]
     return [*reading.faults, *map(reading.placed, dict.fromkeys(errors))]
@@ -74,6 +75,8 @@ def validation_warnings(reading: Reading, role: str) -> list[str]:
     """Return the warnings that a role with valid settings logs at start-up."""
     sections = (*PORTS[role], *([CLUSTER_CLIENTS, "remote"] if role == "node" else []))
     warnings = check_exposure(reading.settings, sections, uses_users_file=role == "node")
+    if reading.settings.plugins.sections:
+        warnings += check_plugin_settings(load_plugins(reading.settings.plugins), reading.settings.plugins)
     return [reading.placed(each) for each in (*warnings, *(authenticator_warnings(reading.settings) if role != "storage" else ()))]
 
 
@@ -98,6 +101,7 @@ def _checks(settings: Settings, role: str, plugins: Plugins, reactor: IReactor) 
     for section, other in combinations(sections, 2):
         yield partial(_check_addresses, settings, section, other)
     yield partial(_check_membership, settings, role)
+    yield partial(check_plugin_settings, plugins, settings.plugins)
     yield partial(check_provider, settings, plugins.auth_providers.values())
     yield partial(built_in_layers, settings, schema=plugins.schema, count_limited=lambda _: None)
     yield partial(make_exporter, settings.tracing, reactor=reactor, node_id=0)

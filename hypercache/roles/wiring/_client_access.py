@@ -13,8 +13,8 @@ from hypercache.access._audit_file import AuditFile, RotatedFile
 from hypercache.access._authenticators import Authenticators
 from hypercache.access._factories import authenticator_warnings, factories_named
 from hypercache.errors import ConfigurationError
+from hypercache.framework._admission import violation
 from hypercache.interfaces import IClientAuthenticator
-from hypercache.plugin_loader.validation import violation
 from hypercache.roles.ordered_services import Step
 
 if TYPE_CHECKING:

@@ -22,11 +22,11 @@ from hypercache.admin.inspection import Inspector
 from hypercache.admin.prometheus import Exposition
 from hypercache.admin.traffic import Traffic, TrafficHistory, summarize
 from hypercache.core import COMPILED
+from hypercache.net.exposure import unprotected_ports
 from hypercache.resp.commands.cluster.continuity import has_importer
 from hypercache.resp.execution.import_source import importer_count
 from hypercache.roles.process.resources import cgroup_memory_limit, disk_space, open_files_limit, system_memory
 from hypercache.roles.process.tuning import report_failure
-from hypercache.roles.settings.exposure import unprotected_ports
 from hypercache.roles.wiring.dashboard import access_policy, data_queries
 from hypercache.roles.wiring.imports import import_reports
 from hypercache.roles.wiring.stats import longest_pause, loop_stats, resident_bytes, traffic_counters
@@ -108,7 +108,7 @@ class AdminWiring:
         if server is not None:
             server.cluster.reports = self
         self.resource = AdminResource(
-            Exposition(cluster_port.metrics, self._stats),
+            Exposition(cluster_port.metrics, self._stats, cluster_port.plugin_host.metrics),
             status,
             self.cluster.collect,
             dashboard=partial(serve_dashboard, Api(policy, self.inspector, self.cluster, data)),
@@ -118,7 +118,8 @@ class AdminWiring:
 
     def cover(self, group: ProcessGroup) -> None:
         """Make `/stats` and `/metrics` cover a group. The report for `/cluster` does not, because each process sends its own."""
-        self.resource.expose(Exposition(group.metrics, lambda: group.stats(self._stats())), group.refresh)
+        exposition = Exposition(group.metrics, lambda: group.stats(self._stats()), self._cluster_port.plugin_host.metrics)
+        self.resource.expose(exposition, group.refresh)
 
     async def may_have_importer(self) -> bool:
         """Return False if all linked nodes and proxies confirm that no importer is connected."""
@@ -142,6 +143,7 @@ class AdminWiring:
         return self._role_stats() | {
             **loop_stats(self._context.reactor),
             "cluster": self._cluster_stats(),
+            "plugin_metrics": self._cluster_port.plugin_host.metrics.stats(),
             "memory": self._memory_stats(),
             "expiry": {credential: {"expires_at": int(seconds)} for credential, seconds in expiry.items()},
         }

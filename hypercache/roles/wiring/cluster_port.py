@@ -7,14 +7,12 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from msgspec import convert
 from msgspec.structs import replace
-from twisted.internet.defer import Deferred, ensureDeferred, succeed
+from twisted.internet.defer import Deferred, DeferredList, ensureDeferred
 
 from hypercache.changes._large_values import prepare
 from hypercache.cluster.control.control_plane import ControlPlane
 from hypercache.cluster.links.busy_connections import BusyConnections
-from hypercache.cluster.links.dialer import Dialer
 from hypercache.cluster.links.heartbeats import Heartbeats
 from hypercache.cluster.links.peer_links import PeerLinks
 from hypercache.cluster.links.relay import Relays
@@ -22,29 +20,31 @@ from hypercache.cluster.nodes.bootstrap import Bootstrap
 from hypercache.cluster.nodes.handlers import membership_handlers
 from hypercache.cluster.nodes.members import CAPABILITIES, NodeFacts
 from hypercache.cluster.nodes.membership import Membership
+from hypercache.framework._host import PluginHost, is_program
 from hypercache.limits import CREDENTIALS_CHECK_SECONDS
 from hypercache.net.addresses import ANYWHERE, advertised_address, format_address
 from hypercache.net.auth.hmac import SharedKeyProvider
 from hypercache.net.auth.providers import provider_named
+from hypercache.net.dialer import Dialer
 from hypercache.net.heartbeat_handler import HeartbeatHandler
 from hypercache.net.layers.built_in import built_in_layers
+from hypercache.net.link_settings import configured_capabilities, link_settings
 from hypercache.net.metrics import MessageMetrics
-from hypercache.net.peers.factory import LinkSettings, PeerFactory, ReceiveBudget
-from hypercache.net.peers.function_handler import FunctionHandler
+from hypercache.net.peers.factory import PeerFactory, ReceiveBudget
 from hypercache.net.peers.handler_registry import Router
 from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.net.peers.retry import Retrying
-from hypercache.net.peers.write_queue import BatchLimits
+from hypercache.net.peers.shutdown import SHUTTING_DOWN
 from hypercache.net.reactor.direct_send import socket_under
 from hypercache.net.reactor.epoll import EpollReactor
 from hypercache.net.resolver import resolve_all
 from hypercache.net.schema_handler import SchemaHandler
 from hypercache.net.services import Services
 from hypercache.net.tls.port import port_tls
-from hypercache.plugin_loader import Plugins, plugin_handlers
+from hypercache.plugin_loader import Plugins
+from hypercache.plugin_loader.handlers import restricted
 from hypercache.replication.quorum.records import has_slow_value
 from hypercache.roles._limits import LINK_OVERDUE_SECONDS
-from hypercache.roles.settings.capabilities import configured_capabilities
 from hypercache.wire import Capability, Message, NodeType
 from hypercache.wire.messages import Relay
 
@@ -55,19 +55,13 @@ if TYPE_CHECKING:
     from hypercache.changes.apply import Applier
     from hypercache.cluster.control.observer import ClusterObserver
     from hypercache.cluster.nodes.members import LinkWatcher
-    from hypercache.config import ClusterSettings, Settings
+    from hypercache.config import Settings
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.net.reactor.interfaces import IReactor
     from hypercache.net.tracing import Tracer
     from hypercache.persistence.identity import Identity
     from hypercache.replication.service import Replication
     from hypercache.store import Keyspace
-
-
-def link_settings(settings: ClusterSettings) -> LinkSettings:
-    """Return the link settings from the ``cluster`` settings."""
-    batch = BatchLimits(settings.batch_frames, settings.batch_bytes, settings.batch_delay)
-    return replace(convert(settings, LinkSettings, from_attributes=True), batch=batch)
 
 
 class ClusterPort:
@@ -151,6 +145,7 @@ class ClusterPort:
         )
         # Peers cannot be authenticated until `join` sets the handshake policy.
         self.peers.accepting = False
+        self.plugin_host = PluginHost(plugins.classes, self.peers, self._services, is_strict=settings.plugins.strict)
         self.port_factory = self.peers if self._tls is None else self._tls.server(self.peers)  # the factory to listen with
         self.membership: Membership | None = None  # None until `join`
         self._heartbeats: Heartbeats | None = None
@@ -256,8 +251,7 @@ class ClusterPort:
 
     def _add_member_handlers(self, membership: Membership) -> None:
         self.add_handler(*membership_handlers(membership), *(() if self._control is None else self._control.handlers()))
-        for each in plugin_handlers(self._plugins, self._services(membership)):
-            self.add_handler(FunctionHandler(each.message_type, each.handle, requires_auth=each.requires_auth))
+        self.plugin_host.add_factories(self._plugins.handler_factories)
 
     def _expect_members(self) -> None:
         if self._replication is not None:
@@ -312,18 +306,19 @@ class ClusterPort:
         for component in (self._replication, self._bootstrap, self._heartbeats, self._relays, self._tls, self.busy):
             if component is not None:
                 component.stop()
-        return succeed(None) if self.membership is None else self.membership.stop()
+        programs = self.peers.retire(filter(is_program, self.peers.links), SHUTTING_DOWN)
+        return programs if self.membership is None else DeferredList([self.membership.stop(), programs])
 
     def link_up(self, link: PeerLink) -> None:
         """Notify the observers of a new link (`LinkWatcher`)."""
         self._read_urgently(link)
-        for watcher in (self._links, self._control):
+        for watcher in (self._links, self._control, self.plugin_host):
             if watcher is not None:
                 watcher.link_up(link)
 
     def link_down(self, link: PeerLink) -> None:
         """Notify the observers of a lost link."""
-        for watcher in (self._links, self._relays, self._control):
+        for watcher in (self._links, self._relays, self._control, self.plugin_host):
             if watcher is not None:
                 watcher.link_down(link)
 
@@ -331,6 +326,7 @@ class ClusterPort:
         """Notify the observers of a replaced link."""
         self._read_urgently(new)
         self._links.link_moved(old, new)
+        self.plugin_host.link_moved(old, new)
 
     def _read_urgently(self, link: PeerLink) -> None:
         """Keep a burst of client requests from delaying a member's heartbeats for so long that this node suspects it."""
@@ -338,24 +334,25 @@ class ClusterPort:
         if socket is not None and isinstance(socket.reactor, EpollReactor):
             socket.reactor.read_urgently(socket, lambda: link.silence(self._reactor.seconds()) > LINK_OVERDUE_SECONDS)
 
-    def _services(self, membership: Membership) -> Services:
+    def _services(self, plugin_name: str) -> Services:
         cluster = self._settings.cluster
         retrying = Retrying(self._reactor, self._rng, attempts=cluster.request_attempts, timeout=cluster.request_timeout)
 
         def request(node_id: int, message: Message) -> Deferred[Any]:
-            return ensureDeferred(retrying.request(message, lambda: membership.link_to(node_id)))
+            return ensureDeferred(retrying.request(message, lambda: self.link_to(node_id)))
 
-        return Services(
+        services = Services(
             settings=self._settings,
             node_id=self._identity.node_id,
             keyspace=self._keyspace,
             metrics=self.metrics,
             clock=self._reactor,
             wall=self._wall,
-            links=membership.links,
+            links=self.links,
             request=request,
             tracer=self._tracer,
         )
+        return restricted(services, plugin_name)
 
     def _capabilities(self) -> int:
         capabilities = configured_capabilities(int(CAPABILITIES) & ~self.withheld_capabilities, self._settings)

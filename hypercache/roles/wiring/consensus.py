@@ -13,6 +13,7 @@ from hypercache.cluster.control.replay import ReplayFilter
 from hypercache.errors import StorageError
 from hypercache.listeners import Listeners
 from hypercache.net.auth.users_file import UsersFile
+from hypercache.net.exposure import enforce_exposure
 from hypercache.persistence.directory_probe import LOG_DIRECTORY
 from hypercache.persistence.disk import DirectoryDisk
 from hypercache.persistence.io_worker import JournalThread, make_journal
@@ -31,7 +32,6 @@ from hypercache.raft_stores.users import ClusterUsers
 from hypercache.releases import FEATURE_LEVEL
 from hypercache.replication.resolvers import ConflictResolvers
 from hypercache.roles.process.tuning import report_failure
-from hypercache.roles.settings.exposure import enforce_exposure
 from hypercache.roles.wiring.ports import CLUSTER_CLIENTS
 from hypercache.serving import Request, StoreKind
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from twisted.internet.defer import DeferredList
 
 from hypercache.errors import RemoteError
+from hypercache.framework.link_context import LinkContext
 from hypercache.net.addresses import ANYWHERE, advertised_address, format_address, parse_address
 from hypercache.net.auth.hmac import SharedKeyProvider
 from hypercache.remote._limits import REMOTE_REQUEST_MAX_BYTES
@@ -23,7 +24,6 @@ from hypercache.remote.standby.receiver import Receiver
 from hypercache.replication.outbound.placement import Placement
 from hypercache.replication.sync.handlers import SyncHandler
 from hypercache.replication.sync.rate_limit import RateLimit
-from hypercache.roles.link_context import LinkContext
 from hypercache.roles.settings.remote_port import has_remote_port, remote_link_settings
 from hypercache.wire.messages import SCHEMA, RemoteRequest
 

@@ -17,14 +17,14 @@ if TYPE_CHECKING:
     from hypercache.roles.workers.process import WorkerProcess
     from hypercache.wire.schema import Schema
 
-SUMMED_SECTIONS: Final = ("clients", "commands", "proxy", "plugins", "links", "loop", "pauses")
+SUMMED_SECTIONS: Final = ("clients", "commands", "proxy", "plugins", "plugin_metrics", "links", "loop", "pauses")
 """The sections of `/stats` that a worker reports."""
 
 _MESSAGES: Final = "messages"
 _MAXIMA: Final = frozenset(("ring_version", "slowest_seconds", "average_seconds"))
 _GAUGES: Final = frozenset(
     (
-        *("connected", "states", "unfinished_bytes", "commands_waiting", "commands_waiting_bytes", "ring_version"),
+        *("gauges", "connected", "states", "unfinished_bytes", "commands_waiting", "commands_waiting_bytes", "ring_version"),
         *("near_keys", "near_bytes", "breakers_open", "filters_held", "filters_trusted", "filters_bytes", "average_seconds"),
     )
 )

@@ -83,7 +83,7 @@ class WorkerService(ProxyService):
 
     def report(self) -> dict[str, Any]:
         """Return the worker's condition and statistics."""
-        stats = self._stats() | loop_stats(self._reactor)
+        stats = self._stats() | loop_stats(self._reactor) | {"plugin_metrics": self.cluster_port.plugin_host.metrics.stats()}
         return {
             "has_started": not self.admin.waits_for,
             "accepts": self._accepts and not self.admin.draining,

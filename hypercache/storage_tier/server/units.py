@@ -9,10 +9,11 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
-from hypercache.changes.apply import DONE, NOT_A_MEMBER, REFUSED, RETRY_LATER
+from hypercache.changes.apply import NOT_A_MEMBER, REFUSED, RETRY_LATER
 from hypercache.changes.units import PART, UNIT, Part, UnitHead
 from hypercache.errors import MalformedMessageError
 from hypercache.replication.stream.handler import ReplicateHandler
+from hypercache.wire.messages import DONE
 
 if TYPE_CHECKING:
     from hypercache.net.peers.factory import PeerContext

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 from twisted.internet.defer import Deferred, DeferredList, ensureDeferred, succeed
 from twisted.logger import Logger, LogLevel
 
-from hypercache.changes.apply import DONE, NOT_A_MEMBER, REFUSED, RETRY_LATER
+from hypercache.changes.apply import NOT_A_MEMBER, REFUSED, RETRY_LATER
 from hypercache.changes.message_builder import FLUSH_COMMAND
 from hypercache.changes.record_codec import SETS, value_set
 from hypercache.changes.stamps import deadline_of, is_too_far_ahead
@@ -17,7 +17,7 @@ from hypercache.storage_tier._limits import STORAGE_BATCH_MAX_BYTES
 from hypercache.storage_tier.records import StoredRecord
 from hypercache.storage_tier.server.batch_bisect import BatchBisector
 from hypercache.wire import ErrorCode, Extension, Operation, Status
-from hypercache.wire.messages import ReplicateData, ReplicateResponse
+from hypercache.wire.messages import DONE, ReplicateData, ReplicateResponse
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Sequence

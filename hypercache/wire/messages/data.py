@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from typing import Final
+
+from hypercache.wire.codes import Status
 from hypercache.wire.kinds import blob, count, entries, flag, length, reserved, rest, text, u8, u16, u32, u64
 from hypercache.wire.messages.quorum import QuorumRecord
 from hypercache.wire.schema import Message
@@ -38,6 +41,10 @@ class ReplicateResponse(Message, frozen=True, gc=False):
     PARTS = (u8("status"), u8("error_code"), reserved(6))
     status: int
     error_code: int
+
+
+DONE: Final = ReplicateResponse(Status.SUCCESS, 0)
+"""The response to a change that was applied. Senders recognize the object, and reuse its encoding."""
 
 
 class RecordsTaken(Message, frozen=True, gc=False):

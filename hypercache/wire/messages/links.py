@@ -83,9 +83,14 @@ class _Greeting(Message, frozen=True, gc=False):
         return self.clock >> 8 & 0xFF >= _LANES_LEVEL
 
     @property
+    def is_program(self) -> bool:
+        """Whether the peer uses `hypercache.connect` or `hypercache.listen`. Nodes, proxies and storage nodes have STAMPS."""
+        return not self.capabilities & Capability.STAMPS
+
+    @property
     def accepts_custom_fragments(self) -> bool:
-        """Whether the peer is an application that accepts fragments, up to its ``max_frame`` per message. Nodes have STAMPS."""
-        return self.clock >> 8 & 0xFF >= _CUSTOM_FRAGMENTS_LEVEL and not self.capabilities & Capability.STAMPS
+        """Whether the peer is a program that accepts fragments, up to its ``max_frame`` per message."""
+        return self.clock >> 8 & 0xFF >= _CUSTOM_FRAGMENTS_LEVEL and self.is_program
 
 
 class Hello(_Greeting, frozen=True, gc=False):

@@ -15,8 +15,8 @@ from hypercache.net.peers.shutdown import SHUTTING_DOWN
 from hypercache.wire import SCHEMA, Decoder, ErrorCode, Extension, encode_extended
 from hypercache.wire.header import frame
 from hypercache.wire.messages import Goodbye, Heartbeat, LanePause, ReplicateData
+from tests.framework.custom_links import declared
 from tests.net.peers.stubs import Handler, extend, linked, peer_factory
-from tests.roles.custom_links import declared
 
 Slow, SlowDone = declared("Slow", 0x90, answer=0x91, data=(bytes, b"")), declared("SlowDone", 0x91, data=(bytes, b""))
 Quick, QuickDone = declared("Quick", 0xA0, answer=0xA1), declared("QuickDone", 0xA1)

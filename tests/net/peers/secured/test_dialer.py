@@ -13,7 +13,7 @@ from twisted.internet.testing import MemoryReactorClock
 from twisted.logger import capturedLogs
 from twisted.python.failure import Failure
 
-from hypercache.cluster.links.dialer import Dialer, Reconnector
+from hypercache.net.dialer import Dialer, Reconnector
 from tests.net.peers.stubs import peer_factory
 
 

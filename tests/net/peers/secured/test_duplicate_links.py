@@ -11,8 +11,8 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import LoopingCall
 
 from hypercache.cluster._limits import INCUMBENT_SILENCE_SECONDS
-from hypercache.cluster.links.dialer import Reconnector
 from hypercache.errors import LinkLostError
+from hypercache.net.dialer import Reconnector
 from hypercache.net.peers._limits import LINK_LINGER_SECONDS
 from hypercache.net.peers.lifecycle import LinkState
 from hypercache.wire.messages import Heartbeat, NodeJoinRequest, NodeJoinResponse, ReplicateData

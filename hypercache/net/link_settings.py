@@ -1,13 +1,24 @@
-"""Derives from the settings which protocol capabilities (signing, compression, TLS) a node announces to its peers."""
+"""Derives a link's limits and announced capabilities (signing, compression, TLS) from the settings."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from msgspec import convert
+from msgspec.structs import replace
+
+from hypercache.net.peers.factory import LinkSettings
+from hypercache.net.peers.write_queue import BatchLimits
 from hypercache.wire import Capability
 
 if TYPE_CHECKING:
-    from hypercache.config import Settings
+    from hypercache.config import ClusterSettings, Settings
+
+
+def link_settings(settings: ClusterSettings) -> LinkSettings:
+    """Return the link settings from the ``cluster`` settings."""
+    batch = BatchLimits(settings.batch_frames, settings.batch_bytes, settings.batch_delay)
+    return replace(convert(settings, LinkSettings, from_attributes=True), batch=batch)
 
 
 def configured_capabilities(supported: int, settings: Settings) -> int:

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Final
 from twisted.logger import Logger
 
 from hypercache.errors import ConfigurationError
-from hypercache.net.auth.users_file import UsersFile
 from hypercache.net.endpoints import endpoint_string, is_loopback
 
 if TYPE_CHECKING:
@@ -92,6 +91,9 @@ def _has_credentials(settings: Settings, section: str, uses_users_file: bool) ->
         return bool(settings.remote.key_file)
     if section not in _CLIENT_PORTS:
         return False
+    # Imported late: it needs the commands, which `hypercache.framework` must not import.
+    from hypercache.net.auth.users_file import UsersFile
+
     resp = settings.resp
     return bool(resp.password or (uses_users_file and resp.users_file and UsersFile(resp.users_file).requires_login()))
 

@@ -97,10 +97,10 @@ class Dialer:
         """Open a link and return it after the handshake.
 
         ``expected_id`` is the expected node id, or 0 for any. With ``base_peer``, no Hello is sent. ``endpoint`` replaces the TCP
-        connection to the address. Raises HelloUnsupportedError if the peer does not support Hello, and another HyperCacheError for
-        other failures.
+        connection to the address, which may then be empty. Raises HelloUnsupportedError if the peer does not support Hello, and
+        another HyperCacheError for other failures.
         """
-        host, port = parse_address(address)
+        host, port = parse_address(address) if address or endpoint is None else ("", 0)
         link = PeerLink(self._factory, dialled=True)
         link.expected_peer = ExpectedPeer(address, expected_id)
         factory: Any = _OneLink(link)

@@ -15,7 +15,7 @@ from twisted.logger import capturedLogs, formatEvent
 from hypercache import connect, listen
 from hypercache.errors import BusyError, LinkLostError, MessageTooLargeError, NotConnectedError, UnreachableError
 from hypercache.net.peers.protocol import PeerLink
-from tests.roles.test_custom_links_large import MESSAGES, Data, Exchange, Note, security
+from tests.framework.test_custom_links_large import MESSAGES, Data, Exchange, Note, security
 
 QUICK = {"cluster.reconnect_first": 0.01, "cluster.reconnect_max": 0.04}
 RECONNECT_SECONDS = 0.5
@@ -126,7 +126,7 @@ async def test_messages_that_get_no_connection_in_time_are_never_sent(service):
 @pytest.mark.parametrize(("limit", "value"), [("REQUESTS_MAX_COUNT", 2), ("RECONNECT_QUEUE_MAX_BYTES", 150)])
 @pytest_twisted.ensureDeferred
 async def test_queue_is_limited(service, monkeypatch, limit, value):
-    monkeypatch.setattr(f"hypercache.cluster.links.reconnecting_link.{limit}", value)
+    monkeypatch.setattr(f"hypercache.framework.reconnecting_link.{limit}", value)
     link = await service.link({"cluster.max_frame": 1024})
     for _ in range(2):
         await service.crash(link)

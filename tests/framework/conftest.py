@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import pytest_twisted
 
-from tests.roles.custom_links import Links
+from tests.framework.custom_links import Links
 
 
 @pytest_twisted.async_yield_fixture

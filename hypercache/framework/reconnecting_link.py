@@ -10,8 +10,8 @@ from twisted.internet.defer import CancelledError, Deferred, ensureDeferred, fai
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
-from hypercache.cluster._limits import RECONNECT_QUEUE_MAX_BYTES
 from hypercache.errors import BusyError, MessageTooLargeError, NotConnectedError
+from hypercache.framework._limits import RECONNECT_QUEUE_MAX_BYTES
 from hypercache.limits import REQUESTS_MAX_COUNT
 from hypercache.net.peers.protocol import PeerLink
 from hypercache.net.reactor.periodic import PeriodicTask
@@ -22,8 +22,8 @@ from hypercache.wire.messages import Heartbeat
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from hypercache.cluster.links.dialer import Dialer
     from hypercache.config import ClusterSettings
+    from hypercache.net.dialer import Dialer
     from hypercache.wire import Extension, Message
 
 _log = Logger()
@@ -129,6 +129,7 @@ class Connector:
     Attributes:
         link: the latest connection, which may be lost. Set by `start`.
         owner: returns the program's link; None once the program has dropped it.
+        closed: fires when the link is closed permanently and its connection is lost.
         is_loss_reported: the program has called ``when_lost`` for the latest connection.
     """
 
@@ -141,6 +142,7 @@ class Connector:
         self.clock = dialer.reactor
         self.settings = settings
         self.is_loss_reported = False
+        self.closed: Deferred[None] = Deferred()
         self._open_link = open_link
         self._dialer = dialer
         self._reconnects = reconnects
@@ -216,11 +218,13 @@ class Connector:
         """Stop reconnecting, fail what is waiting, and close the connection with ``close_link``."""
         if self.link.usable:
             self._waiters.check()
-        self._is_closed = True
+        was_closed, self._is_closed = self._is_closed, True
         if self._attempts is not None:
             self._attempts.cancel()
         close_link(self.link)
         self._waiters.stop()
+        if not was_closed:
+            self.link.when_lost().chainDeferred(self.closed)
 
     def _adopt(self, link: PeerLink) -> None:
         self.link = link
@@ -248,8 +252,9 @@ class Connector:
     def _reconnect(self) -> None:
         if self._attempts is None and not self.link.connected_now and self._is_wanted:
             _log.info("reconnecting to {address}: {reason}", address=self.link.address, reason=self.link.ending)
-            self._attempts = ensureDeferred(self._keep_trying())
-            self._attempts.addErrback(lambda failure: failure.trap(CancelledError))
+            attempts: Deferred[None] = ensureDeferred(self._keep_trying())
+            self._attempts = attempts
+            attempts.addErrback(lambda failure: failure.trap(CancelledError))
 
     async def _keep_trying(self) -> None:
         link = None

@@ -47,12 +47,12 @@ class _Location(msgspec.Struct, frozen=True):
     file: str
 
 
-def plugin_modules(package: ModuleType, disabled: Collection[str]) -> list[PluginModule]:
+def plugin_modules(package: ModuleType, disabled: Collection[str], *, with_versions: bool = True) -> list[PluginModule]:
     """Import a package's modules, except ``disabled`` ones. Return all, sorted by name; a shadowed module follows its namesake."""
     found: list[PluginModule] = []
     locations = _find_modules(package)
     has_installed = any(f"{package.__name__}.{each}" not in BUNDLED for each in locations)
-    owners = _Owners(package.__name__) if has_installed else None
+    owners = _Owners(package.__name__) if has_installed and with_versions else None
     for short_name, candidates in sorted(locations.items()):
         name = f"{package.__name__}.{short_name}"
         first, *others = candidates

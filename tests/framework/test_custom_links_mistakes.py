@@ -17,7 +17,7 @@ from hypercache.limits import MIB
 from hypercache.net.streams.stream import REFUSED
 from hypercache.wire import ErrorCode
 from hypercache.wire.kinds import length, text, trailing_flag, u8, u32
-from tests.roles.custom_links import declared
+from tests.framework.custom_links import declared
 
 TEXT = (length("words", 4), text("words"))
 Ping, Pong = declared("Ping", 0xA0, answer=0xA1), declared("Pong", 0xA1)
@@ -170,3 +170,15 @@ async def test_heartbeat_of_a_program_keeps_its_link_to_a_node(tmp_path):
         link.lose("done")
     finally:
         await node.stop()
+
+
+@pytest.mark.parametrize("node_id", [1, 2])
+@pytest_twisted.ensureDeferred
+async def test_a_program_with_the_ids_of_a_node_is_no_duplicate_of_it_or_of_its_cluster(tmp_path, node_id):
+    node = Node({"node.data_dir": tmp_path, "node.id": 1, "cluster.id": 7})
+    await node.start()
+    link = await connect(node.address, settings={"node.id": node_id, "cluster.id": 7}, reconnect=False)
+    with pytest.raises(RefusedError):
+        await link.request(Ping())
+    assert await node.set("key", "value")
+    await node.stop()

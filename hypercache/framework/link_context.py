@@ -4,32 +4,34 @@ from __future__ import annotations
 
 import random
 import secrets
+from functools import reduce
+from operator import or_
 from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.cluster.links.dialer import Dialer
 from hypercache.limits import TRANSFER_MAX_BYTES
 from hypercache.net.auth.providers import provider_named
+from hypercache.net.dialer import Dialer
 from hypercache.net.layers.built_in import built_in_layers
+from hypercache.net.link_settings import configured_capabilities, link_settings
 from hypercache.net.metrics import MessageMetrics
 from hypercache.net.peers.factory import PeerFactory
-from hypercache.net.peers.function_handler import FunctionHandler
+from hypercache.net.peers.function_handler import handler_of
 from hypercache.net.peers.handler_registry import Router
 from hypercache.net.peers.handshake import supports_our_version
 from hypercache.net.tls.port import port_tls
 from hypercache.releases import FEATURE_LEVEL
-from hypercache.roles.settings.capabilities import configured_capabilities
-from hypercache.roles.wiring.cluster_port import link_settings
 from hypercache.wire import Capability, Message, NodeType, Status
 from hypercache.wire.header import BASE_VERSION, HIGHEST_VERSION
 from hypercache.wire.messages import NONCE_BYTES, Heartbeat, HeartbeatResponse, Hello, HelloReply
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
+    from collections.abc import Callable, Iterable, Mapping, Sequence
 
     from hypercache.config import Settings
     from hypercache.net.peers.context import PeerContext
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.net.reactor.interfaces import IReactor
+    from hypercache.net.tracing._link_tracer import LinkTracer
     from hypercache.wire.schema import Schema
 
     Handle = Callable[[PeerContext, Any], Any]
@@ -40,8 +42,8 @@ _CAPABILITIES: Final = Capability.MULTIPLEXING | Capability.TRACING | Capability
 class LinkContext:
     """State shared by the links of one port, or of one outgoing link. Any peer with the keys may connect.
 
-    ``settings`` are read like those of the cluster port, and errors name ``cluster_tls`` as ``tls_section``. ``auth_providers`` are
-    the factories of plug-ins. Raises ConfigurationError for bad keys or certificates.
+    ``settings`` are read like those of the cluster port, and errors name ``cluster_tls`` as ``tls_section``. ``auth_providers`` and
+    ``layers`` are the factories of plug-ins. Raises ConfigurationError for bad keys or certificates.
     """
 
     def __init__(
@@ -56,6 +58,8 @@ class LinkContext:
         node_id: int,
         tls_section: str = "cluster_tls",
         auth_providers: Iterable[Any] = (),
+        layers: Sequence[Any] = (),
+        tracer: LinkTracer | None = None,
     ) -> None:
         self.reactor = reactor
         self.settings = settings
@@ -67,10 +71,13 @@ class LinkContext:
         self.provider: Any = provider_named(settings, node_id, wall, auth_providers)
         self.tls = port_tls(settings.cluster_tls, tls_section, clock=reactor, dials=True)
         handlers = {Heartbeat: lambda _, heartbeat: HeartbeatResponse(heartbeat.timestamp, Status.SUCCESS), **handlers}
-        router = Router(self._schema, [FunctionHandler(cls.TYPE, handle) for cls, handle in handlers.items()])
-        layers = built_in_layers(self.settings, schema=self._schema, count_limited=lambda _: None)
+        router = Router(self._schema, [handler_of(cls, handle) for cls, handle in handlers.items()])
+        self._capabilities = reduce(or_, (each.capability for each in layers), int(_CAPABILITIES))
+        layers = [*built_in_layers(self.settings, schema=self._schema, count_limited=lambda _: None), *layers]
         metrics = MessageMetrics(self._schema)
-        self.peers = PeerFactory(router, metrics, link_settings(settings.cluster), clock=reactor, wall=wall, layers=layers)
+        self.peers = PeerFactory(
+            router, metrics, link_settings(settings.cluster), clock=reactor, wall=wall, layers=layers, tracer=tracer
+        )
         self.peers.terms = self
         self.peers.non_member_message_bytes = min(self.settings.cluster.max_frame, TRANSFER_MAX_BYTES)
         self.port_factory = self.peers if self.tls is None else self.tls.server(self.peers)
@@ -106,7 +113,7 @@ class LinkContext:
         return cls(
             lowest_version=BASE_VERSION,
             highest_version=HIGHEST_VERSION,
-            capabilities=configured_capabilities(_CAPABILITIES, self.settings),
+            capabilities=configured_capabilities(self._capabilities, self.settings),
             node_id=self._node_id,
             boot=1,
             cluster_id=self.settings.cluster.id,

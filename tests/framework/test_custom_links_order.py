@@ -19,8 +19,8 @@ from hypercache.net.auth.keyfile import add_key
 from hypercache.net.streams.stream import FINISHED
 from hypercache.wire import kinds
 from tests.certificates import TestAuthority
+from tests.framework.custom_links import declared
 from tests.net.auth.handshakes import CLUSTER, key
-from tests.roles.custom_links import declared
 
 FRAME = 8 * KIB
 MESSAGE = 1 * MIB

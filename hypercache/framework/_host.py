@@ -1,0 +1,172 @@
+"""Runs the message plug-ins of one node or program: their handlers, hooks and metrics."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from msgspec.structs import replace
+from twisted.internet.defer import maybeDeferred
+from twisted.logger import Logger
+from zope.interface.exceptions import Invalid
+from zope.interface.verify import verifyObject
+
+from hypercache._hook_results import FAILURES, finished, started
+from hypercache.errors import ConfigurationError, PluginError
+from hypercache.framework._admission import violation
+from hypercache.framework._guards import Guard
+from hypercache.framework._metrics import PluginMetrics
+from hypercache.framework.plugin import Plugin, handled_by
+from hypercache.interfaces import IMessageHandler
+from hypercache.limits import DRAIN_SECONDS
+from hypercache.net.peers.function_handler import handler_of
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from hypercache.net.peers.factory import PeerFactory
+    from hypercache.net.peers.protocol import PeerLink
+    from hypercache.net.services import Services
+
+_log = Logger()
+
+
+def is_program(link: PeerLink) -> bool:
+    """Return whether a link's peer is a program that has completed the handshake."""
+    return link.greeting is not None and link.greeting.is_program and not link.member
+
+
+class PluginHost:
+    """The running plug-ins. It is a `hypercache.cluster.nodes.members.LinkWatcher`.
+
+    Args:
+        classes: the subclasses of `Plugin`.
+        services_for: returns the services for a plug-in's name.
+        is_strict: whether a plug-in that fails to start raises PluginError. If not, it is logged and left out.
+
+    Attributes:
+        running: the plug-ins between their hooks ``start`` and ``stop``, by name.
+    """
+
+    def __init__(
+        self, classes: Iterable[type[Plugin]], links: PeerFactory, services_for: Callable[[str], Services], *, is_strict: bool
+    ) -> None:
+        self.running: dict[str, Plugin] = {}
+        self.metrics = PluginMetrics(links.clock)
+        self._classes = tuple(classes)
+        self._links = links
+        self._services_for = services_for
+        self._is_strict = is_strict
+        self._guards = {cls.name: Guard(cls.name, links.clock) for cls in self._classes}
+        self._peers: dict[str, dict[PeerLink, None]] = {cls.name: {} for cls in self._classes}
+        self._candidates: set[PeerLink] = set()  # the current links to members and programs
+        self._is_stopped = False
+        if self._classes:
+            links.introduced.subscribe(self._introduced)
+
+    def services(self, name: str) -> Services:
+        """Return the services of a plug-in."""
+        peers = self._peers.get(name, {})
+        return replace(self._services_for(name), registry=self.metrics.registry, peers=lambda: list(peers))
+
+    def add_factories(self, factories: Iterable[Any]) -> None:
+        """Register the handlers of `IMessageHandlerFactory` objects."""
+        for factory in factories:
+            classes = {cls.TYPE: cls for cls in factory.messages}
+            for each in factory_handlers(factory, self.services(factory.name), is_strict=self._is_strict):
+                self._links.router.add(handler_of(classes[each.message_type], each.handle, requires_auth=each.requires_auth))
+
+    async def start(self) -> None:
+        """Create and start the plug-ins, in order. Call this before the first link."""
+        for cls in self._classes:
+            if self._is_stopped:
+                return
+            try:
+                plugin = cls(self.services(cls.name))
+                started(await maybeDeferred(plugin.start))
+            except FAILURES as error:
+                _report(f"the plug-in {cls.name} failed to start", error, is_strict=self._is_strict)
+                continue
+            self.running[cls.name] = plugin
+            for name, message, requires_auth in handled_by(cls):
+                self._links.router.add(handler_of(message, getattr(plugin, name), requires_auth=requires_auth))
+        if self._is_stopped:
+            await self.stop()
+
+    async def stop(self) -> None:
+        """Stop the plug-ins, in reverse order. Call this after the links are closed."""
+        self._is_stopped = True
+        for link in list(self._links.links):
+            self.link_down(link)
+        while self.running:
+            name, plugin = self.running.popitem()
+            stopping = maybeDeferred(plugin.stop).addCallback(started).addTimeout(DRAIN_SECONDS, self._links.clock)
+            await stopping.addErrback(partial(self._guards[name].report, "stop"))
+
+    # Peers
+
+    def link_up(self, link: PeerLink) -> None:
+        """Notify the plug-ins whose messages the peer has."""
+        self._candidates.add(link)
+        for name, plugin in list(self.running.items()):
+            peers = self._peers[name]
+            if (
+                link not in peers
+                and link in self._candidates
+                and (not plugin.messages or link.declarations.may_know(plugin.messages))
+            ):
+                peers[link] = None
+                self._guards[name].notifying(plugin, "peer_up")(link)
+
+    def link_down(self, link: PeerLink) -> None:
+        """Notify the plug-ins that know of the link."""
+        self._candidates.discard(link)
+        for name, plugin in list(self.running.items()):
+            if link in self._peers[name]:
+                del self._peers[name][link]
+                self._guards[name].notifying(plugin, "peer_down")(link)
+
+    def link_moved(self, old: PeerLink, new: PeerLink) -> None:
+        """Report a replaced link as two events, so that a plug-in never has two links to one member."""
+        self.link_down(old)
+        self.link_up(new)
+
+    def _introduced(self, link: PeerLink) -> None:
+        if link in self._candidates:
+            self.link_up(link)
+        elif link.usable and is_program(link):
+            link.when_lost().addCallback(lambda _: self.link_down(link))
+            self.link_up(link)
+
+
+def factory_handlers(factory: Any, services: Services, *, is_strict: bool) -> list[Any]:
+    """Return the `IMessageHandler` objects of a factory. If it fails, log that and return none, or raise PluginError."""
+    try:
+        handlers = list(finished(factory.handlers(services), may_yield=True))
+        free = {cls.TYPE for cls in factory.messages}
+        for handler in handlers:
+            _check_handler(handler, free)
+    except Exception as error:  # noqa: BLE001 - a plug-in may raise anything
+        _report(f"the plug-in {factory.name} failed to create its handlers", error, is_strict=is_strict)
+        return []
+    return handlers
+
+
+def _check_handler(handler: Any, free: set[int]) -> None:
+    try:
+        verifyObject(IMessageHandler, handler)
+    except Invalid as error:
+        raise PluginError(violation(IMessageHandler, error)) from None
+    if not handler.requires_auth and handler.requires_auth != 0:
+        raise PluginError(f"requires_auth must be True or False, not {handler.requires_auth!r}")
+    if handler.message_type not in free:
+        raise PluginError(f"the type {handler.message_type:#04x} is not one of its message types, or already has a handler")
+    free.remove(handler.message_type)
+
+
+def _report(problem: str, error: BaseException, *, is_strict: bool) -> None:
+    detail = str(error) if isinstance(error, PluginError | ConfigurationError) else f"{type(error).__name__}: {error}"
+    reason = f"{problem}: {detail}"
+    if is_strict:
+        raise PluginError(reason) from error
+    _log.failure("{reason}", reason=reason)

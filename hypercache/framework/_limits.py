@@ -1,0 +1,8 @@
+"""The limits that only `hypercache.framework` uses."""
+
+from typing import Final
+
+from hypercache.limits import MIB
+
+# Messages that wait while `hypercache.connect`'s link reconnects. The last one may exceed it.
+RECONNECT_QUEUE_MAX_BYTES: Final = 64 * MIB

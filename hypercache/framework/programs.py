@@ -1,0 +1,136 @@
+"""The cluster protocol as a library: links that carry an application's own messages, without a cache."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from msgspec.structs import replace
+from twisted.internet.defer import Deferred, ensureDeferred
+from twisted.internet.endpoints import clientFromString
+
+from hypercache.errors import ConfigurationError
+from hypercache.framework._program import Program, program_settings
+from hypercache.framework.application import LinkFactory, Listening, open_port
+from hypercache.framework.reconnecting_link import Connector, ReconnectingLink
+from hypercache.net.addresses import parse_address
+from hypercache.net.reactor.interfaces import installed_reactor
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Mapping
+
+    from twisted.internet.interfaces import IStreamClientEndpoint, IStreamServerEndpoint
+
+    from hypercache.net.dialer import Dialer
+    from hypercache.net.peers.context import PeerContext
+    from hypercache.net.peers.protocol import PeerLink
+    from hypercache.net.reactor.interfaces import IReactor
+    from hypercache.wire import Message
+
+    Handle = Callable[[Any, Any], Any]
+
+
+def listen(
+    address: str | IStreamServerEndpoint,
+    messages: Iterable[type[Message]] = (),
+    handlers: Mapping[type[Message], Handle] | None = None,
+    settings: Mapping[str, Any] | None = None,
+    reactor: IReactor | None = None,
+    *,
+    plugins: Iterable[Any] = (),
+) -> Deferred[Listening]:
+    """Accept links from other programs.
+
+    Args:
+        address: a port, HOST:PORT or an endpoint string, as in ``cluster.listen``, or any Twisted server endpoint.
+        messages: the classes of messages, other than those of ``plugins``. Types 0x80 to 0xEF are available.
+        handlers: a function per class, like the methods under `hypercache.handles`.
+        settings: settings by name: ``cluster.*``, ``cluster_tls.*``, ``security.*``, ``compression.*``, ``tracing.*``,
+            ``log.frames`` and ``plugins.*``. A certificate that names a node also requires ``node.id``.
+        reactor: the reactor to use; None for the installed one.
+        plugins: subclasses of `hypercache.Plugin`, and factories of message handlers, auth providers and frame layers. Installed
+            auth providers and frame layers are added.
+
+    Returns:
+        A Deferred of the port. It fails with `hypercache.errors.ConfigurationError` if the port cannot be opened, and with
+        `hypercache.errors.PluginError` if a plug-in fails to start.
+    """
+    factory = LinkFactory(plugins, settings, messages=messages, handlers=handlers, reactor=reactor)
+    return ensureDeferred(open_port(address, factory))
+
+
+def connect(
+    address: str | IStreamClientEndpoint,
+    messages: Iterable[type[Message]] = (),
+    handlers: Mapping[type[Message], Handle] | None = None,
+    settings: Mapping[str, Any] | None = None,
+    reactor: IReactor | None = None,
+    *,
+    wait: float = 0,
+    reconnect: bool = True,
+    plugins: Iterable[Any] = (),
+) -> Deferred[ReconnectingLink]:
+    """Open a link to a listening program or to a node.
+
+    Args:
+        address: HOST:PORT, an endpoint string such as ``unix:/run/service``, or any Twisted client endpoint.
+        messages: as for `listen`.
+        handlers: as for `listen`, for requests from the peer.
+        settings: as for `listen`. Both sides need the same keys.
+        reactor: the reactor to use; None for the installed one.
+        wait: the seconds for which the first connection is retried.
+        reconnect: whether to replace a lost connection. If False, the loss closes the link.
+        plugins: as for `listen`. They run until the link is closed.
+
+    Returns:
+        A Deferred of the link. ``request`` sends a message and returns a Deferred of the response, ``send`` is one-way, ``stream``
+        opens a stream, and ``retire`` closes the link gracefully. If there is no first connection, the Deferred fails with a
+        `hypercache.errors.HyperCacheError` or with the error of Twisted's endpoint.
+    """
+
+    def with_program_link(handle: Handle) -> Handle:
+        def handle_message(context: PeerContext, message: Message) -> Any:
+            # The handler sees the object that `connect` returned, so that it can tell the program's links apart.
+            return handle(replace(context, link=connector.owner() or context.link), message)
+
+        return handle_message
+
+    async def start(link: ReconnectingLink) -> ReconnectingLink:
+        await program.start_plugins()
+        try:
+            await connector.start(wait)
+        except BaseException:
+            await program.close()
+            raise
+        connector.closed.addCallback(lambda _: ensureDeferred(program.close()))
+        return link
+
+    handlers = {cls: handle if cls.OPENS_STREAM else with_program_link(handle) for cls, handle in (handlers or {}).items()}
+    program = Program(program_settings(settings), list(plugins), list(messages), handlers, reactor or installed_reactor())
+    dialer = program.dialer()
+    connector = Connector(partial(_open, address, program, dialer), dialer, program.settings.cluster, reconnects=reconnect)
+    return ensureDeferred(start(ReconnectingLink(connector)))
+
+
+async def _open(address: Any, program: Program, dialer: Dialer) -> PeerLink:
+    endpoint = _client_endpoint(address, program.reactor) if isinstance(address, str) else address
+    program.start()
+    try:
+        link = await dialer.open(address if endpoint is None else "", 0, base_peer=False, endpoint=endpoint)
+    except BaseException:
+        program.stop()
+        raise
+    link.when_lost().addCallback(lambda _: program.stop())
+    return link
+
+
+def _client_endpoint(address: str, reactor: IReactor) -> Any:
+    """Return the endpoint for an endpoint string; None for HOST:PORT."""
+    try:
+        parse_address(address)
+    except ConfigurationError as error:
+        try:
+            return clientFromString(reactor, address)
+        except Exception:  # noqa: BLE001 - each parser raises its own
+            raise error from None
+    return None

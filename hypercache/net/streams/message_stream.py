@@ -1,0 +1,168 @@
+"""`MessageStream`, the interface of a stream for coroutines."""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING, Any, Self
+
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IPushProducer
+from zope.interface import implementer
+
+from hypercache.errors import LinkLostError, StreamError
+from hypercache.net.peers.handler_errors import exception_for
+from hypercache.net.streams.stream import CANCELLED, FINISHED, LOST
+from hypercache.wire.messages import GenericError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from hypercache.net.streams.stream import Stream
+    from hypercache.wire import Message
+
+
+@implementer(IPushProducer)
+class MessageStream:
+    """One end of a stream: messages in both directions, in order and with back pressure.
+
+    The caller gets it from ``link.stream(message)``, and the handler of that message as its first argument. ``async for`` reads the
+    other end's messages. The stream ends when the handler returns, and the handler's exception is raised at the caller.
+
+    Attributes:
+        link: the `hypercache.net.peers.protocol.PeerLink` that carries the stream.
+    """
+
+    def __init__(self, link: Any, stream: Stream, opening: Message, on_abort: Callable[[], None] = lambda: None) -> None:
+        self.link = link
+        self._stream = stream
+        self._errors = opening.ERRORS
+        self._name = f"the {type(opening).__name__} stream"
+        self._on_abort = on_abort  # called if the other end aborts the stream, or the link is lost
+        # The unread messages, each with the function that returns its credit. The window limits their number.
+        self._unread: deque[tuple[Message, Callable[[], None]]] = deque()
+        self._is_complete = self._has_sent = self._is_discarding = False
+        self._error: Exception | None = None
+        self._readers: list[Deferred[None]] = []
+        self._senders: list[Deferred[None]] = []
+        stream.on_message, stream.on_end = self._received, self._ended
+        stream.is_endless = stream.opened_here
+        stream.register_producer(self)
+
+    async def send(self, message: Message) -> None:
+        """Send a message, after waiting while the other end is behind.
+
+        Raises:
+            RequestError: the stream has ended or is aborted; for an exception of the handler, as for a request.
+            MessageTooLargeError: the message exceeds the peer's limit. The stream stays open.
+        """
+        while (self._senders or self._stream.full) and not self._stream.finished:
+            await _wait_in(self._senders)
+        if self._error is not None or self._stream.finished:
+            raise self._error or StreamError(f"{self._name} has ended")
+        self.link.send_on(self._stream, message)
+        self._has_sent = True
+
+    def finish(self) -> None:
+        """Send nothing more. The other end's ``async for`` ends after the messages so far."""
+        self._stream.finish()
+        _wake(self._senders)
+
+    def abort(self, reason: str = "it is no longer needed") -> None:
+        """End both directions now, and drop the messages that are under way."""
+        self._unread.clear()
+        self._has_sent = False
+        self._stream.reset(CANCELLED, reason)
+        self._fail(StreamError(f"{self._name} was aborted: {reason}"))
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Any:
+        while not self._unread:
+            if self._is_complete:
+                raise StopAsyncIteration
+            if self._error is not None:
+                raise self._error
+            await _wait_in(self._readers)
+        message, consumed = self._unread.popleft()
+        consumed()
+        return message
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        """Abort the stream. If the block has sent messages and raised nothing, first wait until the handler has returned."""
+        try:
+            if kind is None and self._has_sent:
+                self.finish()
+                async for _message in self:
+                    pass
+        finally:
+            self.abort()
+
+    def discard_input(self) -> None:
+        """Drop the other end's messages from now on, so that it is not held up by a reader that has gone."""
+        self._is_discarding = True
+        while self._unread:
+            self._unread.popleft()[1]()
+
+    def _received(self, message: Message, consumed: Callable[[], None]) -> None:
+        if isinstance(message, GenericError):
+            # The handler's last message.
+            consumed()
+            self._fail(exception_for(message, self._errors))
+        elif self._is_discarding:
+            consumed()
+        else:
+            self._unread.append((message, consumed))
+            _wake(self._readers)
+
+    def _ended(self, code: int) -> None:
+        if code == FINISHED:
+            self._is_complete = self._error is None
+            if self._stream.opened_here:
+                self.finish()
+            _wake(self._readers)
+            return
+        error: Exception = StreamError(f"{self._name} was aborted: {self._stream.reason}")
+        if code == LOST:
+            error = LinkLostError(f"{self._name} has lost its link to {self.link.address}: {self.link.ending}")
+        self._error = self._error or error
+        self._on_abort()
+        self._fail(error)
+
+    def _fail(self, error: Exception) -> None:
+        self._error = self._error or error
+        self._stream.finish()
+        _wake(self._readers)
+        _wake(self._senders)
+
+    # IPushProducer, called by the stream
+
+    def pauseProducing(self) -> None:
+        """Do nothing: `send` checks the stream."""
+
+    def resumeProducing(self) -> None:
+        """Let the waiting senders go on."""
+        _wake(self._senders)
+
+    def stopProducing(self) -> None:
+        """Do nothing: the stream reports its end with the reason."""
+
+
+def _wait_in(waiters: list[Deferred[None]]) -> Deferred[None]:
+    def cancel(waiter: Deferred[None]) -> None:
+        if waiter in waiters:
+            waiters.remove(waiter)
+
+    waiters.append(Deferred(cancel))
+    return waiters[-1]
+
+
+def _wake(waiters: list[Deferred[None]]) -> None:
+    woken = waiters[:]
+    waiters.clear()
+    for waiter in woken:
+        if not waiter.called:
+            waiter.callback(None)
