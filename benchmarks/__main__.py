@@ -30,6 +30,7 @@ NAMES = (
     "idle",
     "metrics",
     "links",
+    "messages",
     "consensus",
     "ring",
     "filters",

@@ -7,7 +7,7 @@ import time
 from typing import TYPE_CHECKING, Any
 
 import msgspec
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, ensureDeferred, gatherResults
 from twisted.internet.stdio import StandardIO
 from twisted.protocols.basic import LineOnlyReceiver
 
@@ -72,6 +72,18 @@ def keep_in_flight(ask: Callable[[], Deferred[Any]], task: Task) -> Deferred[Non
     for _ in range(task.in_flight):
         following()
     return done
+
+
+def run_requests(ask: Callable[[], Deferred[Any]], task: Task) -> Deferred[Any]:
+    """Like `keep_in_flight`, but for the kind ``coroutines`` each request is awaited."""
+
+    async def ask_in_turn() -> None:
+        for _ in range(task.count // task.in_flight):
+            await ask()
+
+    if task.kind != "coroutines":
+        return keep_in_flight(ask, task)
+    return gatherResults([ensureDeferred(ask_in_turn()) for _ in range(task.in_flight)])
 
 
 class Asking(LineOnlyReceiver):

@@ -1,7 +1,7 @@
 """Echo server and client for gRPC, with raw bytes as messages.
 
-Run ``python -m benchmarks.grpc_peer threads|aio`` for the server and ``python -m benchmarks.grpc_peer futures|threads|aio PORT``
-for the client. The argument selects the gRPC API.
+Run ``python -m benchmarks.grpc_peer threads|aio CERTIFICATES`` for the server, and add its port for the client. The first argument
+selects the gRPC API, and the second is as for `benchmarks.amp_peer`.
 """
 
 from __future__ import annotations
@@ -10,17 +10,15 @@ import asyncio
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
-from threading import Semaphore, Thread
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from threading import Semaphore
+from typing import Any
 
 import grpc
 import grpc.aio
 import msgspec
 
 from benchmarks.asking import Task, Took, say
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 CONTENT = bytes(100)
 _METHOD = "/benchmarks.Echo/Echo"
@@ -39,23 +37,44 @@ def _handlers(echo: Any) -> tuple[Any, ...]:
     return (grpc.method_handlers_generic_handler("benchmarks.Echo", {"Echo": grpc.unary_unary_rpc_method_handler(echo)}),)
 
 
-def _answer_by_threads() -> None:
+def _files(directory: str, node: int) -> list[bytes]:
+    return [Path(directory, name).read_bytes() for name in ("ca.pem", f"node-{node}.key", f"node-{node}.pem")]
+
+
+def _listen(server: Any, certificates: str) -> Any:
+    if certificates == "-":
+        return server.add_insecure_port("127.0.0.1:0")
+    ca, key, certificate = _files(certificates, 1)
+    return server.add_secure_port("127.0.0.1:0", grpc.ssl_server_credentials([(key, certificate)], ca, require_client_auth=True))
+
+
+def _channel(api: Any, certificates: str, port: str) -> Any:
+    if certificates == "-":
+        return api.insecure_channel(f"127.0.0.1:{port}")
+    return api.secure_channel(f"127.0.0.1:{port}", grpc.ssl_channel_credentials(*_files(certificates, 2)))
+
+
+def _answer_by_threads(certificates: str) -> None:
     server = grpc.server(ThreadPoolExecutor(_THREADS), handlers=_handlers(_echo))
-    port = server.add_insecure_port("127.0.0.1:0")
+    port = _listen(server, certificates)
     server.start()
     say(f"ready {port}")
     server.wait_for_termination()
 
 
-async def _answer_by_aio() -> None:
+async def _answer_by_aio(certificates: str) -> None:
     server = grpc.aio.server(handlers=_handlers(_echo_later))
-    port = server.add_insecure_port("127.0.0.1:0")
+    port = _listen(server, certificates)
     await server.start()
     say(f"ready {port}")
     await server.wait_for_termination()
 
 
 def _ask_by_futures(call: Any, task: Task) -> None:
+    if task.in_flight == 1:
+        for _ in range(task.count):
+            call(CONTENT)
+        return
     room = Semaphore(task.in_flight)
     for _ in range(task.count):
         room.acquire()
@@ -64,20 +83,8 @@ def _ask_by_futures(call: Any, task: Task) -> None:
         room.acquire()
 
 
-def _ask_by_threads(call: Any, task: Task) -> None:
-    def ask() -> None:
-        for _ in range(task.count // task.in_flight):
-            call(CONTENT)
-
-    threads = [Thread(target=ask) for _ in range(task.in_flight)]
-    for each in threads:
-        each.start()
-    for each in threads:
-        each.join()
-
-
-async def _ask_by_aio(port: int) -> None:
-    async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel:
+async def _ask_by_aio(certificates: str, port: str) -> None:
+    async with _channel(grpc.aio, certificates, port) as channel:
         call = channel.unary_unary(_METHOD)
 
         async def ask(count: int) -> None:
@@ -92,14 +99,14 @@ async def _ask_by_aio(port: int) -> None:
             _report(started, started_cpu)
 
 
-def _take_orders(port: int, ask: Callable[[Any, Task], None]) -> None:
-    with grpc.insecure_channel(f"127.0.0.1:{port}") as channel:
+def _take_orders(certificates: str, port: str) -> None:
+    with _channel(grpc, certificates, port) as channel:
         call = channel.unary_unary(_METHOD)
         say("ready")
         for line in sys.stdin:
             task = msgspec.json.decode(line, type=Task)
             started, started_cpu = time.perf_counter(), time.process_time()
-            ask(call, task)
+            _ask_by_futures(call, task)
             _report(started, started_cpu)
 
 
@@ -110,16 +117,14 @@ def _report(started: float, started_cpu: float) -> None:
 def main() -> None:
     """Run until killed."""
     match sys.argv[1:]:
-        case ["threads"]:
-            _answer_by_threads()
-        case ["aio"]:
-            asyncio.run(_answer_by_aio())
-        case ["aio", port]:
-            asyncio.run(_ask_by_aio(int(port)))
-        case ["futures", port]:
-            _take_orders(int(port), _ask_by_futures)
-        case ["threads", port]:
-            _take_orders(int(port), _ask_by_threads)
+        case ["threads", certificates]:
+            _answer_by_threads(certificates)
+        case ["aio", certificates]:
+            asyncio.run(_answer_by_aio(certificates))
+        case ["threads", certificates, port]:
+            _take_orders(certificates, port)
+        case ["aio", certificates, port]:
+            asyncio.run(_ask_by_aio(certificates, port))
         case _:
             raise SystemExit(__doc__)
 

@@ -1,0 +1,76 @@
+"""Custom messages through a Python handler, beside Twisted's AMP and gRPC: an echo of 100 bytes, plain and with mutual TLS.
+
+Each pair of processes is started once, with one core per process, and each round measures every pair.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import importlib.util
+import os
+import tempfile
+import time
+from pathlib import Path
+from unittest.mock import patch
+
+from benchmarks.asking import Task
+from benchmarks.pairs import Pair, module_command, running_pair
+from benchmarks.report import Row
+from hypercache.net.auth.handshake import CertificateIdentity
+from hypercache.net.auth.issuing import LOCAL_HOSTS, Authority, make_authority
+
+_WANTED = 4.0
+_SYSTEMS = {
+    "AMP": ("amp_peer",),
+    "annotated": ("message_peer", "annotated"),
+    "PARTS": ("message_peer", "parts"),
+    "annotated, in a node": ("message_peer", "node"),
+    "gRPC, threads": ("grpc_peer", "threads"),
+    "gRPC, asyncio": ("grpc_peer", "aio"),
+}
+
+
+def run(rounds: int, quick: bool) -> list[Row]:
+    """Return each system's figures against those of AMP."""
+    scale = 10 if quick else 1
+    tasks = Task(64 * (400 // scale), 64), Task(64 * (400 // scale), 64, "coroutines"), Task(3000 // scale, 1)
+    systems = {name: each for name, each in _SYSTEMS.items() if "gRPC" not in name or importlib.util.find_spec("grpc")}
+    rows: list[Row] = []
+    with tempfile.TemporaryDirectory() as directory, patch.dict(os.environ, TMPDIR=directory):
+        _issue_certificates(Path(directory))
+        for security, certificates in (("plain", "-"), ("TLS", directory)):
+            with contextlib.ExitStack() as running:
+                commands = {name: module_command(*arguments, certificates) for name, arguments in systems.items()}
+                pairs = {name: running.enter_context(running_pair(command, command)) for name, command in commands.items()}
+                for _ in range(rounds):
+                    for task in tasks:
+                        for pair in pairs.values():
+                            pair.ask(task)
+            amp = _figures(pairs.pop("AMP"), *tasks)
+            for name, pair in pairs.items():
+                for what, value in _figures(pair, *tasks).items():
+                    has_target = what in ("server", "client") and "gRPC" not in name
+                    rows.append(
+                        Row(f"{security}, {name}: {what}", value, amp[what], value / amp[what], _WANTED if has_target else None)
+                    )
+    return rows
+
+
+def _figures(pair: Pair, with_callbacks: Task, with_coroutines: Task, one_by_one: Task) -> dict[str, float]:
+    """Return the requests per CPU second, and the mean latency."""
+    return {
+        "server": pair.per_server_cpu_second(with_callbacks),
+        "client": pair.per_cpu_second(with_callbacks),
+        "client with await": pair.per_cpu_second(with_coroutines),
+        "latency in µs": 1e6 / pair.per_second(one_by_one),
+    }
+
+
+def _issue_certificates(directory: Path) -> None:
+    issued = make_authority("benchmarks", time.time())
+    (directory / "ca.pem").write_bytes(issued.certificate)
+    for number in (1, 2):
+        own = Authority(issued).issue_node(CertificateIdentity(1, number), time.time(), hosts=LOCAL_HOSTS)
+        (directory / f"node-{number}.pem").write_bytes(own.certificate)
+        (directory / f"node-{number}.key").touch(0o600)
+        (directory / f"node-{number}.key").write_bytes(own.key)
