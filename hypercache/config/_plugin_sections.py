@@ -6,8 +6,9 @@ import tomllib
 from contextlib import suppress
 from functools import partial
 from math import inf
+from pathlib import Path
 from types import NoneType, UnionType
-from typing import TYPE_CHECKING, Annotated, Any, Final, Union, get_args, get_origin
+from typing import TYPE_CHECKING, Annotated, Any, Final, Union, get_args, get_origin, get_type_hints
 
 import msgspec
 
@@ -15,28 +16,34 @@ from hypercache.config.bounds import Spec
 from hypercache.config.choices import did_you_mean
 from hypercache.config.reading import variable_of
 from hypercache.config.values import refuse, typed
-from hypercache.errors import ConfigurationError
+from hypercache.errors import ConfigurationError, PluginError
 from hypercache.masking import masked_value
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Iterator
 
     from hypercache.config.sections import PluginSettings
 
-_LIKE_BUILT_IN: Final = (str, bool, int, float, tuple[str, ...], list[str])
+_LIKE_BUILT_IN: Final = (str, bool, int, float, Path, tuple[str, ...], list[str])
 """The types that are parsed like HyperCache's own settings. msgspec converts all others."""
 
+_WITH_RULES: Final = (str, int, float, Path)
 _MIN_SIMILARITY: Final = 0.8
 _NO_RULES: Final = Spec(min=-inf, max=inf)
 
 
 class Section:
-    """The settings that one plug-in declares with a `msgspec.Struct`."""
+    """The settings that one plug-in declares with a `msgspec.Struct`. Raises PluginError for a `Spec` that would be ignored."""
 
     def __init__(self, plugin_name: str, cls: type[msgspec.Struct]) -> None:
         self.name = f"plugins.{plugin_name}"
         self.fields = {f"{self.name}.{each.encode_name.replace('-', '_').lower()}": each for each in msgspec.structs.fields(cls)}
         self._cls = cls
+        for field in self.fields.values():
+            kind, spec = _kind_and_rules(field.type)
+            unused = [*_specs_in(kind, set()), *([] if kind in _WITH_RULES or spec is _NO_RULES else [spec])]
+            if any(each != Spec(secret=each.secret) for each in unused):
+                raise PluginError(f"its setting {field.name} cannot have these rules: Spec is for one number, text or path")
 
     def parse(self, settings: PluginSettings) -> Any:
         """Return an instance of the class. Raises a ConfigurationError with one line for each bad or missing value."""
@@ -65,7 +72,7 @@ class Section:
         for name, field in self.fields.items():
             value = msgspec.to_builtins(getattr(parsed, field.name), enc_hook=str)
             if value is not None:
-                is_secret = _kind_and_rules(field.type)[1].secret
+                is_secret = _has_secret(field.type)
                 shown.append((name.removeprefix("plugins."), masked_value(value, is_secret=is_secret) if masks else value))
         return shown
 
@@ -103,9 +110,9 @@ def check_names(settings: PluginSettings, sections: Iterable[Section], *, is_com
 
 def _parse_value(name: str, annotation: Any, value: Any) -> Any:
     kind, spec = _kind_and_rules(annotation)
-    candidates = [value]
+    candidates, is_secret = [value], _has_secret(annotation)
     if kind in _LIKE_BUILT_IN:
-        candidates = [typed(name, kind, value, spec)]
+        candidates = [typed(name, str if kind is Path else kind, value, spec)]
     elif isinstance(value, str):
         # An option or an environment variable has a list or a table as text.
         with suppress(tomllib.TOMLDecodeError):
@@ -117,7 +124,23 @@ def _parse_value(name: str, annotation: Any, value: Any) -> Any:
     try:
         return convert(candidates[-1])
     except msgspec.ValidationError as error:
-        refuse(name, value, "is invalid" if spec.secret else str(error), is_secret=spec.secret)
+        refuse(name, value, "is invalid" if is_secret else str(error), is_secret=is_secret)
+
+
+def _has_secret(annotation: Any) -> bool:
+    return any(each.secret for each in _specs_in(annotation, set()))
+
+
+def _specs_in(annotation: Any, seen: set[type]) -> Iterator[Spec]:
+    """Yield each `Spec` of a type, including those of its elements and fields."""
+    parts = get_args(annotation)
+    if isinstance(annotation, Spec):
+        yield annotation
+    elif isinstance(annotation, type) and annotation not in seen:
+        seen.add(annotation)
+        parts = tuple(get_type_hints(annotation, include_extras=True).values())
+    for each in parts:
+        yield from _specs_in(each, seen)
 
 
 def _kind_and_rules(annotation: Any) -> tuple[Any, Spec]:

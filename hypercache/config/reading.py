@@ -188,13 +188,11 @@ class _Collector:
                 continue
             if variable in settings:
                 self.add(settings[variable], Written(value, variable, _IN_ENVIRONMENT))
-            elif _KUBERNETES_VARIABLE.fullmatch(variable):
-                continue
             elif (rest := variable.removeprefix(variable_of("plugins."))) != variable and "_" in rest:
                 # Where the plug-in's name ends is unknown until the plug-ins are loaded.
                 name = self._of_plugins[variable][0] if variable in self._of_plugins else f"plugins.{rest.lower()}"
                 self._of_plugins[variable] = name, Written(value, variable, _IN_ENVIRONMENT)
-            else:
+            elif not _KUBERNETES_VARIABLE.fullmatch(variable):
                 hint = did_you_mean(variable, settings, _MIN_SIMILARITY)
                 self._warnings.append(f"the environment variable {variable} is not a setting{hint}")
 

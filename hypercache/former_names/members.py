@@ -31,6 +31,7 @@ RENAMED: Final = {
     "changes.record_codec": {"AMENDED": "DELTA"},
     "plugin_loader": {"Plugin": "PluginInfo"},
     "plugin_loader.loading": {"Plugin": "PluginInfo"},
+    "plugin_loader.replies": {"FAILURES": "_hook_results:FAILURES"},
     "plugin_loader.validation": {
         name: f"framework._admission:{name}" for name in ("PLUGIN_CAPABILITIES", "PLUGIN_TYPES", "violation")
     },

@@ -19,6 +19,7 @@ from hypercache.net.layers.compression import CompressionFactory
 from hypercache.net.layers.rate import RateFactory
 from hypercache.net.layers.signing import SigningFactory
 from hypercache.wire import SCHEMA, Message
+from hypercache.wire.schema import check_type
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -97,6 +98,7 @@ class LinkAdmission:
         require(
             isinstance(cls.Settings, type) and issubclass(cls.Settings, msgspec.Struct), "its Settings must be a msgspec.Struct"
         )
+        require(not isinstance(getattr(cls, "settings", None), type), "the class of its settings must be named Settings")
         section_of(cls)
         require(isinstance(cls.messages, tuple | list), f"its messages must be a tuple of classes, not {cls.messages!r}")
         for message, count in Counter(message for _, message, _ in handled_by(cls)).items():
@@ -113,6 +115,7 @@ class LinkAdmission:
     def _add_messages(self, plugin: Any, messages: Sequence[Any]) -> None:
         for cls in messages:
             require(isinstance(cls, type) and issubclass(cls, Message), f"{cls!r} is not a subclass of hypercache.wire.Message")
+            check_type(cls)
             require(
                 cls.TYPE in PLUGIN_TYPES,
                 f"{cls.__name__}: the type {cls.TYPE:#04x} is outside of {PLUGIN_TYPES[0]:#04x} to {PLUGIN_TYPES[-1]:#04x}",

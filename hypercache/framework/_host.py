@@ -15,6 +15,7 @@ from hypercache._hook_results import FAILURES, finished, started
 from hypercache.errors import ConfigurationError, PluginError
 from hypercache.framework._admission import violation
 from hypercache.framework._guards import Guard
+from hypercache.framework._limits import SLOW_START_SECONDS
 from hypercache.framework._metrics import PluginMetrics
 from hypercache.framework.plugin import Plugin, handled_by
 from hypercache.interfaces import IMessageHandler
@@ -31,13 +32,13 @@ if TYPE_CHECKING:
 _log = Logger()
 
 
-def is_program(link: PeerLink) -> bool:
-    """Return whether a link's peer is a program that has completed the handshake."""
-    return link.greeting is not None and link.greeting.is_program and not link.member
+def has_program(link: PeerLink) -> bool:
+    """Return whether a link has completed its handshake, and has a program at either end."""
+    return not link.member and any(each is not None and each.is_program for each in (link.greeting, link.own_greeting))
 
 
 class PluginHost:
-    """The running plug-ins. It is a `hypercache.cluster.nodes.members.LinkWatcher`.
+    """The running plug-ins.
 
     Args:
         classes: the subclasses of `Plugin`.
@@ -59,7 +60,7 @@ class PluginHost:
         self._is_strict = is_strict
         self._guards = {cls.name: Guard(cls.name, links.clock) for cls in self._classes}
         self._peers: dict[str, dict[PeerLink, None]] = {cls.name: {} for cls in self._classes}
-        self._candidates: set[PeerLink] = set()  # the current links to members and programs
+        self._links_up: dict[PeerLink, None] = {}  # the links to members and programs
         self._is_stopped = False
         if self._classes:
             links.introduced.subscribe(self._introduced)
@@ -81,12 +82,18 @@ class PluginHost:
         for cls in self._classes:
             if self._is_stopped:
                 return
+            slow = self._links.clock.callLater(
+                SLOW_START_SECONDS, _log.warn, "waiting for the plug-in {name} to start", name=cls.name
+            )
             try:
                 plugin = cls(self.services(cls.name))
                 started(await maybeDeferred(plugin.start))
             except FAILURES as error:
                 _report(f"the plug-in {cls.name} failed to start", error, is_strict=self._is_strict)
                 continue
+            finally:
+                if slow.active():
+                    slow.cancel()
             self.running[cls.name] = plugin
             for name, message, requires_auth in handled_by(cls):
                 self._links.router.add(handler_of(message, getattr(plugin, name), requires_auth=requires_auth))
@@ -96,8 +103,8 @@ class PluginHost:
     async def stop(self) -> None:
         """Stop the plug-ins, in reverse order. Call this after the links are closed."""
         self._is_stopped = True
-        for link in list(self._links.links):
-            self.link_down(link)
+        for link in list(self._links_up):
+            self._link_down(link)
         while self.running:
             name, plugin = self.running.popitem()
             stopping = maybeDeferred(plugin.stop).addCallback(started).addTimeout(DRAIN_SECONDS, self._links.clock)
@@ -106,36 +113,26 @@ class PluginHost:
     # Peers
 
     def link_up(self, link: PeerLink) -> None:
-        """Notify the plug-ins whose messages the peer has."""
-        self._candidates.add(link)
+        """Notify the plug-ins whose messages the peer has. They hear of its end when no more messages can arrive on it."""
+        if self._classes and link not in self._links_up:
+            self._links_up[link] = None
+            link.when_lost().addCallback(lambda _: self._link_down(link))
         for name, plugin in list(self.running.items()):
-            peers = self._peers[name]
-            if (
-                link not in peers
-                and link in self._candidates
-                and (not plugin.messages or link.declarations.may_know(plugin.messages))
-            ):
-                peers[link] = None
+            is_new = link in self._links_up and link not in self._peers[name]
+            if is_new and (not plugin.messages or link.declarations.may_know(plugin.messages)):
+                self._peers[name][link] = None
                 self._guards[name].notifying(plugin, "peer_up")(link)
 
-    def link_down(self, link: PeerLink) -> None:
-        """Notify the plug-ins that know of the link."""
-        self._candidates.discard(link)
+    def _link_down(self, link: PeerLink) -> None:
+        self._links_up.pop(link, None)
         for name, plugin in list(self.running.items()):
             if link in self._peers[name]:
                 del self._peers[name][link]
                 self._guards[name].notifying(plugin, "peer_down")(link)
 
-    def link_moved(self, old: PeerLink, new: PeerLink) -> None:
-        """Report a replaced link as two events, so that a plug-in never has two links to one member."""
-        self.link_down(old)
-        self.link_up(new)
-
     def _introduced(self, link: PeerLink) -> None:
-        if link in self._candidates:
-            self.link_up(link)
-        elif link.usable and is_program(link):
-            link.when_lost().addCallback(lambda _: self.link_down(link))
+        # Between two nodes, a link is up only once the membership has admitted it.
+        if link in self._links_up or (link.usable and has_program(link)):
             self.link_up(link)
 
 

@@ -6,3 +6,5 @@ from hypercache.limits import MIB
 
 # Messages that wait while `hypercache.connect`'s link reconnects. The last one may exceed it.
 RECONNECT_QUEUE_MAX_BYTES: Final = 64 * MIB
+# A start hook that takes longer is logged.
+SLOW_START_SECONDS: Final = 3.0

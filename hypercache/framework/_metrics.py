@@ -7,6 +7,7 @@ from math import isfinite
 from typing import TYPE_CHECKING, Any, Final
 
 from prometheus_client import CollectorRegistry, Metric
+from prometheus_client.registry import Collector
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
@@ -14,9 +15,8 @@ from hypercache._hook_results import FAILURES
 from hypercache.net.log_limiter import LogLimiter
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Callable, Iterable, Iterator, Mapping
 
-    from prometheus_client.registry import Collector
     from twisted.internet.interfaces import IReactorTime
 
 _CUMULATIVE: Final = frozenset(("counter", "histogram", "summary"))
@@ -75,6 +75,18 @@ class PluginMetrics:
                 name, _, labels = key.partition(" ")
                 family.add_sample(name, json.loads(labels), value)
             yield family
+
+
+def forwarding_registry(current: Callable[[], CollectorRegistry]) -> CollectorRegistry:
+    """Return a registry with the metrics of another one, which may be replaced."""
+
+    class Forwarding(Collector):
+        def collect(self) -> Iterable[Metric]:
+            return current().collect()
+
+    registry = CollectorRegistry()
+    registry.register(Forwarding())
+    return registry
 
 
 def _group(family: Metric) -> str:

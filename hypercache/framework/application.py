@@ -17,6 +17,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from hypercache.errors import ConfigurationError
+from hypercache.framework._metrics import forwarding_registry
 from hypercache.framework._program import Program, program_settings
 from hypercache.net.addresses import format_address
 from hypercache.net.endpoints import make_endpoint
@@ -26,7 +27,6 @@ from hypercache.net.reactor.interfaces import installed_reactor
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
 
-    from prometheus_client import CollectorRegistry
     from twisted.internet.interfaces import IAddress, IStreamServerEndpoint
 
     from hypercache.config import Settings
@@ -42,6 +42,9 @@ class LinkFactory(Factory):
 
     The arguments are as for `hypercache.listen`. ``config`` is a TOML file, which ``settings`` override. Raises ConfigurationError,
     SchemaError or PluginError if one of them is invalid.
+
+    Attributes:
+        registry: the metrics of the plug-ins.
     """
 
     noisy = False
@@ -60,6 +63,7 @@ class LinkFactory(Factory):
         self.reactor = reactor or installed_reactor()
         self._new_program = partial(Program, self.settings, list(plugins), list(messages), dict(handlers or {}), self.reactor)
         self._program = self._new_program()
+        self.registry = forwarding_registry(lambda: self._program.host.metrics.registry)
         self._is_started = False
         self._turn = DeferredLock()  # starts and stops run one after the other
 
@@ -72,11 +76,6 @@ class LinkFactory(Factory):
     def plugins(self) -> Mapping[str, Any]:
         """The running instances of `hypercache.Plugin`, by name."""
         return self._program.host.running
-
-    @property
-    def registry(self) -> CollectorRegistry:
-        """The metrics of the plug-ins."""
-        return self._program.host.metrics.registry
 
     def start(self) -> Deferred[None]:
         """Start the plug-ins, unless they run. The first port does this too, but only logs the PluginError."""
@@ -160,6 +159,7 @@ class LinkService(Service):
         self.endpoint = endpoint
         self.factory = factory
         self.listening: Listening | None = None
+        self._opening: Deferred[Any] = succeed(None)
         self._turn = DeferredLock()
 
     def startService(self) -> Deferred[None]:
@@ -173,18 +173,22 @@ class LinkService(Service):
         return starting.addErrback(self._report)
 
     def stopService(self) -> Deferred[None]:
-        """Do as `Listening.stop` does."""
+        """Do as `Listening.stop` does, or cancel the start."""
         super().stopService()
+        self._opening.cancel()
         return self._turn.run(self._stop)
 
     async def _start(self) -> None:
-        self.listening = await open_port(self.endpoint, self.factory)
+        self._opening = ensureDeferred(open_port(self.endpoint, self.factory))
+        self.listening = await self._opening
 
     def _stop(self) -> Deferred[None]:
         listening, self.listening = self.listening, None
         return succeed(None) if listening is None else listening.stop()
 
-    def _report(self, failure: Failure) -> Failure:
+    def _report(self, failure: Failure) -> Any:
+        if not self.running:
+            return None
         # twistd ignores the Deferred.
         _log.critical("the service at {endpoint} did not start: {error}", endpoint=self.endpoint, error=failure.value)
         return failure

@@ -51,7 +51,7 @@ class Plugin:
     """A plug-in with one instance per node, proxy, storage node or `hypercache.LinkFactory`.
 
     The hooks may be ``async``. They are called in this order: `start`; `peer_up` and `peer_down` for each link; `stop`. Handlers
-    run only between `start` and `stop`.
+    are called only between `start` and `stop`.
 
     Attributes:
         name: names the section ``[plugins.NAME]`` and the metrics. By default, the name of the class in lower case.
@@ -71,6 +71,12 @@ class Plugin:
         super().__init_subclass__(**options)
         cls.name = vars(cls).get("name") or cls.__name__.lower()
         directlyProvides(cls, IPlugin, IPluginClass)
+
+    def __new__(cls, *arguments: Any, **options: Any) -> Self:
+        """Explain the habit of creating an instance, as other kinds of plug-ins require."""
+        if not (arguments or options):
+            raise TypeError(f"use the class {cls.__name__} and not {cls.__name__}(): each node creates its own instance")
+        return super().__new__(cls)
 
     def __init__(self, services: Services) -> None:
         self.services = services
@@ -107,8 +113,8 @@ class Plugin:
 
     @property
     def peers(self) -> list[PeerLink]:
-        """The links that are up, oldest first."""
-        return self.services.peers()
+        """The links that are up and not closing, oldest first."""
+        return [link for link in self.services.peers() if link.usable]
 
     def broadcast(self, message: Message, links: Iterable[PeerLink] | None = None) -> list[PeerLink]:
         """Send a one-way message on some links, by default on all `peers`. Return those that refused it, which is also logged."""

@@ -60,7 +60,7 @@ def listen(
 
 
 def connect(
-    address: str | IStreamClientEndpoint,
+    address: str | int | IStreamClientEndpoint,
     messages: Iterable[type[Message]] = (),
     handlers: Mapping[type[Message], Handle] | None = None,
     settings: Mapping[str, Any] | None = None,
@@ -73,7 +73,7 @@ def connect(
     """Open a link to a listening program or to a node.
 
     Args:
-        address: HOST:PORT, an endpoint string such as ``unix:/run/service``, or any Twisted client endpoint.
+        address: a port, HOST:PORT, an endpoint string such as ``unix:/run/service``, or any Twisted client endpoint.
         messages: as for `listen`.
         handlers: as for `listen`, for requests from the peer.
         settings: as for `listen`. Both sides need the same keys.
@@ -113,6 +113,7 @@ def connect(
 
 
 async def _open(address: Any, program: Program, dialer: Dialer) -> PeerLink:
+    address = f"127.0.0.1:{address}" if str(address).isdecimal() else address
     endpoint = _client_endpoint(address, program.reactor) if isinstance(address, str) else address
     program.start()
     try:

@@ -239,7 +239,7 @@ class Connector:
         self._heartbeats.stop()
         if self.clock.seconds() - connected_at >= self.settings.reconnect_max:
             self._failures = 0
-        if self._reconnects:
+        if self._reconnects and self.owner() is not None:
             self._reconnect()
         else:
             self.close(lambda link: None)

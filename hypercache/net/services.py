@@ -18,6 +18,8 @@ from hypercache.wire import Message
 
 if TYPE_CHECKING:
     from hypercache.store import Keyspace
+else:
+    Keyspace = Any  # `hypercache.framework` must not import the stores
 
 
 class Services(msgspec.Struct, frozen=True):
@@ -35,7 +37,7 @@ class Services(msgspec.Struct, frozen=True):
             Returns a Deferred that fires with the response or fails with a RequestError.
         tracer: creates child trace contexts for the requests that a handler sends.
         registry: takes the plug-in's `prometheus_client` metrics, which then appear in ``/metrics``.
-        peers: returns `hypercache.Plugin.peers`.
+        peers: returns the links between the hooks ``peer_up`` and ``peer_down`` of a `hypercache.Plugin`.
     """
 
     settings: Settings

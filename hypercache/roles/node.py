@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from hypercache.config import Settings
     from hypercache.net.reactor.interfaces import IReactor
 
-_WAITS_FOR: Final = {"stores": "its stores", "founding": "members of its cluster"}
+_WAITS_FOR: Final = {"plug-ins": "its plug-ins", "stores": "its stores", "founding": "members of its cluster"}
 """What the readiness probe reports while a service starts."""
 
 

@@ -14,6 +14,7 @@ from msgspec.structs import asdict
 
 from hypercache.errors import MalformedMessageError, MessageTooLargeError, SchemaError
 from hypercache.wire import kinds
+from hypercache.wire.codegen import compiled_layout
 from hypercache.wire.header import BASE_VERSION, frame
 
 if TYPE_CHECKING:
@@ -69,7 +70,9 @@ def compile_named_codec(cls: type[Message], parts: type[Message] | None) -> dict
         "encode_frame": lambda message: frame(BASE_VERSION, cls.TYPE, encode_payload(message)),
         "decode_pieces": lambda pieces: decode_body(b"".join(pieces)),
         "read_entry": None,
-        "LAYOUT": None,
+        "LAYOUT": None
+        if parts
+        else compiled_layout(cls, (), functions, trails=False, decode_map=msgspec.msgpack.Decoder(cls).decode),
     }
 
 

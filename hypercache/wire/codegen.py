@@ -70,7 +70,7 @@ def compile_codec(name: str, message_type: int, parts: Sequence[kinds.Part], mak
     functions["decode_payload"] = _payload_decoder(name, names | {"read": functions["read_entry"]})
     prefix = MAGIC_BYTES + bytes([BASE_VERSION, message_type & 0xFF])
     functions["encode_frame"] = _frame_encoder(name, names | {"encode": functions["encode_payload"], "prefix": prefix})
-    layout = functions["LAYOUT"] = _layout(make, parts, functions, trails=trailing is not None)
+    layout = functions["LAYOUT"] = compiled_layout(make, parts, functions, trails=trailing is not None)
     if layout is not None:
         functions["encode_payload"], functions["encode_frame"] = map(layout.method, (layout.encode_payload, layout.encode_frame))
         functions["read_entry"], functions["decode_payload"] = layout.read_entry, layout.decode_payload
@@ -93,14 +93,16 @@ def _is_list_of_numbers(tail: Sequence[kinds.Part]) -> bool:
     return bool(fields) and not has_data and all(isinstance(each, kinds.FIXED_KINDS) for each in fields)
 
 
-def _layout(make: type[Any], parts: Sequence[kinds.Part], functions: dict[str, Any], *, trails: bool) -> Any:
+def compiled_layout(
+    make: type[Any], parts: Sequence[kinds.Part], functions: dict[str, Any], *, trails: bool, decode_map: Any = None
+) -> Any:
     """Return the compiled core's layout for a declaration, or None if there is no core or it does not support it."""
     if not COMPILED:
         return None
     from hypercache.core._compiled import Layout
 
     try:
-        return Layout(make, parts, trails, attrgetter("LAYOUT"), functions)
+        return Layout(make, parts, trails, attrgetter("LAYOUT"), functions, decode_map)
     except ValueError:
         return None
 

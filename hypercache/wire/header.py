@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import struct
+from functools import lru_cache
 from typing import Final
 
 from hypercache.core.checksum import crc32
@@ -44,6 +45,7 @@ def frame(version: int, message_type: int, payload: bytes) -> bytes:
     return HEADER.pack(MAGIC_NUMBER, version, message_type, len(payload), crc32(payload)) + payload
 
 
+@lru_cache(maxsize=16)
 def length_limits(max_frame: int = MAX_FRAME_BYTES) -> tuple[int, ...]:
     """Return the payload limit in bytes of each message type, for an authenticated peer (wire-protocol.md, section 2)."""
     small = min(SMALL_FRAME_BYTES, max_frame)

@@ -133,6 +133,16 @@ class Message(msgspec.Struct, frozen=True):
         return cls.read_entry(data, at)
 
 
+def check_type(cls: type[Message]) -> None:
+    """Raise SchemaError unless a class has a ``TYPE``."""
+    if not isinstance(cls.TYPE, int):
+        raise SchemaError(f"{cls.__name__}: TYPE must be a number; write TYPE = 0x80, without an annotation")
+    if cls.TYPE == -1:
+        raise SchemaError(f"{cls.__name__} needs a TYPE from 0x80 to 0xEF")
+    if not 0 <= cls.TYPE <= 0xFF:
+        raise SchemaError(f"{cls.__name__}: {cls.TYPE} is not a valid type byte")
+
+
 def _check(cls: type[Message], *, is_entry: bool = False) -> None:
     """Check the fields of a class and of its list entries against their declarations.
 
@@ -207,8 +217,7 @@ class Schema:
         self._by_name: dict[str, type[Message]] = dict(extends._by_name) if extends else {}
         self._declared: dict[int, type[Message]] = {}
         for cls in messages:
-            if not 0 <= cls.TYPE <= 0xFF:
-                raise SchemaError(f"{cls.__name__}: {cls.TYPE} is not a valid type byte")
+            check_type(cls)
             if cls.TYPE in self._by_type or cls.__name__ in self._by_name:
                 raise SchemaError(f"{cls.__name__}: the type 0x{cls.TYPE:02x} or the name is taken")
             _check(cls)

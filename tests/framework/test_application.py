@@ -9,6 +9,7 @@ import pytest
 import pytest_twisted
 from twisted.internet import reactor
 from twisted.internet.address import IPv4Address, IPv6Address
+from twisted.internet.defer import Deferred
 from twisted.internet.endpoints import TCP4ClientEndpoint, TCP4ServerEndpoint, serverFromString
 
 from hypercache import LinkFactory, LinkService, Plugin, connect, handles, listen
@@ -138,3 +139,21 @@ def test_the_framework_imports_no_stores_commands_or_raft(tmp_path):
     settings = [{name: str(value) for name, value in each.items()} for each in security("tls", tmp_path)]
     done = subprocess.run([sys.executable, "-c", PROGRAM, repr(settings)], capture_output=True, text=True, check=True)
     assert {"framework"} <= set(done.stdout.split()) <= ALLOWED
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_stop_cancels_a_start_that_hangs_and_the_registry_outlasts_it():
+    hangs = [Deferred()]
+
+    class Slow(Plugin):
+        def start(self):
+            self.counter("starts", "Starts.").inc()
+            return hangs.pop() if hangs else None
+
+    service = LinkService("0", LinkFactory([Slow]))
+    registry = service.factory.registry
+    service.startService()
+    await service.stopService()
+    await service.startService()
+    assert registry.get_sample_value("slow_starts_total") == 1
+    await service.stopService()

@@ -182,3 +182,14 @@ async def test_a_program_with_the_ids_of_a_node_is_no_duplicate_of_it_or_of_its_
         await link.request(Ping())
     assert await node.set("key", "value")
     await node.stop()
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_class_a_text_a_missing_handler_and_a_wrong_value_name_themselves(links):
+    named = declared("Named", 0x92, answer=0xA1, words=str)
+    link = await opened(links, [Greet, Greeted, named], {named: lambda *_: Pong()})
+    assert str(await refusal(link, Ping, SchemaError)) == "the class Ping cannot be sent; send an instance of a Message"
+    with pytest.raises(SchemaError, match="a str cannot be sent"):
+        link.send("hi")
+    assert (await refusal(link, Greet("hi"))).text == "there is no handler for Greet"
+    assert (await refusal(link, named(5))).text == "Named of old 1.0 is invalid: Expected `str`, got `int` - at `$.words`"

@@ -89,3 +89,9 @@ async def test_the_span_of_the_caller_has_its_error(log_lines, handle, raised, e
 async def test_nothing_is_traced_by_default(log_lines):
     await exchange(Ask(1), {"tracing.export": "console"}, {"tracing.export": "console"})
     assert not spans_in(log_lines)
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_listener_samples_the_requests_of_programs(log_lines):
+    await exchange(Ask(0), {"tracing.export": "console", "tracing.sample": 1}, {})
+    assert [span["name"] for span in spans_in(log_lines)] == ["Ask"]

@@ -12,7 +12,7 @@ from prometheus_client import generate_latest
 from twisted.internet.defer import Deferred, ensureDeferred
 
 import hypercache.plugins
-from hypercache import LinkFactory, Node, Plugin, connect, handles, listen
+from hypercache import LinkFactory, Message, Node, Plugin, connect, handles, listen
 from hypercache.errors import CommandError, PluginError, RefusedError
 from hypercache.resp.replies import bulk
 from hypercache.resp.table import command
@@ -50,12 +50,12 @@ class Greeter(Plugin):
         self.note("up")
 
     async def peer_down(self, link):
-        assert link not in self.peers
+        assert link not in self.services.peers()
         self.note("down")
 
     @handles(Ask)
     async def ask(self, context, message):
-        self.note("ask" if context.link in self.peers else "stranger")
+        self.note("ask" if context.link in self.services.peers() else "stranger")
         self.asked.inc()
         self.broadcast(Note())
         await turns(5)
@@ -133,6 +133,28 @@ async def test_only_programs_with_its_messages_are_peers_and_a_cut_ends_them(pla
     await until(lambda: "down" in EVENTS)
     await place.stop()
     assert EVENTS == ["start", "up", "ask", "down", "stop"]
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_node_is_the_peer_of_a_program_until_its_dropped_link_is_lost(tmp_path):
+    node = Node({"node.data_dir": tmp_path / "data"})
+    await node.start()
+    link = await connect(node.address, plugins=[Greeter])
+    await until(lambda: EVENTS == ["start", "start", "up", "up"])
+    del link
+    await node.stop()
+    await until(lambda: sorted(EVENTS[4:]) == ["down", "down", "stop", "stop"])
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_link_that_closes_is_a_peer_for_as_long_as_its_messages_arrive(tmp_path):
+    place = BehindListen()
+    link = await place.start(tmp_path, {}, {})
+    await until(lambda: "up" in EVENTS)
+    stopping = place.stop()
+    response = link.request(Ask())
+    await stopping
+    assert (await response, EVENTS) == (Answer("hello"), ["start", "up", "ask", "down", "stop"])
 
 
 @pytest_twisted.ensureDeferred
@@ -214,11 +236,19 @@ def test_a_subclass_inherits_and_overrides_handlers():
         ({"Settings": type("Settings", (), {})}, r"must be a msgspec\.Struct"),
         ({"name": "My-Plugin"}, "lower-case letter"),
         ({"name": "strict"}, "is built in"),
+        ({"settings": Greeter.Settings}, "must be named Settings"),
+        ({"messages": (declared("Untyped", -1),)}, "Untyped needs a TYPE"),
+        ({"messages": (msgspec.defstruct("Field", [("TYPE", int, 0x90)], bases=(Message,)),)}, "without an annotation"),
     ],
 )
 def test_a_bad_class_is_refused_with_the_reason(members, reason):
     with pytest.raises(PluginError, match=reason):
         LinkFactory([type("Bad", (Plugin,), members)])
+
+
+def test_an_instance_in_place_of_the_class_says_so():
+    with pytest.raises(TypeError, match=r"use the class Greeter and not Greeter\(\)"):
+        Greeter()
 
 
 def test_handles_without_a_message_says_so():

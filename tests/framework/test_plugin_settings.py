@@ -13,8 +13,9 @@ from twisted.internet.task import Clock
 from hypercache import Plugin
 from hypercache.cli.settings import config
 from hypercache.config import Spec, load_settings, read_settings
+from hypercache.config._plugin_sections import Section
 from hypercache.config.sections import masked_settings
-from hypercache.errors import ConfigurationError
+from hypercache.errors import ConfigurationError, PluginError
 from hypercache.roles.settings.validation import validation_errors, validation_warnings
 from hypercache.roles.workers.assignment import as_text, from_text
 from tests.plugins.conftest import plugin_module  # noqa: F401
@@ -132,3 +133,34 @@ def test_config_show_prints_values_that_load_again_and_masks_secrets(read, tmp_p
     assert MyShop.settings_in(load_settings(plain)) == EXPECTED
     with pytest.raises(ConfigurationError, match="is a mask"):
         MyShop.settings_in(load_settings(masked))
+
+
+class Login(msgspec.Struct):
+    password: Annotated[str, Spec(secret=True)]
+
+
+@pytest.mark.parametrize(
+    ("kind", "good", "bad"),
+    [
+        (Login, "{password = 'hunter2'}", "{password = ['hunter2']}"),
+        (list[Login] | None, "[{password = 'hunter2'}]", "{password = 'hunter2'}"),
+        (tuple[Annotated[str, Spec(secret=True)], ...], "['hunter2']", "[['hunter2']]"),
+    ],
+)
+def test_a_nested_secret_is_not_shown(kind, good, bad):
+    section = Section("mail", msgspec.defstruct("Settings", [("login", kind)]))
+    assert section.shown(load_settings(f"plugins.mail.login = {good}").plugins, masks=True) == [("mail.login", "(redacted)")]
+    with pytest.raises(ConfigurationError, match=r"^plugins\.mail\.login = …: is invalid$"):
+        section.parse(load_settings(f"plugins.mail.login = {bad}").plugins)
+
+
+@pytest.mark.parametrize("kind", [list[Annotated[int, Spec(min=1)]], Annotated[list[int], Spec(max=5)]])
+def test_a_rule_that_would_be_ignored_is_refused(kind):
+    with pytest.raises(PluginError, match="its setting sizes cannot have these rules"):
+        Section("mail", msgspec.defstruct("Settings", [("sizes", kind)]))
+
+
+def test_a_variable_that_looks_like_one_of_kubernetes_is_read_and_a_path_is_expanded():
+    section = Section("mail", msgspec.defstruct("Settings", [("port", int), ("spool", Annotated[Path, Spec(path=True)])]))
+    settings = read_settings(None, ["plugins.mail.spool=~/x"], environment={"HYPERCACHE_PLUGINS_MAIL_PORT": "25"}).settings
+    assert msgspec.structs.astuple(section.parse(settings.plugins)) == (25, Path.home() / "x")

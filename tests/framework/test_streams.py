@@ -81,7 +81,7 @@ async def test_concurrent_streams_return_random_messages_in_order(links, seed, l
     await assert_released(link, accepted)
 
 
-@pytest.mark.parametrize(("size", "most"), [(0, 201), (MIB, 10)])
+@pytest.mark.parametrize(("size", "most"), [(0, 133), (MIB, 5)])
 @pytest_twisted.ensureDeferred
 async def test_a_reader_that_waits_stops_the_sender_and_nothing_else(links, size, most):
     sent = []
@@ -257,3 +257,109 @@ async def test_plugins_leave_half_of_the_streams_to_the_cluster(links):
     with pytest.raises(BusyError, match="4 streams"):
         link.stream(Open())
     assert len({link.open_stream() for _ in opened}) == 4
+
+
+@pytest_twisted.ensureDeferred
+async def test_unread_messages_of_a_closed_stream_do_not_count_against_the_link(links):
+    async def produce(stream, message):
+        for number in range(3):
+            await stream.send(Item(number, bytes(1000)))
+
+    link, accepted = await serving(links, produce)
+    stream = link.stream(Open())
+    await anext(stream)
+    await assert_released(link, accepted)
+    assert link.streams.held_bytes == 0
+    assert [item.number async for item in stream] == [1, 2]
+    assert link.streams.held_bytes == 0
+
+
+@pytest_twisted.ensureDeferred
+async def test_an_overloaded_link_aborts_the_stream_of_a_plugin_before_a_larger_one_of_the_cluster(links, monkeypatch):
+    monkeypatch.setattr("hypercache.net.streams.multiplexer.STREAMS_HELD_MAX_BYTES", 10_000)
+    link, _ = await links.open(MESSAGES, {Open: Waiting(), Item: lambda *_: Deferred(), Ping: lambda *_: Pong()})
+    custom, other = link.stream(Open()), link.open_stream()
+    await custom.send(Item(0, bytes(3000)))
+    await link.request(Ping())
+    for size in (8000, 0):
+        link.send_on(other, Item(0, bytes(size)))
+    with pytest.raises(StreamError, match="too much unhandled data"):
+        await anext(custom)
+    assert not other.given_up
+
+
+@pytest_twisted.ensureDeferred
+async def test_concurrent_senders_take_turns(links):
+    async def flood(stream):
+        for _ in range(2000):
+            await stream.send(Item(0))
+
+    async def produce(stream, message):
+        await gatherResults([ensureDeferred(flood(stream)), ensureDeferred(stream.send(Item(1)))])
+
+    link, _ = await serving(links, produce)
+    assert [item.number async for item in link.stream(Open())].index(1) <= 33
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_handler_that_aborts_its_stream_is_cancelled(links):
+    waiting = Waiting()
+    link, _ = await serving(links, lambda stream, message: stream.abort() or waiting(stream, message))
+    with pytest.raises(StreamError):
+        await anext(link.stream(Open()))
+    assert waiting.cancelled == 1
+
+
+@pytest_twisted.ensureDeferred
+async def test_the_error_of_a_handler_that_has_called_finish_still_arrives(links):
+    async def refuse(stream, message):
+        stream.finish()
+        await anext(stream)
+        raise QuotaError("full")
+
+    link, _ = await serving(links, refuse)
+    with pytest.raises(QuotaError):
+        async with link.stream(Open()) as stream:
+            await stream.send(Item(0))
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_block_that_has_read_after_it_has_sent_leaves_an_endless_stream(links):
+    async def feed(stream, message):
+        first = await anext(stream)
+        while True:
+            await stream.send(first)
+
+    link, accepted = await serving(links, feed)
+    async with link.stream(Open()) as stream:
+        await stream.send(Item(7))
+        assert await anext(stream) == Item(7)
+    await assert_released(link, accepted)
+
+
+@pytest_twisted.ensureDeferred
+async def test_many_stalled_streams_share_a_limit_and_each_goes_on_when_it_is_read(links, monkeypatch):
+    monkeypatch.setattr("hypercache.net.streams.stream.CUSTOM_WINDOWS_SHARED_BYTES", MIB)
+
+    async def produce(stream, message):
+        for number in range(30):
+            await stream.send(Item(number, bytes(50_000)))
+
+    link, accepted = await serving(links, produce)
+    streams = [link.stream(Open()) for _ in range(10)]
+    await until(lambda: len(accepted.streams) == 10 and not accepted.streams.ready)
+    await link.request(Ping())
+    assert MIB <= link.streams.held_bytes < MIB + 10 * 200_000
+    for stream in streams:
+        assert [item.number async for item in stream] == list(range(30))
+    await assert_released(link, accepted)
+    assert accepted.streams.custom_bytes == 0
+
+
+@pytest.mark.medium
+@pytest_twisted.ensureDeferred
+async def test_a_fragmented_opening_message_needs_no_share_of_that_limit(links, monkeypatch):
+    monkeypatch.setattr("hypercache.net.streams.stream.CUSTOM_WINDOWS_SHARED_BYTES", 0)
+    large = type("Large", (declared("Large", 0x95, data=bytes),), {"OPENS_STREAM": True})
+    link, _ = await links.open([large, Item], {large: lambda stream, message: stream.send(Item(len(message.data)))})
+    assert await anext(link.stream(large(bytes(17 * MIB)))) == Item(17 * MIB)

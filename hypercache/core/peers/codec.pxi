@@ -41,9 +41,10 @@ cdef class Layout:
         trails: whether it has a trailing flag; Python then handles its version 0x02 frames.
         entries: returns the layout of an entry class, or None.
         in_python: the Python fallbacks by function name.
+        decode_map: for a message that has only named fields, decodes its whole body. The layout then encodes nothing.
     """
 
-    cdef object make
+    cdef object make, decode_map
     cdef dict in_python
     cdef int type, count
     cdef bint trails
@@ -51,13 +52,13 @@ cdef class Layout:
     cdef LayoutField[PARTS_MAX_COUNT] parts
     cdef list names, entries
 
-    def __cinit__(self, make, parts, bint trails, entries, dict in_python):
+    def __cinit__(self, make, parts, bint trails, entries, dict in_python, decode_map=None):
         cdef LayoutField* part
         cdef dict announced = {}
         if len(parts) > PARTS_MAX_COUNT or any([type(each).__name__ not in _PART_KINDS for each in parts]):
             raise ValueError("too many fields, or a field of an unsupported kind")
         self.make, self.type, self.in_python = make, make.TYPE, dict(in_python)
-        self.trails = trails
+        self.trails, self.decode_map = trails, decode_map
         self.names = [intern(each.name) for each in parts]
         self.entries = [None] * len(parts)
         for each in parts:
@@ -121,6 +122,8 @@ cdef class Layout:
         cdef int i
         cdef const char* text
         cdef Py_ssize_t size
+        if self.decode_map is not None:
+            return False
         memset(reserve(out, self.fixed_bytes), 0, self.fixed_bytes)
         out.size += self.fixed_bytes
         for i in range(self.count):
@@ -205,6 +208,11 @@ cdef class Layout:
         cdef LayoutField* part
         cdef uint64_t size, _
         cdef int i
+        if self.decode_map is not None:
+            try:
+                return self.decode_map(PyBytes_FromStringAndSize(<const char*>data + cursor[0], end - cursor[0]))
+            except Exception:
+                return None
         if end - cursor[0] < self.fixed_bytes:
             return None
         cursor[0] += self.fixed_bytes

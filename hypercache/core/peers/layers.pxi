@@ -18,21 +18,41 @@ cdef list split_frames(const char* data, size_t size):
     return frames
 
 
+def join_frames(list frames not None):
+    """Like `hypercache.net.peers.write_queue.encode_frames`, for (type, payload) pairs. Return None if there is anything else."""
+    cdef size_t total = 0, size
+    cdef uint8_t* ptr
+    for frame in frames:
+        if type(frame) is not tuple or len(<tuple>frame) != 2 or type((<tuple>frame)[1]) is not bytes:
+            return None
+        total += FRAME_HEAD_BYTES + PyBytes_GET_SIZE((<tuple>frame)[1])
+    data = PyBytes_FromStringAndSize(NULL, total)
+    ptr = <uint8_t*>PyBytes_AS_STRING(data)
+    for kind, payload in frames:
+        size = PyBytes_GET_SIZE(payload)
+        put_frame(ptr, kind, PyBytes_AS_STRING(payload), size)
+        ptr += FRAME_HEAD_BYTES + size
+    return data
+
+
+cdef inline int put_frame(uint8_t* ptr, uint8_t kind, const char* payload, size_t size) except -1:
+    hc_put32(ptr, MAGIC)
+    ptr[4], ptr[5] = EXTENDED, kind
+    hc_put32(ptr + 6, <uint32_t>size)
+    memcpy(ptr + FRAME_HEAD_BYTES, payload, size)
+    hc_put32(ptr + 10, <uint32_t>crc32_of(ptr + FRAME_HEAD_BYTES, size))
+    return 0
+
+
 cdef int encode_layer_output(list frames, OutputBuffer* out) except -1:
     """Append the frames that the lowest layer passed down (`hypercache.net.peers.write_queue.encode_frames`)."""
-    cdef uint8_t* ptr
     cdef uint8_t kind
     cdef bytes payload
     cdef size_t size
     for kind, data in frames:
         payload = data if type(data) is bytes else bytes(memoryview(data))
         size = PyBytes_GET_SIZE(payload)
-        ptr = <uint8_t*>reserve(out, FRAME_HEAD_BYTES + size)
-        hc_put32(ptr, MAGIC)
-        ptr[4], ptr[5] = EXTENDED, kind
-        hc_put32(ptr + 6, <uint32_t>size)
-        memcpy(ptr + FRAME_HEAD_BYTES, PyBytes_AS_STRING(payload), size)
-        hc_put32(ptr + 10, <uint32_t>crc32_of(ptr + FRAME_HEAD_BYTES, size))
+        put_frame(<uint8_t*>reserve(out, FRAME_HEAD_BYTES + size), kind, PyBytes_AS_STRING(payload), size)
         out.size += FRAME_HEAD_BYTES + size
     return 0
 

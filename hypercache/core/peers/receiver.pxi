@@ -105,6 +105,21 @@ cdef class PeerConnection(Sender):
             return True
         return False
 
+    def deliver_responses(self, list events not None, Py_ssize_t pos, double now):
+        """Deliver consecutive decoded responses of one class to their requests. Return the index of the first other event."""
+        event_class, message_class = type(events[pos]), type(events[pos].message)
+        cdef uint8_t answer_type = events[pos].message.TYPE
+        while pos < len(events) and type(events[pos]) is event_class and not self.peer.ended:
+            message, extension = events[pos].message, events[pos].extension
+            if type(message) is not message_class or not extension.reply or extension.exchange is None:
+                break
+            sink = self.sink_of(extension.exchange, answer_type, now)
+            if sink is None:
+                break
+            pos += 1
+            self.deliver(sink, extension.exchange, message)
+        return pos
+
     def take_unverified(self):
         """Remove and return the start of an incomplete seal, because Python has read what follows it."""
         data = PyBytes_FromStringAndSize(self.unverified.ptr, self.unverified.size)

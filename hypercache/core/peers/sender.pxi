@@ -104,6 +104,26 @@ cdef class Sender:
         """Like `gather`, for a message that has no response."""
         return self.put(message, 0, 0)
 
+    def begin_request(self, message, sink, double timeout):
+        """Register a request, and return its payload for the caller to queue. Return None if the Python link must send it."""
+        cdef uint32_t number = self.next_number() if message.ANSWER >= 0 else 0
+        cdef uint8_t type = message.TYPE
+        cdef uint8_t* ptr
+        if not number:
+            return None
+        cdef bytes body = message.encode_body()
+        cdef size_t size = PyBytes_GET_SIZE(body)
+        if NUMBERED_BYTES + size > self.max_payload[type]:
+            return None
+        payload = PyBytes_FromStringAndSize(NULL, NUMBERED_BYTES + size)
+        ptr = <uint8_t*>PyBytes_AS_STRING(payload)
+        ptr[0] = IS_NUMBERED
+        hc_put32(ptr + 1, number)
+        memcpy(ptr + NUMBERED_BYTES, PyBytes_AS_STRING(body), size)
+        self.expect(number, type, message.ANSWER, sink, timeout)
+        self.meter(type).sent += 1
+        return payload
+
     def flush(self):
         """Write the queued frames."""
         self.send(True)

@@ -74,6 +74,8 @@ class PeerDeclarations:
             return reason
         theirs = self._owners.get(message_type, "an unknown version")
         reason = reason.removeprefix(f"{cls.__name__}: ")
+        if theirs == self._schema.owners[message_type]:
+            return shortened(f"{cls.__name__} of {theirs} is invalid: {reason}")
         return shortened(f"{cls.__name__} of {theirs} does not fit that of {self._schema.owners[message_type]}: {reason}")
 
     def _own(self, message_type: int) -> Declaration:

@@ -11,7 +11,8 @@ message.
 from __future__ import annotations
 
 from collections import deque
-from typing import TYPE_CHECKING
+from functools import partial
+from typing import TYPE_CHECKING, Any
 
 from hypercache.errors import BusyError
 from hypercache.limits import HEADER_BYTES, REQUESTS_MAX_COUNT
@@ -22,7 +23,9 @@ from hypercache.wire.messages import LanePause
 from hypercache.wire.parts import Payload, Pieces, needs_fragments
 
 if TYPE_CHECKING:
+    from hypercache.net.peers.pending_requests import Sink
     from hypercache.net.peers.sender import SendingLink
+    from hypercache.wire import Message
 
 
 class Lane:
@@ -83,19 +86,23 @@ class Lanes:
         pending_count, running_count: the totals of all lanes. They do not count towards the link's own limits.
     """
 
-    __slots__ = ("_by_owner", "_link", "is_in_use", "large_responses", "pending_count", "queued_bytes", "running_count")
+    __slots__ = ("_by_owner", "_by_type", "_link", "is_in_use", "large_responses", "pending_count", "queued_bytes", "running_count")
 
     def __init__(self, link: SendingLink) -> None:
         self._link = link
         # The lane of None has the responses that overtake a lane that waits.
         self._by_owner: dict[str | None, Lane] = {}
+        self._by_type: dict[int, Lane] = {}
         self.queued_bytes = self.pending_count = self.running_count = 0
         self.is_in_use = False
         self.large_responses = Fragmenter(link)
 
     def of(self, message_type: int) -> Lane:
         """Return the lane of the plug-in that has declared a type."""
-        return self._lane(self._link.factory.router.schema.owners.get(message_type, ""))
+        lane = self._by_type.get(message_type)
+        if lane is None:
+            lane = self._by_type[message_type] = self._lane(self._link.factory.router.schema.owners.get(message_type, ""))
+        return lane
 
     def _lane(self, owner: str | None) -> Lane:
         lane = self._by_owner.get(owner)
@@ -108,10 +115,36 @@ class Lanes:
         """Whether a fragmented message is queued or not yet confirmed."""
         return bool(self.large_responses.open_streams) or any(lane.has_large for lane in self._by_owner.values())
 
-    def count_pending(self, lane: Lane, change: int) -> None:
-        """Count a request that is sent (1) or has its outcome (-1)."""
-        lane.pending_count += change
-        self.pending_count += change
+    def count_pending(self, lane: Lane) -> None:
+        """Count a request that is sent."""
+        lane.pending_count += 1
+        self.pending_count += 1
+
+    def deliver_counted(self, lane: Lane, sink: Sink, number: int, outcome: Any) -> None:
+        """Pass on the outcome of a request that is counted."""
+        lane.pending_count -= 1
+        self.pending_count -= 1
+        sink(number, outcome)
+
+    def ask(self, conn: Any, message: Message, sink: Sink, timeout: float) -> bool:
+        """Queue a request through the compiled sender. Return False, with nothing done, at a limit or if it involves fragments."""
+        message_type = message.TYPE
+        lane = self._by_type.get(message_type) or self.of(message_type)
+        if lane.large_bytes or lane.fragmenter.open_streams or lane.frame_bytes >= LANE_FRAMES_MAX_BYTES:
+            return False
+        is_counted = self._link.member
+        if is_counted and lane.pending_count >= REQUESTS_MAX_COUNT:
+            return False
+        payload = conn.begin_request(message, partial(self.deliver_counted, lane, sink) if is_counted else sink, timeout)
+        if payload is None:
+            return False
+        lane.pending_count += is_counted
+        self.pending_count += is_counted
+        if is_counted or lane.queue:
+            self._queue_frame(lane, message_type, payload)
+        else:
+            self._link.outgoing.put((message_type, payload))
+        return True
 
     def count_running(self, message_type: int, change: int, size: int) -> None:
         """Count a handler that waits (1) or has finished (-1), with its message's size. Pause or resume the peer."""
@@ -144,16 +177,24 @@ class Lanes:
             payload = payload if isinstance(payload, Pieces) else Pieces(payload)
             lane.large_bytes += size
             self.is_in_use = True
+            lane.queue.append((message_type, payload))
+            self.queued_bytes += HEADER_BYTES + size
+            link.outgoing.lanes_changed()
         elif not (link.member or lane.queue or lane.fragmenter.open_streams):
             link.outgoing.put((message_type, payload))
-            return
         elif lane.frame_bytes >= LANE_FRAMES_MAX_BYTES:
             raise BusyError(f"{lane.frame_bytes} bytes of this plug-in's messages to {link.address} are not sent yet")
         else:
-            lane.frame_bytes += HEADER_BYTES + size
+            self._queue_frame(lane, message_type, payload)
+
+    def _queue_frame(self, lane: Lane, message_type: int, payload: Payload) -> None:
+        size = HEADER_BYTES + len(payload)
         lane.queue.append((message_type, payload))
-        self.queued_bytes += HEADER_BYTES + size
-        link.outgoing.lanes_changed()
+        lane.frame_bytes += size
+        self.queued_bytes += size
+        outgoing = self._link.outgoing
+        if not outgoing.batching:
+            outgoing.lanes_changed()
 
     def put_response(self, request_type: int, message_type: int, payload: bytes) -> None:
         """Like `put`, for a response that fits into a frame. It overtakes a lane that waits, or its caller would time out."""
@@ -169,7 +210,13 @@ class Lanes:
         for lane in self._by_owner.values():
             queue = lane.queue
             taken = 0
-            while queue and taken < max_bytes and not (lane.is_paused or lane.fragmenter.open_streams):
+            if lane.is_paused or lane.fragmenter.open_streams:
+                continue
+            if lane.frame_bytes <= max_bytes and not lane.large_bytes:
+                frames += queue
+                queue.clear()
+                taken = lane.frame_bytes
+            while queue and taken < max_bytes:
                 if isinstance(queue[0][1], Pieces):
                     self._start_large(lane)
                     break

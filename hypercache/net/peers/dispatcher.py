@@ -6,6 +6,7 @@ import time
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from hypercache.errors import (
@@ -283,6 +284,8 @@ class Dispatcher:
             error = FrameError(message_type, ErrorCode.NOT_AUTHORIZED, "only members take part in Raft")
         elif handler is None:
             error = unknown_type(message_type)
+            if message_type in self._factory.router.schema.owners and self._link.decoder.authenticated:
+                error = replace(error, text=f"there is no handler for {self._factory.metrics.name_of(message_type)}")
         elif handler.requires_auth and not self._link.decoder.authenticated:
             error = FrameError(message_type, ErrorCode.NOT_AUTHORIZED, "authentication is required")
         if error is not None:
@@ -341,6 +344,8 @@ class Dispatcher:
         started = time.perf_counter()
         deferred = 0
         conflicts = link.declarations.conflicts
+        if link.conn is not None and cls.TYPE in CUSTOM_TYPES and not conflicts:
+            index = link.conn.deliver_responses(received, index, link.exchanges.now)
         while index < len(received) and not link.ended:
             event = received[index]
             if event.__class__ is not events.Extended or event.message.__class__ is not cls:
@@ -395,6 +400,9 @@ class Dispatcher:
             self._factory.reports.warn("a message from {address} is refused: {reason}", address=link.address, reason=text)
             responder.refuse(FrameError(message.TYPE, ErrorCode.RATE_LIMITED, text), extension)
             return False
+        if tracer is not None and tracer.sample and extension.trace is None and message.TYPE in CUSTOM_TYPES and not link.member:
+            # Like a client's command, a program's message enters the cluster here.
+            extension = replace(extension, trace=tracer.begin())
         try:
             context = self._context(link, self._now_ms, extension, stream)
             if extension.trace is None or tracer is None:
@@ -431,7 +439,7 @@ class Dispatcher:
             if stream is None:
                 return
             # From here on the fragment counts against the reassembly budget that all links share.
-            stream.consumed(event.size)
+            stream.consumed(event.size, is_fragment=is_item)
         complete = self._reassemble(event)
         if complete is None:
             if is_item and not link.reassembler.is_receiving(extension.stream):

@@ -191,9 +191,11 @@ class PeerFactory(Factory):
         if len(self._non_members) > limit:
             self._non_members = {other for other in self._non_members if not other.member}
         if len(self._non_members) > limit:
-            self._drop(
-                min(self._non_members, key=attrgetter("last_received")), "too many non-member links; dropping the longest idle"
+            idlest = min(self._non_members, key=attrgetter("last_received"))
+            self.reports.warn(
+                "closing the link to {address}: cluster.handshakes_max allows {limit} programs", address=idlest.address, limit=limit
             )
+            self._drop(idlest, "too many non-member links; dropping the longest idle")
 
     def _drop(self, link: PeerLink, reason: str) -> None:
         self.metrics.handshakes_dropped += 1

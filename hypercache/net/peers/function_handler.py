@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from inspect import isasyncgen, isawaitable
 from types import CoroutineType
 from typing import TYPE_CHECKING, Any
@@ -15,12 +14,12 @@ from hypercache.errors import HandlerError, RequestError
 from hypercache.interfaces import IMessageHandler
 from hypercache.net.peers.handler_errors import response_for
 from hypercache.net.streams.message_stream import MessageStream
+from hypercache.wire import Message
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from hypercache.net.peers.factory import PeerContext
-    from hypercache.wire import Message
 
 
 @implementer(IMessageHandler)
@@ -41,6 +40,8 @@ class FunctionHandler:
             response = self._handle(context, message)
         except HandlerError as error:
             return response_for(error, message, extended=context.link.extended)
+        if isinstance(response, Message):
+            return response
         if type(response) is CoroutineType:
             response = ensureDeferred(response)
         elif not isinstance(response, Deferred):
@@ -84,11 +85,7 @@ class StreamHandler:
             assert context.stream is not None
             if not (context.stream.given_up and isinstance(raised, RequestError | CancelledError)):
                 error = context.link.responder.internal_error(message.TYPE, Failure(), context.extension)
-        stream.discard_input()
-        if error is not None:
-            with suppress(RequestError):
-                await stream.send(error)
-        stream.finish()
+        await stream.end_handling(error)
 
     async def _call(self, stream: MessageStream, message: Message) -> None:
         result = self._handle(stream, message)

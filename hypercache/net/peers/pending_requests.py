@@ -268,12 +268,12 @@ def sink_of(deferred: Deferred[Any], errors: tuple[type[Exception], ...] = ()) -
     """
 
     def sink(number: int, received: Message | RequestError) -> None:
-        if isinstance(received, RequestError):
-            deferred.errback(received)
-        elif isinstance(received, GenericError):
+        if type(received) is GenericError:
             deferred.errback(exception_for(received, errors))
-        else:
+        elif isinstance(received, Message):
             deferred.callback(received)
+        else:
+            deferred.errback(received)
 
     return sink
 

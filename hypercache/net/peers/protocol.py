@@ -46,6 +46,7 @@ if TYPE_CHECKING:
 
     from hypercache.errors import WireError
     from hypercache.net.peers.factory import PeerFactory
+    from hypercache.net.peers.responder import Responder
     from hypercache.wire.events import Extended
     from hypercache.wire.messages import Hello, HelloReply
 
@@ -90,7 +91,6 @@ class PeerLink(SendingLink):
         busy_until: reactor time until which requests and incomplete messages do not time out, because one side has been busy.
         layering: the pipeline of frame layers.
         shutdown: the graceful shutdown of the link.
-        responder: sends the responses.
         reassembler: reassembles fragmented messages.
         declarations: the peer's versions of the custom messages.
         sealer, unsealer: sign each write, and verify received bytes before they are decoded; None without seals.
@@ -138,7 +138,6 @@ class PeerLink(SendingLink):
         self.reassembler = Reassembler(self)
         self.declarations = PeerDeclarations(self)
         self._dispatcher = Dispatcher(self)
-        self.responder = self._dispatcher.responder
         # The compiled receive path, which sees frames first; None without the compiled core.
         self._fast_path: FastPath | None = None
         self.sealer: Sealer | None = None
@@ -488,6 +487,11 @@ class PeerLink(SendingLink):
         self._dispatcher.layers_failed(error, message_type)
 
     # Flow control and closing
+
+    @property
+    def responder(self) -> Responder:
+        """The object that sends the responses."""
+        return self._dispatcher.responder
 
     @property
     def responses_pending(self) -> int:

@@ -20,17 +20,18 @@ from hypercache.net.streams._limits import CUSTOM_STREAMS_SHARE
 from hypercache.net.streams.fragments import Fragmenter, fragment_bytes, transfer_seconds
 from hypercache.net.streams.message_stream import MessageStream
 from hypercache.net.streams.multiplexer import Stream, Streams
-from hypercache.wire import Capability, Extension
+from hypercache.net.tracing.marking import current_trace
+from hypercache.wire import Capability, Extension, Message
 from hypercache.wire.extension import PLAIN_HEAD, encode_extension, request_head
 from hypercache.wire.header import CUSTOM_TYPES, LONG_TYPES, length_limits
 from hypercache.wire.messages import Busy, Heartbeat, HeartbeatResponse
 from hypercache.wire.parts import FragmentedItem, Payload, Pieces, joined, needs_fragments
+from hypercache.wire.schema import check_type
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from hypercache.net.peers.factory import PeerFactory
-    from hypercache.wire import Message
     from hypercache.wire.extension import Trace
 
 URGENT_TYPES: Final = frozenset(
@@ -167,10 +168,30 @@ class SendingLink(Protocol):
         """
         response: Deferred[Any] = Deferred()
         try:
-            self.ask(message, sink_of(response, message.ERRORS), timeout=timeout, extension=extension)
+            if not isinstance(message, Message):
+                _check_type(message)
+            sink = sink_of(response, message.ERRORS)
+            if extension is not None or not self._ask_compiled(message, sink, timeout):
+                self.ask(message, sink, timeout=timeout, extension=extension)
         except (RequestError, MessageTooLargeError, SchemaError) as error:
             return fail(error)
         return response
+
+    def _ask_compiled(self, message: Message, sink: Sink, timeout: float | None) -> bool:
+        """Do what `ask` does for an untraced custom request that fits into a frame. Return False, with nothing done, for others."""
+        factory, conn, lanes, message_type = self.factory, self.conn, self.lanes, message.TYPE
+        tracer = factory.tracer
+        if conn is None or message_type not in CUSTOM_TYPES or (tracer is not None and (tracer.sample or current_trace())):
+            return False
+        if timeout is None:
+            timeout = factory.settings.request_timeout
+        if self.member or lanes.is_in_use:
+            return lanes.ask(conn, message, sink, timeout)
+        payload = conn.begin_request(message, sink, timeout)
+        if payload is None:
+            return False
+        self.outgoing.put((message_type, payload))
+        return True
 
     def ask(
         self,
@@ -237,7 +258,7 @@ class SendingLink(Protocol):
         if lane is not None and lane.has_large:
             timeout += transfer_seconds(lane.unsent_large_bytes)
         if lane is not None and self.member:
-            sink = partial(self._deliver_counted, lane, sink)
+            sink = partial(self.lanes.deliver_counted, lane, sink)
         self._expect(message.TYPE, number, message.ANSWER, sink, timeout)
         if lane is None and stream is None and not is_large:
             self.put_frame(message.TYPE, payload)
@@ -248,7 +269,7 @@ class SendingLink(Protocol):
             self.exchanges.forget(number)
             raise
         if lane is not None and self.member:
-            self.lanes.count_pending(lane, 1)
+            self.lanes.count_pending(lane)
 
     def _begin_trace(self, message: Message) -> Trace | None:
         """Return the trace context of a custom message; None if it is not traced."""
@@ -264,10 +285,6 @@ class SendingLink(Protocol):
         if message.ANSWER < 0:
             raise SchemaError(f"{type(message).__name__} declares no ANSWER: add the TYPE of its response, or use send")
         return self.lanes.of(message.TYPE) if self.member or self.lanes.is_in_use else None
-
-    def _deliver_counted(self, lane: Lane, sink: Sink, number: int, outcome: Message | RequestError) -> None:
-        self.lanes.count_pending(lane, -1)
-        sink(number, outcome)
 
     def request_batch(
         self,
@@ -341,6 +358,7 @@ class SendingLink(Protocol):
             MessageTooLargeError: the message exceeds the peer's limit.
             SchemaError: the message opens no stream.
         """
+        _check_type(message)
         if not message.OPENS_STREAM:
             raise SchemaError(f"{type(message).__name__} cannot open a stream: declare OPENS_STREAM = True")
         stream, trace = self.open_stream(CUSTOM_STREAMS_SHARE), self._begin_trace(message)
@@ -467,6 +485,8 @@ def _check_plain(message: Message) -> None:
 
 
 def _check_type(message: Message) -> None:
-    """Raise SchemaError for a message that could not be framed, which would close the link."""
-    if not 0 <= message.TYPE <= 0xFF:
-        raise SchemaError(f"{type(message).__name__} needs a TYPE from 0x80 to 0xEF")
+    """Raise SchemaError for what could not be framed, which would close the link."""
+    if not isinstance(message, Message):
+        what = f"the class {message.__name__}" if isinstance(message, type) else f"a {type(message).__name__}"
+        raise SchemaError(f"{what} cannot be sent; send an instance of a Message")
+    check_type(type(message))

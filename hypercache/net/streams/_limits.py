@@ -9,6 +9,12 @@ STREAM_WINDOW_BYTES: Final = 4 * MIB
 STREAM_OUTBOX_MAX_COUNT: Final = 100
 # The streams of plug-ins leave the rest of `cluster.streams_max` to replication and to fragmented messages.
 CUSTOM_STREAMS_SHARE: Final = 0.5
+# Their queues are short, so that many senders cannot hold up the reactor.
+CUSTOM_OUTBOX_MAX_COUNT: Final = 32
+CUSTOM_OUTBOX_MAX_BYTES: Final = 64 * KIB
+# Each may have this much under way and unread, and more only while all of a link together have less than the second limit.
+CUSTOM_WINDOW_MIN_BYTES: Final = 128 * KIB
+CUSTOM_WINDOWS_SHARED_BYTES: Final = 32 * MIB
 STREAM_SHARE_BYTES: Final = 16 * KIB
 STREAMS_HELD_MAX_BYTES: Final = 256 * MIB
 # Fragmentation: concurrent transfers per link, and the memory of all incoming transfers.

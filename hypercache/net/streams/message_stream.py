@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections import deque
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Self
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IPushProducer
 from zope.interface import implementer
 
-from hypercache.errors import LinkLostError, StreamError
+from hypercache.errors import LinkLostError, RequestError, StreamError
 from hypercache.net.peers.handler_errors import exception_for
 from hypercache.net.streams.stream import CANCELLED, FINISHED, LOST
 from hypercache.wire.messages import GenericError
@@ -37,15 +38,15 @@ class MessageStream:
         self._stream = stream
         self._errors = opening.ERRORS
         self._name = f"the {type(opening).__name__} stream"
-        self._on_abort = on_abort  # called if the other end aborts the stream, or the link is lost
+        self._on_abort = on_abort  # called if the stream is aborted, or the link is lost
         # The unread messages, each with the function that returns its credit. The window limits their number.
         self._unread: deque[tuple[Message, Callable[[], None]]] = deque()
-        self._is_complete = self._has_sent = self._is_discarding = False
+        self._is_complete = self._has_sent_last = self._is_discarding = False
         self._error: Exception | None = None
         self._readers: list[Deferred[None]] = []
         self._senders: list[Deferred[None]] = []
         stream.on_message, stream.on_end = self._received, self._ended
-        stream.is_endless = stream.opened_here
+        stream.is_custom = True
         stream.register_producer(self)
 
     async def send(self, message: Message) -> None:
@@ -55,23 +56,27 @@ class MessageStream:
             RequestError: the stream has ended or is aborted; for an exception of the handler, as for a request.
             MessageTooLargeError: the message exceeds the peer's limit. The stream stays open.
         """
-        while (self._senders or self._stream.full) and not self._stream.finished:
+        if (self._senders or self._stream.full) and not self._stream.finished:
             await _wait_in(self._senders)
         if self._error is not None or self._stream.finished:
             raise self._error or StreamError(f"{self._name} has ended")
         self.link.send_on(self._stream, message)
-        self._has_sent = True
+        self._has_sent_last = True
 
     def finish(self) -> None:
-        """Send nothing more. The other end's ``async for`` ends after the messages so far."""
-        self._stream.finish()
-        _wake(self._senders)
+        """Send nothing more, so that the handler's ``async for`` ends. In a handler, which finishes by returning, do nothing."""
+        if self._stream.opened_here:
+            self._stream.finish()
+            _wake(self._senders)
 
     def abort(self, reason: str = "it is no longer needed") -> None:
         """End both directions now, and drop the messages that are under way."""
         self._unread.clear()
-        self._has_sent = False
+        self._has_sent_last = False
         self._stream.reset(CANCELLED, reason)
+        if not self._stream.opened_here:
+            # Later, because the handler may be the caller.
+            self.link.factory.clock.callLater(0, self._on_abort)
         self._fail(StreamError(f"{self._name} was aborted: {reason}"))
 
     def __aiter__(self) -> Self:
@@ -85,6 +90,7 @@ class MessageStream:
                 raise self._error
             await _wait_in(self._readers)
         message, consumed = self._unread.popleft()
+        self._has_sent_last = False
         consumed()
         return message
 
@@ -92,20 +98,25 @@ class MessageStream:
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        """Abort the stream. If the block has sent messages and raised nothing, first wait until the handler has returned."""
+        """Abort the stream. If the block has sent since it last read, and raised nothing, first wait for the handler to return."""
         try:
-            if kind is None and self._has_sent:
+            if kind is None and self._has_sent_last:
                 self.finish()
                 async for _message in self:
                     pass
         finally:
             self.abort()
 
-    def discard_input(self) -> None:
-        """Drop the other end's messages from now on, so that it is not held up by a reader that has gone."""
+    async def end_handling(self, error: Message | None) -> None:
+        """End the stream after its handler, with a last message if that has failed. The caller's further messages are dropped."""
         self._is_discarding = True
         while self._unread:
             self._unread.popleft()[1]()
+        if error is not None:
+            with suppress(RequestError, CancelledError):
+                await self.send(error)
+        self._stream.finish()
+        _wake(self._senders)
 
     def _received(self, message: Message, consumed: Callable[[], None]) -> None:
         if isinstance(message, GenericError):
@@ -121,8 +132,7 @@ class MessageStream:
     def _ended(self, code: int) -> None:
         if code == FINISHED:
             self._is_complete = self._error is None
-            if self._stream.opened_here:
-                self.finish()
+            self.finish()
             _wake(self._readers)
             return
         error: Exception = StreamError(f"{self._name} was aborted: {self._stream.reason}")
@@ -144,8 +154,9 @@ class MessageStream:
         """Do nothing: `send` checks the stream."""
 
     def resumeProducing(self) -> None:
-        """Let the waiting senders go on."""
-        _wake(self._senders)
+        """Let the waiting senders go on, in turn."""
+        while self._senders and not self._stream.full:
+            self._senders.pop(0).callback(None)
 
     def stopProducing(self) -> None:
         """Do nothing: the stream reports its end with the reason."""

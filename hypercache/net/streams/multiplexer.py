@@ -46,7 +46,7 @@ class Streams:
     stream that was idle or out of credit restarts level with the others, so it cannot save up bandwidth.
 
     Memory is limited by the number of streams and their windows. If all streams together buffer `STREAMS_HELD_MAX_BYTES`, the one
-    that buffers the most is reset.
+    that buffers the most is reset; those of plug-ins first.
 
     Args:
         most: the maximum number of open streams per side.
@@ -57,6 +57,7 @@ class Streams:
         metrics: the node's message metrics.
         send_urgent: see the argument.
         held_bytes: the received bytes on all streams that are not handled yet.
+        custom_bytes: the bytes that the streams of plug-ins have sent, and whose credit has not returned.
     """
 
     def __init__(
@@ -70,7 +71,7 @@ class Streams:
     ) -> None:
         self.metrics = metrics
         self.send_urgent = send_urgent
-        self.held_bytes = 0
+        self.held_bytes = self.custom_bytes = 0
         self._schedule_flush = schedule_flush
         self._max_open = min(most, _OPEN_MAX)
         self._parity = 1 if dialled else 0
@@ -112,7 +113,8 @@ class Streams:
             raise LinkLostError("the link is lost")
         if (open_count := len(self._open) - self._peer_opened) >= self._max_open * share:
             self.metrics.refused_requests += 1
-            raise BusyError(f"{open_count} streams are already open")
+            hint = "; `async with` closes a stream that is not read to its end" if share < 1 else ""
+            raise BusyError(f"{open_count} streams are already open{hint}")
         number = self._next
         while number in self._open:
             number = self._next_id(number)
@@ -145,7 +147,7 @@ class Streams:
             self.metrics.refused_stream_messages += 1
             return None
         while self.held_bytes >= STREAMS_HELD_MAX_BYTES:
-            largest = max(stream, *self._open.values(), key=_held_bytes)
+            largest = max(stream, *self._open.values(), key=_reset_order)
             self._abort(largest, OVERLOADED, "too much unhandled data; this stream has the most")
             if largest is stream:
                 return None
@@ -309,8 +311,8 @@ class Streams:
         self._schedule_flush()
 
     def abort_endless(self, reason: str) -> None:
-        """Abort the streams that a graceful shutdown does not wait for. Their users see the loss of the link."""
-        for stream in [each for each in self._open.values() if each.is_endless and not each.finished]:
+        """Abort the streams of plug-ins that this side has not finished, because they may never end. They see a lost link."""
+        for stream in [each for each in self._open.values() if each.is_custom and each.opened_here and not each.finished]:
             stream.reset(CANCELLED, reason)
             stream.notify_end(LOST)
 
@@ -333,9 +335,12 @@ class Streams:
         """Free a stream's id once both halves are closed."""
         if stream.closed and stream.ended is not None and self._open.get(stream.stream_id) is stream:
             del self._open[stream.stream_id]
+            if stream.is_custom:
+                # Its reader may never come back, and nothing could reset it any more.
+                stream.release_held()
             if not stream.opened_here:
                 self._peer_opened -= 1
 
 
-def _held_bytes(stream: Stream) -> int:
-    return stream.held_bytes
+def _reset_order(stream: Stream) -> tuple[bool, int]:
+    return stream.is_custom and stream.held_bytes > 0, stream.held_bytes

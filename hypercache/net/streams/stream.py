@@ -3,6 +3,9 @@
 Flow control cannot deadlock. A message of any size may be sent while any credit is left; the credit then goes negative, which the
 receiver allows. The receiver returns credit when half the window has been handled, or after every handled message while the window
 is exhausted. A sender therefore blocks only if the receiver holds a full window of unhandled messages, or a reassembled one.
+
+The streams of plug-ins may be many, and their readers slow. Their senders use only a part of the window, and their receivers return
+credit after half of the smallest such part.
 """
 
 from __future__ import annotations
@@ -14,7 +17,15 @@ from typing import TYPE_CHECKING, Any, Final
 from twisted.logger import Logger
 
 from hypercache.errors import BusyError, LinkLostError
-from hypercache.net.streams._limits import STREAM_OUTBOX_MAX_COUNT, STREAM_WINDOW_BYTES, STREAM_WINDOW_COUNT
+from hypercache.net.streams._limits import (
+    CUSTOM_OUTBOX_MAX_BYTES,
+    CUSTOM_OUTBOX_MAX_COUNT,
+    CUSTOM_WINDOW_MIN_BYTES,
+    CUSTOM_WINDOWS_SHARED_BYTES,
+    STREAM_OUTBOX_MAX_COUNT,
+    STREAM_WINDOW_BYTES,
+    STREAM_WINDOW_COUNT,
+)
 from hypercache.wire.messages import WindowUpdate
 from hypercache.wire.parts import FragmentedItem
 
@@ -54,7 +65,7 @@ class Stream:
         closed: the closing StreamReset has been sent, after all queued messages.
         ended: the code with which the peer closed its half; None while that is open.
         reason: why either side has aborted the stream; empty if none has.
-        is_endless: its peer may never end it, so a graceful shutdown waits for it only if this side has finished.
+        is_custom: it belongs to a `hypercache.MessageStream`.
         given_up: the stream was aborted. Queued and arriving messages are dropped.
         on_end: called with `FINISHED` when the peer has sent everything, or with another code if the stream is aborted, except by
             this side's own `reset`. If it is None and the peer opened the stream, this half closes automatically once the peer has
@@ -68,6 +79,7 @@ class Stream:
     __slots__ = (
         "_bytes_credit",
         "_count_credit",
+        "_in_flight_bytes",
         "_is_withholding",
         "_outbox",
         "_outbox_bytes",
@@ -82,7 +94,7 @@ class Stream:
         "ended",
         "finished",
         "given_up",
-        "is_endless",
+        "is_custom",
         "known",
         "on_end",
         "on_message",
@@ -100,7 +112,7 @@ class Stream:
         self.finished = False
         self.closed = False
         self.ended: int | None = None
-        self.given_up = self.is_endless = False
+        self.given_up = self.is_custom = False
         self.reason = ""
         self.on_end: Callable[[int], None] | None = None
         self.on_message: Callable[[Message, Callable[[], None]], None] | None = None
@@ -116,6 +128,7 @@ class Stream:
         self._unhandled_bytes = 0
         self._unreturned_count = 0
         self._unreturned_bytes = 0
+        self._in_flight_bytes = 0  # this stream's part of `Streams.custom_bytes`
         self._is_withholding = False
         self._producer: Any = None
         self._producer_paused = False
@@ -125,6 +138,8 @@ class Stream:
     @property
     def full(self) -> bool:
         """Whether the send queue is full, so that `put` would raise."""
+        if self.is_custom:
+            return len(self._outbox) >= CUSTOM_OUTBOX_MAX_COUNT or self._outbox_bytes >= CUSTOM_OUTBOX_MAX_BYTES
         return len(self._outbox) >= STREAM_OUTBOX_MAX_COUNT or self._outbox_bytes >= STREAM_WINDOW_BYTES
 
     def put(self, message_type: int, payload: bytes | FragmentedItem) -> None:
@@ -197,6 +212,8 @@ class Stream:
     @property
     def can_send(self) -> bool:
         """Whether a message is queued and there is credit to send it."""
+        if self._in_flight_bytes >= CUSTOM_WINDOW_MIN_BYTES and self._streams.custom_bytes >= CUSTOM_WINDOWS_SHARED_BYTES:
+            return False
         return bool(self._outbox) and self._count_credit > 0 and self._bytes_credit > 0
 
     @property
@@ -217,6 +234,8 @@ class Stream:
             self._outbox_bytes -= len(queued)
         self._count_credit -= 1
         self._bytes_credit -= len(payload)
+        if self.is_custom:
+            self._count_in_flight(len(payload))
         self.known = True
         return message_type, payload
 
@@ -237,7 +256,12 @@ class Stream:
         """Add the credit from a WindowUpdate."""
         self._count_credit = min(self._count_credit + update.messages, _CREDIT_MAX)
         self._bytes_credit = min(self._bytes_credit + update.bytes, _CREDIT_MAX)
+        self._count_in_flight(-min(update.bytes, self._in_flight_bytes))
         self._streams.wake(self)
+
+    def _count_in_flight(self, change: int) -> None:
+        self._in_flight_bytes += change
+        self._streams.custom_bytes += change
 
     @property
     def held_bytes(self) -> int:
@@ -276,10 +300,10 @@ class Stream:
             self.notify_end(CANCELLED)
         return True
 
-    def consumed(self, size: int) -> None:
+    def consumed(self, size: int, *, is_fragment: bool = False) -> None:
         """Account for a handled message, and return credit to the peer if that is due.
 
-        ``size`` is the value that was passed to `deliver`.
+        ``size`` is the value that was passed to `deliver`. The credit of a custom message's fragment is always due.
         """
         if not self._unhandled_count:
             return
@@ -290,11 +314,18 @@ class Stream:
         self._unreturned_bytes += size
         if not self._unhandled_count:
             self._is_withholding = False
-        half = self._unreturned_count * 2 >= STREAM_WINDOW_COUNT or self._unreturned_bytes * 2 >= STREAM_WINDOW_BYTES
-        if half or self._window_exhausted:
+        window_bytes = CUSTOM_WINDOW_MIN_BYTES if self.is_custom else STREAM_WINDOW_BYTES
+        half = self._unreturned_count * 2 >= STREAM_WINDOW_COUNT or self._unreturned_bytes * 2 >= window_bytes
+        if half or is_fragment or self._window_exhausted:
             self._return_credit()
         if self.ended == FINISHED:
             self._auto_finish()
+
+    def release_held(self) -> None:
+        """Stop accounting for the unhandled messages in both directions, because the stream is closed."""
+        self._count_in_flight(-self._in_flight_bytes)
+        self._streams.held_bytes -= self._unhandled_bytes
+        self._unhandled_count = self._unhandled_bytes = self._unreturned_count = self._unreturned_bytes = 0
 
     def peer_finished(self) -> None:
         """Handle the peer's normal close of its half."""
@@ -339,8 +370,7 @@ class Stream:
         self.finished = True
         self._outbox.clear()
         self._outbox_bytes = 0
-        self._streams.held_bytes -= self._unhandled_bytes
-        self._unhandled_count = self._unhandled_bytes = self._unreturned_count = self._unreturned_bytes = 0
+        self.release_held()
         producer, self._producer = self._producer, None
         if producer is not None:
             self._call(producer.stopProducing)

@@ -42,7 +42,7 @@ class LinkTracer:
         if not 0 <= settings.sample <= 1:
             raise ConfigurationError(f"tracing.sample = {settings.sample:g} must be from 0 to 1")
         self.loops = 0  # traces that reached this node a second time
-        self._sample = settings.sample
+        self.sample = settings.sample
         self._rng = rng
         self._wall = wall
         self._node_id = node_id
@@ -94,7 +94,7 @@ class LinkTracer:
         current = current_trace()
         if current is not None:
             return self._below(current)
-        return self.root() if self._sample and self._rng.random() < self._sample else None
+        return self.root() if self.sample and self._rng.random() < self.sample else None
 
     def request(self, trace: Trace, link: Any, message: Message, sink: Sink) -> tuple[Trace, Sink]:
         """Start the caller's span of a request. Return the context for its handler, and a callback that ends the span."""

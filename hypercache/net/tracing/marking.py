@@ -12,7 +12,7 @@ from zope.interface import provider
 from hypercache.wire.tracing import label, trace_id
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
     from hypercache.wire.extension import Trace
 
@@ -20,9 +20,8 @@ if TYPE_CHECKING:
 _CURRENT: Final[ContextVar[Trace | None]] = ContextVar("hypercache_trace", default=None)
 
 
-def current_trace() -> Trace | None:
-    """Return the trace context of the request being handled; None if it is not traced."""
-    return _CURRENT.get()
+current_trace: Final[Callable[[], Trace | None]] = _CURRENT.get
+"""Returns the trace context of the request being handled; None if it is not traced. It is called for each custom message."""
 
 
 @contextmanager

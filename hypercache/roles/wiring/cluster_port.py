@@ -20,7 +20,7 @@ from hypercache.cluster.nodes.bootstrap import Bootstrap
 from hypercache.cluster.nodes.handlers import membership_handlers
 from hypercache.cluster.nodes.members import CAPABILITIES, NodeFacts
 from hypercache.cluster.nodes.membership import Membership
-from hypercache.framework._host import PluginHost, is_program
+from hypercache.framework._host import PluginHost, has_program
 from hypercache.limits import CREDENTIALS_CHECK_SECONDS
 from hypercache.net.addresses import ANYWHERE, advertised_address, format_address
 from hypercache.net.auth.hmac import SharedKeyProvider
@@ -306,7 +306,7 @@ class ClusterPort:
         for component in (self._replication, self._bootstrap, self._heartbeats, self._relays, self._tls, self.busy):
             if component is not None:
                 component.stop()
-        programs = self.peers.retire(filter(is_program, self.peers.links), SHUTTING_DOWN)
+        programs = self.peers.retire(filter(has_program, self.peers.links), SHUTTING_DOWN)
         return programs if self.membership is None else DeferredList([self.membership.stop(), programs])
 
     def link_up(self, link: PeerLink) -> None:
@@ -318,7 +318,7 @@ class ClusterPort:
 
     def link_down(self, link: PeerLink) -> None:
         """Notify the observers of a lost link."""
-        for watcher in (self._links, self._relays, self._control, self.plugin_host):
+        for watcher in (self._links, self._relays, self._control):
             if watcher is not None:
                 watcher.link_down(link)
 
@@ -326,7 +326,7 @@ class ClusterPort:
         """Notify the observers of a replaced link."""
         self._read_urgently(new)
         self._links.link_moved(old, new)
-        self.plugin_host.link_moved(old, new)
+        self.plugin_host.link_up(new)
 
     def _read_urgently(self, link: PeerLink) -> None:
         """Keep a burst of client requests from delaying a member's heartbeats for so long that this node suspects it."""

@@ -122,8 +122,8 @@ async def exchange(made: list[LinkedNode], count: int, *, traced: bool) -> None:
     assert not [wrong for each in running.values() for wrong in each.wrong]
     assert sum(each.answered for each in running.values()) == count // len(pairs) * len(pairs)
     for node, start in zip(made, before, strict=True):
-        # Nodes also send empty units of their own, for example after a repair.
-        received = [each for each in node.handled[start:] if getattr(each.message, "operation", None) != Operation.UNIT]
+        # Nodes also send empty units and batches of their own.
+        received = [each for each in node.handled[start:] if getattr(each.message, "operation", Operation.SET) == Operation.SET]
         handled = Counter((each.link.node_id, type(each.message).__name__) for each in received)
         for (source, target), each in running.items():
             if target == node.node_id:
