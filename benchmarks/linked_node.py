@@ -11,18 +11,17 @@ import struct
 import sys
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 from twisted.internet import reactor
-from twisted.internet.defer import Deferred
-from zope.interface import implementer
+from twisted.internet.defer import Deferred, ensureDeferred
 
-from benchmarks.asking import Asking, Task, keep_in_flight, listen_to_orders, say
+from benchmarks.asking import Asking, Task, keep_in_flight, listen_to_orders, run_requests, say
 from benchmarks.json_values import json_values
+from benchmarks.message_peer import CONTENT, Echo, Echoing, FixedEcho, FixedEchoed
 from hypercache.changes.apply import Applier
 from hypercache.config import load_settings
-from hypercache.interfaces import IMessageHandler, IMessageHandlerFactory
 from hypercache.limits import KIB
 from hypercache.net.reactor.epoll import epoll_reactor
 from hypercache.net.tracing import Tracer
@@ -32,16 +31,14 @@ from hypercache.replication.service import Replication
 from hypercache.roles.process.tuning import tune_garbage_collection
 from hypercache.roles.wiring.cluster_port import ClusterPort
 from hypercache.store import Keyspace
-from hypercache.wire import SCHEMA, Message
+from hypercache.wire import SCHEMA
 from hypercache.wire.extension import request_head
-from hypercache.wire.kinds import Part, rest
 from hypercache.wire.messages import ReplicateData
 
 if TYPE_CHECKING:
     from hypercache.config import Settings
     from hypercache.net.peers.protocol import PeerLink
 
-_CONTENT_BYTES = 100
 _VALUE_BYTES = 64 * KIB
 _SO_MAX_PACING_RATE = 47
 _UNPACED = (1 << 64) - 1
@@ -49,41 +46,6 @@ _UNPACED = (1 << 64) - 1
 _INFO_BYTES = 192
 _BYTES_SENT_AT = 120
 _loop: Any = reactor
-
-
-class Echo(Message, frozen=True, gc=False):
-    """An echo request."""
-
-    TYPE: ClassVar[int] = 0x90
-    ANSWER: ClassVar[int] = 0x91
-    PARTS: ClassVar[tuple[Part, ...]] = (rest("data"),)
-    data: bytes
-
-
-class EchoReply(Message, frozen=True, gc=False):
-    """An echo response."""
-
-    TYPE: ClassVar[int] = 0x91
-    PARTS: ClassVar[tuple[Part, ...]] = (rest("data"),)
-    data: bytes
-
-
-@implementer(IMessageHandler, IMessageHandlerFactory)
-class Echoing:
-    """An echo handler, written as a plug-in."""
-
-    name = "echo"
-    message_type = Echo.TYPE
-    messages = (Echo, EchoReply)
-    requires_auth = True
-
-    def handlers(self, services: Any) -> list[Echoing]:
-        """Return the one handler."""
-        return [self]
-
-    def handle(self, context: Any, message: Echo) -> EchoReply:
-        """Return the data."""
-        return EchoReply(message.data)
 
 
 def _cluster_port(settings: Settings) -> ClusterPort:
@@ -99,12 +61,11 @@ def _cluster_port(settings: Settings) -> ClusterPort:
         clock=reactor,
         wall=time.time,
     )
-    echoing = Echoing()
     return ClusterPort(
         settings,
         identity,
         f"n{identity.node_id}",
-        Plugins(schema=SCHEMA.extended(echoing.messages), messages=echoing.messages, handler_factories=(echoing,)),
+        Plugins(schema=SCHEMA.extended(Echoing.messages), messages=tuple(Echoing.messages), classes=(Echoing,)),
         keyspace=keyspace,
         replication=replication,
         applier=Applier(keyspace),
@@ -120,7 +81,7 @@ class _Asker:
 
     def __init__(self, link: PeerLink) -> None:
         self._link = link
-        self._content = Echo(bytes(_CONTENT_BYTES))
+        self._content = FixedEcho(CONTENT)
         rng = random.Random(1)
         self._values = [
             ReplicateData(1, 0, "", b"key:%d" % number, value) for number, value in enumerate(json_values(_VALUE_BYTES, rng))
@@ -135,7 +96,7 @@ class _Asker:
             numbers = iter(range(task.count))
             values = self._values
             return keep_in_flight(lambda: self._link.request(values[next(numbers) % len(values)]), task)
-        return keep_in_flight(lambda: self._link.request(self._content), task)
+        return run_requests(lambda: self._link.request(Echo(CONTENT)), task)
 
     def _ask_in_runs(self, task: Task) -> Deferred[None]:
         """Send as replication does: pre-encoded batches, each half the size of the window."""
@@ -152,7 +113,7 @@ class _Asker:
             while room >= each and unasked:
                 first = numbers.take(each)
                 payloads = [request_head(number) + content.encode_payload() for number in range(first, first + each)]
-                link.request_batch(Echo.TYPE, EchoReply.TYPE, first, payloads, answered)
+                link.request_batch(FixedEcho.TYPE, FixedEchoed.TYPE, first, payloads, answered)
                 room -= each
                 unasked -= each
 
@@ -195,6 +156,7 @@ def main() -> None:
     tune_garbage_collection()
 
     def begin() -> None:
+        ensureDeferred(cluster_port.plugin_host.start())
         cluster_port.join(listening.getHost(), "")
         if settings.cluster.join:
             wait()

@@ -35,8 +35,8 @@ def run(rounds: int, quick: bool) -> list[Row]:
     values = Task(2000 // scale, 64, "values")
     over_network = Task(2000 // scale, 64, "values", _FAST_NETWORK_BYTES)
     with contextlib.ExitStack() as running, tempfile.TemporaryDirectory() as directory:
-        settings = _trust(Path(directory)) | {codec: [f"compression.codec={codec}"] for codec in _CODECS}
-        links = {way: running.enter_context(_nodes(Path(directory) / way, each)) for way, each in settings.items()}
+        settings = security_modes(Path(directory)) | {codec: [f"compression.codec={codec}"] for codec in _CODECS}
+        links = {way: running.enter_context(linked_nodes(Path(directory) / way, each)) for way, each in settings.items()}
         for _ in range(rounds):
             for way in _TRUST:
                 links[way].ask(runs)
@@ -77,7 +77,7 @@ def _compared(what: str, own: Pair, other: Pair, task: Task, wanted: float | Non
     ]
 
 
-def _trust(directory: Path) -> dict[str, list[str]]:
+def security_modes(directory: Path) -> dict[str, list[str]]:
     """Create keys and certificates. Return the settings of each security mode."""
     command = str(Path(sys.executable).with_name("hypercache"))
     certificates, keys = directory / "certificates", directory / "keys"
@@ -98,7 +98,7 @@ def _trust(directory: Path) -> dict[str, list[str]]:
 
 
 @contextlib.contextmanager
-def _nodes(directory: Path, settings: list[str]) -> Iterator[Pair]:
+def linked_nodes(directory: Path, settings: list[str]) -> Iterator[Pair]:
     """Run two nodes with the same settings. The second is the client."""
     answering, asking = (
         module_command(

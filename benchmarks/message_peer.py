@@ -72,7 +72,7 @@ def _settings(certificates: str, node: int) -> dict[str, Any]:
         return {}
     files = {"certificate": f"node-{node}.pem", "key": f"node-{node}.key", "ca": "ca.pem"}
     tls = {f"cluster_tls.{name}": Path(certificates, file) for name, file in files.items()}
-    return tls | {"node.id": node, "cluster.id": 1, "security.auth": "mtls"}
+    return tls | {"node.id": node, "cluster.id": 77, "security.auth": "mtls"}
 
 
 async def _serve_in_node(settings: dict[str, Any]) -> str:

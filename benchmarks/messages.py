@@ -9,15 +9,13 @@ import contextlib
 import importlib.util
 import os
 import tempfile
-import time
 from pathlib import Path
 from unittest.mock import patch
 
 from benchmarks.asking import Task
+from benchmarks.links import linked_nodes, security_modes
 from benchmarks.pairs import Pair, module_command, running_pair
 from benchmarks.report import Row
-from hypercache.net.auth.handshake import CertificateIdentity
-from hypercache.net.auth.issuing import LOCAL_HOSTS, Authority, make_authority
 
 _WANTED = 4.0
 _SYSTEMS = {
@@ -37,11 +35,14 @@ def run(rounds: int, quick: bool) -> list[Row]:
     systems = {name: each for name, each in _SYSTEMS.items() if "gRPC" not in name or importlib.util.find_spec("grpc")}
     rows: list[Row] = []
     with tempfile.TemporaryDirectory() as directory, patch.dict(os.environ, TMPDIR=directory):
-        _issue_certificates(Path(directory))
-        for security, certificates in (("plain", "-"), ("TLS", directory)):
+        modes = security_modes(Path(directory))
+        for security, certificates in (("plain", "-"), ("tls", f"{directory}/certificates")):
             with contextlib.ExitStack() as running:
                 commands = {name: module_command(*arguments, certificates) for name, arguments in systems.items()}
                 pairs = {name: running.enter_context(running_pair(command, command)) for name, command in commands.items()}
+                pairs["annotated, between members"] = running.enter_context(
+                    linked_nodes(Path(directory, security), modes[security])
+                )
                 for _ in range(rounds):
                     for task in tasks:
                         for pair in pairs.values():
@@ -64,13 +65,3 @@ def _figures(pair: Pair, with_callbacks: Task, with_coroutines: Task, one_by_one
         "client with await": pair.per_cpu_second(with_coroutines),
         "latency in µs": 1e6 / pair.per_second(one_by_one),
     }
-
-
-def _issue_certificates(directory: Path) -> None:
-    issued = make_authority("benchmarks", time.time())
-    (directory / "ca.pem").write_bytes(issued.certificate)
-    for number in (1, 2):
-        own = Authority(issued).issue_node(CertificateIdentity(1, number), time.time(), hosts=LOCAL_HOSTS)
-        (directory / f"node-{number}.pem").write_bytes(own.certificate)
-        (directory / f"node-{number}.key").touch(0o600)
-        (directory / f"node-{number}.key").write_bytes(own.key)
