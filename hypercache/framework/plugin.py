@@ -72,13 +72,10 @@ class Plugin:
         cls.name = vars(cls).get("name") or cls.__name__.lower()
         directlyProvides(cls, IPlugin, IPluginClass)
 
-    def __new__(cls, *arguments: Any, **options: Any) -> Self:
-        """Explain the habit of creating an instance, as other kinds of plug-ins require."""
-        if not (arguments or options):
-            raise TypeError(f"use the class {cls.__name__} and not {cls.__name__}(): each node creates its own instance")
-        return super().__new__(cls)
-
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: Services | None = None) -> None:
+        if services is None:
+            name = type(self).__name__
+            raise TypeError(f"use the class {name} and not {name}(): each node creates its own instance")
         self.services = services
         self.settings = self.settings_in(services.settings)
 

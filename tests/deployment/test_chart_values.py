@@ -186,6 +186,20 @@ def test_the_default_of_each_setting_is_accepted_and_reaches_the_node():
 
 
 @pytest.mark.ecosystem
+@pytest.mark.parametrize(
+    "settings",
+    [
+        "{plugins.shop.size: 5, plugins.shop.open: true, plugins.shop.hosts: [a]}",
+        "{plugins.shop: {size: 5, open: true, hosts: [a]}}",
+        "{plugins: {strict: true, Shop: {size: 5, open: true, hosts: [a]}}}",
+    ],
+)
+def test_the_settings_of_a_plugin_reach_the_node(settings):
+    found = dict(settings_of(f"settings: {settings}").plugins.sections)
+    assert found == {"shop.size": "5", "shop.open": "true", "shop.hosts": '["a"]'}
+
+
+@pytest.mark.ecosystem
 def test_the_chart_works_as_a_subchart(tmp_path):
     shutil.copytree(CHART, tmp_path / "charts" / "hypercache")
     dependency = {"name": "hypercache", "version": "*", "alias": "store", "condition": "store.enabled"}

@@ -11,7 +11,11 @@
 {{- range $name, $value := index . 1 }}
   {{- if kindIs "map" $value }}
     {{- range $key, $each := $value }}
-      {{- $_ := set $others (printf "%s.%s" $name $key) $each }}
+      {{- if and (kindIs "map" $each) (eq $name "plugins") }}
+        {{- range $inner, $own := $each }}{{ $_ := set $others (printf "plugins.%s.%s" $key $inner) $own }}{{ end }}
+      {{- else }}
+        {{- $_ := set $others (printf "%s.%s" $name $key) $each }}
+      {{- end }}
     {{- end }}
   {{- else }}
     {{- $_ := set (ternary $exact $others (hasKey $known.settings $name)) $name $value }}
@@ -23,7 +27,12 @@
 {{- range $name, $value := $exact }}
   {{- if not (kindIs "invalid" $value) }}
     {{- $place := printf "%s: %s" $path $name }}
-    {{- $rule := get $known.settings $name | required (printf "%s is not a setting: see etc/node.toml" $place) }}
+    {{- $rule := get $known.settings $name }}
+    {{- /* Only a node knows the settings of its plug-ins. */}}
+    {{- if regexMatch `^plugins\.\w+\.\w+$` $name }}
+      {{- $rule = dict "type" (get (dict "bool" "boolean" "slice" "list") (kindOf $value) | default "string") }}
+    {{- end }}
+    {{- $rule = required (printf "%s is not a setting: see etc/node.toml" $place) $rule }}
     {{- $text := include "hypercache.settingText" (list $place $rule $value) }}
     {{- /* Kubernetes replaces $(NAME) with an environment variable. */}}
     {{- if not (contains "$(" $text) }}
