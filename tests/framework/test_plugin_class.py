@@ -12,7 +12,7 @@ from prometheus_client import generate_latest
 from twisted.internet.defer import Deferred, ensureDeferred
 
 import hypercache.plugins
-from hypercache import LinkFactory, Message, Node, Plugin, connect, handles, listen
+from hypercache import Client, LinkFactory, Message, Node, Plugin, connect, handles, listen
 from hypercache.errors import CommandError, PluginError, RefusedError
 from hypercache.resp.replies import bulk
 from hypercache.resp.table import command
@@ -67,12 +67,24 @@ def greeting(session, arguments):
     return bulk(Greeter.of(session).settings.greeting.encode())
 
 
+@command("greeter.store", arity=2, flags="write", keys=(1, 1, 1), group="greeter", summary="Stores the greeting.")
+def store(session, arguments):
+    session.store.put(arguments[1], Greeter.of(session).settings.greeting.encode())
+    return bulk(session.store.get(arguments[1]))
+
+
+@command("greeter.later", arity=1, flags="readonly", group="greeter", summary="Returns the greeting after a step.")
+def later(session, arguments):
+    yield
+    return bulk(Greeter.of(session).settings.greeting.encode())
+
+
 @pytest.fixture(autouse=True)
 def _installed(tmp_path, monkeypatch):
     EVENTS.clear()
     (tmp_path / "greeter.py").touch()
     module = ModuleType("hypercache.plugins.greeter")
-    vars(module).update(Plugin=Plugin, Greeter=Greeter, greeting=greeting)
+    vars(module).update(Plugin=Plugin, Greeter=Greeter, greeting=greeting, store=store, later=later)
     monkeypatch.setattr(hypercache.plugins, "__path__", [str(tmp_path)])
     monkeypatch.setitem(sys.modules, module.__name__, module)
 
@@ -165,6 +177,20 @@ async def test_each_node_of_a_process_gives_its_commands_its_own_instance(tmp_pa
     assert [await node.execute("GREETER.GREETING") for node in nodes] == [b"one", b"two"]
     for node in nodes:
         await node.stop()
+
+
+@pytest_twisted.ensureDeferred
+async def test_every_kind_of_command_reaches_the_instance(tmp_path):
+    node = Node({"node.data_dir": tmp_path / "data"})
+    await node.start()
+    assert await node.execute("GREETER.LATER") == b"hello"
+    assert await node.execute("EVAL", "return redis.call('GREETER.STORE', KEYS[1])", 1, "key") == b"hello"
+    for level in ("quorum", "raft"):
+        await node.execute("HYPERCACHE.STORE", "CREATE", level, "LEVEL", level)
+        client = Client(f"127.0.0.1:{node.port}", database=level)
+        assert await client.execute("GREETER.STORE", "key") == b"hello"
+        await client.close()
+    await node.stop()
 
 
 @pytest_twisted.ensureDeferred
