@@ -93,6 +93,8 @@ if TYPE_CHECKING:
     from hypercache.values.tags import Tagged
     from hypercache.waiters import Waiters
     from hypercache.wire.decoder import Decoder
+    from hypercache.wire.events import Extended
+    from hypercache.wire.extension import Extension
     from hypercache.wire.kinds import Count, Entries, Fixed, Length, Number
     from hypercache.wire.messages import CommandReply
     from hypercache.wire.schema import Message, Schema
@@ -175,6 +177,8 @@ if TYPE_CHECKING:
     request_batch: list[contracts.RequestBatchLike[Message]] = [cast("RequestBatch", ...)]
     pending_requests: list[contracts.PendingRequestsLike[Message]] = [cast("PendingRequests", ...)]
     write_queue: list[contracts.WriteQueueLike] = [cast("WriteQueue", ...)]
+    extensions: list[contracts.ExtensionLike] = [cast("Extension", ...)]
+    events: list[contracts.ExtendedLike] = [cast("Extended", ...)]
     layers: list[contracts.LayersLike] = [cast("LayerPipeline", ...)]
     fragmenter: list[contracts.FragmenterLike] = [cast("Fragmenter", ...)]
     lanes: list[contracts.LanesLike] = [cast("Lanes", ...)]

@@ -837,6 +837,24 @@ class MessageLike(Protocol):
     def encode_frame(self) -> bytes: ...
 
 
+class ExtensionLike(Protocol):
+    """The metadata of a version 0x02 frame."""
+
+    @property
+    def exchange(self) -> int | None: ...
+    @property
+    def reply(self) -> bool: ...
+
+
+class ExtendedLike(Protocol):
+    """A decoded version 0x02 frame."""
+
+    @property
+    def message(self) -> MessageLike: ...
+    @property
+    def extension(self) -> ExtensionLike: ...
+
+
 class FieldLike(Protocol):
     """A fixed-size field of a message declaration."""
 

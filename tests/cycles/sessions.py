@@ -128,7 +128,7 @@ SESSIONS: Final = {
     """,
     "example plug-ins": """
         set K v; echo.reverse K; bounded.add N 1 1; bounded.add N 1 1; bounded.get N; hset h:1 f v; lookup.create f h:; hset h:2 f v
-        lookup.find f v; lookup.drop f; bounded.take N 1 0.01; bounded.take N 1 0.01
+        lookup.find f v; lookup.drop f; bounded.take N 1 0.01; bounded.take N 1 0.01; presence.isonline ada
     """,
     "faulty plug-in": """
         t.fault K raise; t.fault K exit; t.fault K refuse; t.fault K thread-exit; t.fault K thread-refuse; t.fault K failed

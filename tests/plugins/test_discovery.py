@@ -220,7 +220,7 @@ def test_dropin_cache_is_neither_read_nor_written(plugin_module: Callable[..., P
         (layer("l", capability=3 << 16), "its capability must be 0 or one of the bits 16 to 31"),
         (messages(message_type=0x7F), "Test: the type 0x7f is outside of 0x80 to 0xef"),
         (messages(message_type=0xF0), "Test: the type 0xf0 is outside of 0x80 to 0xef"),
-        (messages(message_type=-1), "Test: the type -0x1 is outside of 0x80 to 0xef"),
+        (messages(message_type=-1), "Test needs a TYPE from 0x80 to 0xEF"),
         (messages(name="Heartbeat"), "Heartbeat: the type 0x90 or the name is taken"),
         (messages(fields="y: int"), r"Test: the fields \['y'\] are not the declared \['x'\]"),
         (messages(answer=0x91), "Test: no message has the type 0x91 of its answer"),
