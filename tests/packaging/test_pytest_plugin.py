@@ -314,9 +314,11 @@ def test_only_the_default_node_and_the_recently_used_ones_keep_running(pytester)
 
 
 MISTAKES = {
-    "3": "the marker takes the keyword arguments nodes, tls and settings, not 3",
+    "3": "the marker takes the keyword arguments nodes, tls, settings and plugins, not 3",
     "node=3": "the marker takes * not 'node'",
     "nodes=0": "nodes must be a number from 1 to 20, not 0",
+    "plugins='nowhere'": "plugins: 'nowhere' is no directory that contains hypercache/plugins*",
+    "nodes=2, plugins=[None]": "plugins must be one directory, or a list of 2: one for each node",
     "tls='no'": "tls must be True or False, not 'no'",
     "settings=['memory.maxmemory=1']": "settings must be a dict *",
     "settings={'memory.maxmemroy': 1}": "unknown setting memory.maxmemroy*memory.maxmemory*",
