@@ -29,7 +29,7 @@ _SYSTEMS = {
 
 
 def run(rounds: int, quick: bool) -> list[Row]:
-    """Return each system's figures against those of AMP."""
+    """Return each system's results against those of AMP."""
     scale = 10 if quick else 1
     tasks = Task(64 * (400 // scale), 64), Task(64 * (400 // scale), 64, "coroutines"), Task(3000 // scale, 1)
     systems = {name: each for name, each in _SYSTEMS.items() if "gRPC" not in name or importlib.util.find_spec("grpc")}
@@ -47,9 +47,9 @@ def run(rounds: int, quick: bool) -> list[Row]:
                     for task in tasks:
                         for pair in pairs.values():
                             pair.ask(task)
-            amp = _figures(pairs.pop("AMP"), *tasks)
+            amp = _results(pairs.pop("AMP"), *tasks)
             for name, pair in pairs.items():
-                for what, value in _figures(pair, *tasks).items():
+                for what, value in _results(pair, *tasks).items():
                     has_target = what in ("server", "client") and "gRPC" not in name
                     rows.append(
                         Row(f"{security}, {name}: {what}", value, amp[what], value / amp[what], _WANTED if has_target else None)
@@ -57,7 +57,7 @@ def run(rounds: int, quick: bool) -> list[Row]:
     return rows
 
 
-def _figures(pair: Pair, with_callbacks: Task, with_coroutines: Task, one_by_one: Task) -> dict[str, float]:
+def _results(pair: Pair, with_callbacks: Task, with_coroutines: Task, one_by_one: Task) -> dict[str, float]:
     """Return the requests per CPU second, and the mean latency."""
     return {
         "server": pair.per_server_cpu_second(with_callbacks),

@@ -21,19 +21,19 @@ if TYPE_CHECKING:
 class Pair:
     """A client process and its server."""
 
-    def __init__(self, asking: subprocess.Popen[str], server_pid: int) -> None:
-        self._asking = asking
+    def __init__(self, client: subprocess.Popen[str], server_pid: int) -> None:
+        self._client = client
         self._server_pid = server_pid
         self._server_seconds: dict[Task, list[float]] = {}
         self.took: dict[Task, list[Took]] = {}
 
     def ask(self, task: Task) -> None:
         """Run a task and record its cost."""
-        assert self._asking.stdin
+        assert self._client.stdin
         before = _cpu_seconds(self._server_pid)
-        self._asking.stdin.write(msgspec.json.encode(task).decode() + "\n")
-        self._asking.stdin.flush()
-        self.took.setdefault(task, []).append(msgspec.json.decode(_line(self._asking), type=Took))
+        self._client.stdin.write(msgspec.json.encode(task).decode() + "\n")
+        self._client.stdin.flush()
+        self.took.setdefault(task, []).append(msgspec.json.decode(_line(self._client), type=Took))
         self._server_seconds.setdefault(task, []).append(_cpu_seconds(self._server_pid) - before)
 
     def per_second(self, task: Task) -> float:
@@ -59,13 +59,13 @@ def module_command(name: str, *arguments: str) -> list[str]:
 
 
 @contextlib.contextmanager
-def running_pair(answering: list[str], asking: list[str], joining: str = "") -> Iterator[Pair]:
+def running_pair(server_command: list[str], client_command: list[str], joining: str = "") -> Iterator[Pair]:
     """Run a server and a client. The client's last argument is ``joining`` followed by the server's port."""
-    with _process(pinned(SERVER_CORE, answering)) as answers:
-        port = _line(answers).rpartition(" ")[2]
-        with _process(pinned(CLIENT_CORE, [*asking, joining + port])) as asks:
-            _line(asks)
-            yield Pair(asks, answers.pid)
+    with _process(pinned(SERVER_CORE, server_command)) as server:
+        port = _line(server).rpartition(" ")[2]
+        with _process(pinned(CLIENT_CORE, [*client_command, joining + port])) as client:
+            _line(client)
+            yield Pair(client, server.pid)
 
 
 @contextlib.contextmanager

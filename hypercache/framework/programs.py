@@ -90,7 +90,7 @@ def connect(
 
     def with_program_link(handle: Handle) -> Handle:
         def handle_message(context: PeerContext, message: Message) -> Any:
-            # The handler sees the object that `connect` returned, so that it can tell the program's links apart.
+            # The handler sees the object that `connect` returned, so that it can distinguish the program's links.
             return handle(replace(context, link=connector.owner() or context.link), message)
 
         return handle_message

@@ -1,4 +1,4 @@
-"""What the message handlers of a node's plug-ins get from it."""
+"""The services and message handlers of a node's plug-ins."""
 
 from __future__ import annotations
 

@@ -10,6 +10,7 @@ from twisted.internet.defer import CancelledError, Deferred, ensureDeferred
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
+from hypercache._hook_results import FAILURES
 from hypercache.errors import HandlerError, RequestError
 from hypercache.interfaces import IMessageHandler
 from hypercache.net.peers.handler_errors import response_for
@@ -81,7 +82,7 @@ class StreamHandler:
             await self._call(stream, message)
         except HandlerError as raised:
             error = response_for(raised, message, extended=True)
-        except (Exception, SystemExit) as raised:  # noqa: BLE001 - a handler bug must not close the link; the peer gets an error
+        except FAILURES as raised:  # a handler bug must not close the link; the peer gets an error
             assert context.stream is not None
             if not (context.stream.given_up and isinstance(raised, RequestError | CancelledError)):
                 error = context.link.responder.internal_error(message.TYPE, Failure(), context.extension)

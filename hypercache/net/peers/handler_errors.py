@@ -14,9 +14,9 @@ if TYPE_CHECKING:
     from hypercache.wire.messages import GenericError
 
 
-def shortened(text: str) -> str:
-    """Return as much of an error text as fits into the smallest frame."""
-    return text.encode(errors="replace")[:HANDLER_ERROR_MAX_BYTES].decode(errors="ignore")
+def shortened(text: str, max_bytes: int = HANDLER_ERROR_MAX_BYTES) -> str:
+    """Return as much of an error text as fits into ``max_bytes`` of UTF-8; by default, into the smallest frame."""
+    return text.encode(errors="replace")[:max_bytes].decode(errors="ignore")
 
 
 def response_for(error: HandlerError, request: Message, *, extended: bool) -> GenericError:

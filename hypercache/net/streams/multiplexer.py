@@ -18,6 +18,7 @@ from twisted.logger import Logger
 
 from hypercache.errors import BusyError, LinkLostError
 from hypercache.limits import HEADER_BYTES
+from hypercache.net.peers.handler_errors import shortened
 from hypercache.net.streams._limits import STREAM_SHARE_BYTES, STREAMS_HELD_MAX_BYTES
 from hypercache.net.streams.stream import CANCELLED, FINISHED, LOST, OVERLOADED, OVERRUN, REFUSED, Stream
 from hypercache.wire.extension import PLAIN_HEAD
@@ -298,9 +299,7 @@ class Streams:
             stream.ended = code
             return
         stream.closed = True
-        self.send_urgent(
-            StreamReset(stream.stream_id, code, reason.encode(errors="replace")[:_REASON_MAX_BYTES].decode(errors="ignore"))
-        )
+        self.send_urgent(StreamReset(stream.stream_id, code, shortened(reason, _REASON_MAX_BYTES)))
         self._release_if_closed(stream)
 
     def drop(self, stream: Stream) -> None:
