@@ -27,6 +27,9 @@ COPY_HISTORIES_LEVEL: Final = 6
 ONE_WAY_LEVEL: Final = 7
 """From this level on, a copy that is replaced drops what its primary lacks, and the log records that (docs/internals/copies.md)."""
 
+STORE_LIMITS_LEVEL: Final = 7
+"""From this level on, the limits of a store can change, and numbered stores can have limits."""
+
 FAST_FAILOVER_LEVEL: Final = 6
 """From this level on, each member records its own timeouts, and a closed port starts a failover (docs/internals/failover.md)."""
 

@@ -89,8 +89,8 @@ def show(report: dict[str, Any], console: Console) -> None:
     for link in report.get("dead_links", ()):
         one, other, relay = (names.get(each, str(each)) for each in (*link["between"], link["relay"]))
         console.print(f"the link between {one} and {other} is dead; {relay} relays it", style="red", highlight=False, markup=False)
-    if report["stores"]:
-        print_table(_stores(report["stores"], report["replicas"]), console)
+    if stores := [*report.get("database_limits", ()), *report["stores"]]:
+        print_table(_stores(stores, report["replicas"]), console)
     for store in report.get("unsharded", ()):
         console.print(_unsharded(store, len(report["ring"])), highlight=False, markup=False, soft_wrap=True)
     if report["ring"]:

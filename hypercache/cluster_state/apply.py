@@ -60,6 +60,7 @@ from hypercache.cluster_state.commands import (
     SetDefaultSharding,
     SetMemberState,
     SetSharding,
+    SetStoreLimits,
     SetUser,
     SetWeight,
     UpdateMember,
@@ -136,7 +137,7 @@ def may_change_ring(command: Command) -> bool:
 
 
 _RING_NEUTRAL: Final = (
-    *(ChangeUsers, SetUser, DropUser, ChangeLibraries, ChangeMetadata, FlushMetadata),
+    *(ChangeUsers, SetUser, DropUser, ChangeLibraries, ChangeMetadata, FlushMetadata, SetStoreLimits),
     *(ReportPlugins, ReportKeys, ReportUnsaved, ReportAnySlot, ForgetRings, ReportTimeouts, ConfirmFence),
 )
 _RULES: Final[Mapping[type, Callable[[ControlState, Any, int, int], Effect]]] = {
@@ -158,6 +159,7 @@ _RULES: Final[Mapping[type, Callable[[ControlState, Any, int, int], Effect]]] = 
     ),
     EmptyStore: lambda state, command, index, when_ms: definitions.empty_store(state, command, index),
     DropStore: lambda state, command, index, when_ms: definitions.drop_store(state, command),
+    SetStoreLimits: lambda state, command, index, when_ms: definitions.set_limits(state, command),
     SetSharding: lambda state, command, index, when_ms: sharding.set_sharding(state, command),
     SetDefaultSharding: lambda state, command, index, when_ms: sharding.set_default_sharding(state, command),
     RecordUse: lambda state, command, index, when_ms: sharding.record_use(state, command),

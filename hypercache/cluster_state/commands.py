@@ -160,6 +160,15 @@ class CreateStore(_Command, frozen=True):
     eager_sharding: bool = False  # see `hypercache.cluster_state.state.StoreSharding`
 
 
+class SetStoreLimits(_Command, frozen=True):
+    """Change a store's limits (`hypercache.cluster_state.state.StoreLimits`). None keeps a value."""
+
+    name: str
+    maxmemory: int | None = None
+    eviction: str | None = None
+    ttl_ms: int | None = None
+
+
 class SetSharding(_Command, frozen=True):
     """Choose whether a store is sharded. A plan then carries out the choice."""
 
@@ -291,6 +300,7 @@ class CopyFromRemote(_Command, frozen=True):
     name: str
     epoch: int  # the command is refused in any other
     definitions: Definitions
+    copies_limits: bool = False  # whether changed limits are copied too; only from feature level 7 on
 
 
 class BeginPlan(_Command, frozen=True):
@@ -372,6 +382,7 @@ Command = (
     | ReportTimeouts
     | ReportKeys
     | RecordImport
+    | SetStoreLimits
 )
 
 _decoder: msgspec.msgpack.Decoder[Command] = msgspec.msgpack.Decoder(Command)

@@ -1,4 +1,4 @@
-"""Cluster state transitions that create, drop and empty named stores, or accept a quorum store's data loss."""
+"""Cluster state transitions that create, change, drop and empty stores, or accept a quorum store's data loss."""
 
 from __future__ import annotations
 
@@ -10,7 +10,8 @@ import msgspec
 from hypercache.cluster_state.commands import Code
 from hypercache.cluster_state.effects import Effect, refused
 from hypercache.cluster_state.metadata import without_entries
-from hypercache.cluster_state.state import Level, StoreDefinition, StoreSharding
+from hypercache.cluster_state.sharding import is_numbered
+from hypercache.cluster_state.state import Level, StoreDefinition, StoreLimits, StoreSharding
 from hypercache.limits import (
     STORE_NAME_MAX_BYTES,
     STORE_REPLICAS_MAX_COUNT,
@@ -18,7 +19,7 @@ from hypercache.limits import (
 )
 
 if TYPE_CHECKING:
-    from hypercache.cluster_state.commands import AcceptLoss, CreateStore, DropStore, EmptyStore, MapDatabase
+    from hypercache.cluster_state.commands import AcceptLoss, CreateStore, DropStore, EmptyStore, MapDatabase, SetStoreLimits
     from hypercache.cluster_state.state import ControlState
 
 # A name begins with a letter, because SELECT treats a number as an index.
@@ -53,6 +54,21 @@ def create_store(state: ControlState, command: CreateStore, index: int) -> Effec
         sharding = StoreSharding(store.name, command.sharding, eager=command.eager_sharding)
         state = msgspec.structs.replace(state, sharding={**state.sharding, store.name: sharding})
     return _with_store(state, store)
+
+
+def set_limits(state: ControlState, command: SetStoreLimits) -> Effect:
+    """Change the limits of a named or numbered store."""
+    name, known = command.name, state.stores.get(command.name)
+    if known is None and not is_numbered(name):
+        return refused(state, Code.UNKNOWN, f"no such store: {name[:STORE_NAME_MAX_BYTES]!r}")
+    changes = {field: value for field, value in msgspec.structs.asdict(command).items() if value is not None}
+    limits = msgspec.structs.replace(state.limits_of(name), **changes)
+    error = _limits_error(limits, Level.ASYNC if known is None else known.level)
+    if error is not None:
+        return refused(state, *error)
+    if known is None:
+        return Effect(msgspec.structs.replace(state, database_limits={**state.database_limits, name: limits}))
+    return _with_store(state, msgspec.structs.replace(known, **changes))
 
 
 def drop_store(state: ControlState, command: DropStore) -> Effect:
@@ -131,12 +147,8 @@ def _store_error(command: CreateStore) -> tuple[Code, str] | None:
         return Code.RESERVED, f"the name '{command.name}' belongs to a built-in store"
     if command.level not in _LEVELS:
         return Code.INVALID, f"a store's level is one of {', '.join(_LEVELS)}"
-    if not _POLICY.fullmatch(command.eviction):
-        return Code.INVALID, "invalid eviction policy name"
-    if command.level == Level.QUORUM and command.eviction != "none":
-        return Code.UNSUPPORTED, (
-            "a store of level quorum evicts nothing: at MAXMEMORY it refuses writes. Leave EVICTION out, or give its keys a TTL"
-        )
+    if error := _limits_error(StoreLimits(command.name, command.maxmemory, command.eviction, command.ttl_ms), command.level):
+        return error
     if not 0 <= command.replicas <= STORE_REPLICAS_MAX_COUNT:
         return Code.INVALID, f"a store has at most {STORE_REPLICAS_MAX_COUNT} replicas"
     if command.level == Level.RAFT and command.replicas:
@@ -145,6 +157,16 @@ def _store_error(command: CreateStore) -> tuple[Code, str] | None:
         return Code.INVALID, "invalid conflict resolver name"
     if command.resolver and command.level != Level.ASYNC:
         return Code.UNSUPPORTED, f"a store of level {command.level} has no concurrent writes; omit CONFLICT"
-    if not (0 <= command.maxmemory < _NUMBER_END and 0 <= command.ttl_ms < _NUMBER_END):
+    return None
+
+
+def _limits_error(limits: StoreLimits, level: str) -> tuple[Code, str] | None:
+    if not _POLICY.fullmatch(limits.eviction) and (limits.eviction or not is_numbered(limits.name)):
+        return Code.INVALID, "invalid eviction policy name"
+    if level == Level.QUORUM and limits.eviction != "none":
+        return Code.UNSUPPORTED, (
+            "a store of level quorum evicts nothing: at MAXMEMORY it refuses writes. Leave EVICTION out, or give its keys a TTL"
+        )
+    if not (0 <= limits.maxmemory < _NUMBER_END and 0 <= limits.ttl_ms < _NUMBER_END):
         return Code.INVALID, "a number of bytes or milliseconds is out of range"
     return None

@@ -16,6 +16,7 @@ from hypercache.cluster_state.commands import (
     DropStore,
     MapDatabase,
     SetSharding,
+    SetStoreLimits,
 )
 from hypercache.cluster_state.definitions import is_store_name
 from hypercache.cluster_state.effects import Effect, refused
@@ -178,6 +179,7 @@ def definitions_of(state: ControlState, remote: Remote, databases: int) -> Defin
         _mappings_of(state, remote),
         tuple(library for _, library in sorted(state.libraries.items())),
         tuple(each for _, each in sorted(state.metadata.items()) if each.store in names),
+        tuple(state.database_limits[name] for name in names if name in state.database_limits),
     )
 
 
@@ -298,7 +300,19 @@ def copy_definitions(state: ControlState, command: CopyFromRemote, index: int) -
         metadata={key: each for key, each in state.metadata.items() if not covers(state, remote, each.store)}
         | {(each.store, each.plugin): each for each in wanted.metadata},
     )
+    if command.copies_limits:
+        after = _with_copied_limits(after, copied, wanted)
     return Effect(state if after == state else after)
+
+
+def _with_copied_limits(state: ControlState, remote: Remote, wanted: Definitions) -> ControlState:
+    """Give the stores of a pair the limits that they have at the source."""
+    stores = dict(state.stores)
+    for each in wanted.stores:
+        stores[each.name] = replace(stores[each.name], maxmemory=each.maxmemory, eviction=each.eviction, ttl_ms=each.ttl_ms)
+    own = {name: each for name, each in state.database_limits.items() if not covers(state, remote, name)}
+    copied = {each.name: each for each in wanted.database_limits if is_numbered(each.name) and covers(state, remote, each.name)}
+    return replace(state, stores=stores, database_limits=own | copied)
 
 
 def _without_own_mappings(wanted: Definitions, own: Mapping[int, str]) -> Definitions:
@@ -351,7 +365,7 @@ def _copied_subject(state: ControlState, remote: Remote, command: Command) -> st
     if isinstance(command, CreateStore) and command.name not in state.stores and is_store_name(command.name):
         is_covered = command.name in remote.stores if remote.stores else command.level == Level.ASYNC and not command.resolver
         return f"store '{command.name}'" if is_covered else ""
-    if isinstance(command, DropStore | SetSharding):
+    if isinstance(command, DropStore | SetSharding | SetStoreLimits):
         names = [command.name]
     elif isinstance(command, MapDatabase) and command.number in remote.copied_databases:
         return f"database {command.number}"

@@ -11,7 +11,7 @@ from hypercache.cluster_state.feature_level import Announcement, cluster_level, 
 from hypercache.cluster_state.plans import target_of
 from hypercache.cluster_state.ring_actions import PlanProgress
 from hypercache.cluster_state.sharding import is_async, mode_of, sharding_of
-from hypercache.cluster_state.state import MemberState, NodeKind, Use
+from hypercache.cluster_state.state import Level, MemberState, NodeKind, StoreDefinition, StoreLimits, Use
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -84,6 +84,7 @@ def status_report(state: ControlState, status: GroupStatus) -> dict[str, Any]:
         "learners": list(status.learners),
         "members": [_member(state.members[node_id], status) for node_id in sorted(state.members)],
         "stores": [_store(state.stores[name]) for name in sorted(state.stores)],
+        "database_limits": [_database(state.database_limits[name]) for name in sorted(state.database_limits)],
         "default_sharding": str(state.default_sharding),
         "unsharded": [_unsharded(state, name) for name in state.layout.unsharded if is_async(state, name)],
         "replicas": state.replicas,
@@ -176,3 +177,7 @@ def _store(store: StoreDefinition) -> dict[str, Any]:
         "ttl_ms": store.ttl_ms,
         "resolver": store.resolver,
     }
+
+
+def _database(limits: StoreLimits) -> dict[str, Any]:
+    return _store(StoreDefinition(limits.name, Level.ASYNC, 0, limits.maxmemory, limits.eviction or "default", limits.ttl_ms))

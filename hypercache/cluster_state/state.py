@@ -168,6 +168,15 @@ class StoreDefinition(msgspec.Struct, frozen=True):
     copy_of: int = 0  # identifies the store of another cluster that it was copied from; 0 if it was created here
 
 
+class StoreLimits(msgspec.Struct, frozen=True):
+    """The options of a store that can change: those of a numbered store, or that part of a `StoreDefinition`."""
+
+    name: str
+    maxmemory: int = 0
+    eviction: str = ""  # empty for each node's `memory.policy`
+    ttl_ms: int = 0
+
+
 class StoreSharding(msgspec.Struct, frozen=True):
     """The choices that determine whether a store of level ``async`` is to be unsharded, and where."""
 
@@ -346,6 +355,7 @@ class Definitions(msgspec.Struct, frozen=True):
     databases: tuple[tuple[int, str], ...] = ()
     libraries: tuple[Library, ...] = ()
     metadata: tuple[PluginMetadata, ...] = ()
+    database_limits: tuple[StoreLimits, ...] = ()
 
 
 class Import(msgspec.Struct, frozen=True):
@@ -410,6 +420,7 @@ class ControlState(msgspec.Struct, frozen=True):
     unmapped_losses: int = 0  # how many of them concerned no store that a database number selects
     imports: tuple[Import, ...] = ()  # oldest first
     voter_epoch: int = 0  # increases with each change of `voters`
+    database_limits: Mapping[str, StoreLimits] = {}  # of numbered stores, by name; empty below feature level 7
 
     def name_of(self, node_id: int) -> str:
         """Return a node's name, or "node <id>" if it has none."""
@@ -446,6 +457,13 @@ class ControlState(msgspec.Struct, frozen=True):
         """Return a store's replica count."""
         definition = self.stores.get(store)
         return (definition.replicas if definition is not None else 0) or self.replicas
+
+    def limits_of(self, store: str) -> StoreLimits:
+        """Return the limits of a named or numbered store."""
+        definition = self.stores.get(store)
+        if definition is None:
+            return self.database_limits.get(store) or StoreLimits(store)
+        return StoreLimits(store, definition.maxmemory, definition.eviction, definition.ttl_ms)
 
     def longest_list(self) -> int:
         """Return the length of each slot's replica list: the highest replica count of any store."""
@@ -497,6 +515,7 @@ class _Stored(msgspec.Struct, frozen=True):
     unmapped_losses: int = 0
     imports: tuple[Import, ...] = ()
     voter_epoch: int = 0
+    database_limits: tuple[StoreLimits, ...] = ()
 
 
 def encode_state(state: ControlState) -> bytes:
@@ -540,6 +559,7 @@ def encode_state(state: ControlState) -> bytes:
             unmapped_losses=state.unmapped_losses,
             imports=state.imports,
             voter_epoch=state.voter_epoch,
+            database_limits=tuple(state.database_limits[name] for name in sorted(state.database_limits)),
         )
     )
 
@@ -588,4 +608,5 @@ def decode_state(data: bytes) -> ControlState:
         unmapped_losses=stored.unmapped_losses,
         imports=stored.imports,
         voter_epoch=stored.voter_epoch,
+        database_limits={each.name: each for each in stored.database_limits},
     )

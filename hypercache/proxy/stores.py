@@ -9,12 +9,12 @@ import msgspec
 from hypercache.cluster.clients.member_commands import member_facts
 from hypercache.cluster_state.sharding import sharding_of
 from hypercache.cluster_state.state import Use
-from hypercache.raft_stores.named_stores import await_switch, request_of, sharding_facts
+from hypercache.raft_stores.named_stores import await_switch, database_limits, request_of, sharding_facts
 from hypercache.raft_stores.state_waiters import StateWaiters
 from hypercache.raft_stores.stores import dropped_log
 from hypercache.resp.acl.account import NODE, Account
 from hypercache.resp.client_writes import ClientWrites
-from hypercache.resp.definitions import MemberFacts, ShardingFacts, StoreFacts, StoreRequest
+from hypercache.resp.definitions import LimitsRequest, MemberFacts, ShardingFacts, StoreFacts, StoreRequest
 from hypercache.resp.replies import OK, error
 from hypercache.store import DEFAULT_STORE
 from hypercache.store.eviction import NO_EVICTION
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime
 
     from hypercache.cluster.control.observer import ClusterObserver
-    from hypercache.cluster_state.state import ControlState
+    from hypercache.cluster_state.state import ControlState, StoreDefinition
     from hypercache.proxy.any_node import AnyNode
     from hypercache.resp.contracts import Barrier
     from hypercache.resp.table import Command, CommandTable
@@ -127,6 +127,18 @@ class ProxyStores:
         """Drop a store, and call ``done`` with the reply once this proxy has seen the change."""
         self._change([b"hypercache.store", b"drop", name.encode()], lambda state: name not in state.stores, done)
 
+    def set_limits(self, request: LimitsRequest, done: Done) -> None:
+        """Change a store's limits, and call ``done`` with the reply. The node sends it once this proxy has seen the change."""
+        command = [b"hypercache.store", b"set", request.name.encode()]
+        for option, value in ((b"MAXMEMORY", request.maxmemory), (b"EVICTION", request.eviction), (b"TTL", request.ttl_ms)):
+            if value is not None:
+                command += [option, str(value).encode()]
+        self._client.request(command, done)
+
+    def database_limits(self, name: str) -> StoreRequest | None:
+        """Return the limits of a numbered store; None if it was never given any."""
+        return database_limits(self._client.state, name)
+
     def set_sharding(self, name: str, mode: str, done: Done) -> None:
         """Choose whether a store is sharded, and call ``done`` with the reply once this proxy has seen the choice."""
         command = [b"hypercache.store", b"set", name.encode(), b"SHARDING", mode.encode()]
@@ -182,15 +194,22 @@ class ProxyStores:
 
     def changed(self, before: ControlState, after: ControlState) -> list[str]:
         """Apply changed store definitions to the keyspace. Return the names of the dropped or redefined stores."""
-        changed = [name for name, store in before.stores.items() if after.stores.get(name) != store]
+        changed = [name for name, store in before.stores.items() if not _is_same(store, after.stores.get(name))]
         for name in changed:
             self._keyspace.drop(name, dropped_log(name))
         for name, each in after.stores.items():
-            if before.stores.get(name) != each:
+            if not _is_same(each, before.stores.get(name)):
                 self._keyspace.define(
                     name, maxmemory=0, policy=NO_EVICTION, ttl_ms=0, level=str(each.level), replicas=each.replicas
                 )
         return changed
+
+
+def _is_same(one: StoreDefinition, other: StoreDefinition | None) -> bool:
+    """Return whether two definitions differ at most in their limits, which do not concern a proxy."""
+    return other is not None and one == msgspec.structs.replace(
+        other, maxmemory=one.maxmemory, eviction=one.eviction, ttl_ms=one.ttl_ms
+    )
 
 
 class ProxyMembers:

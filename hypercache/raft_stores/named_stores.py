@@ -23,18 +23,27 @@ from hypercache.cluster_state.commands import (
     MapDatabase,
     RecordUse,
     SetSharding,
+    SetStoreLimits,
     decode_outcome,
     proposal,
 )
-from hypercache.cluster_state.sharding import is_async, is_switched, mode_of, sharding_of
+from hypercache.cluster_state.sharding import is_async, is_numbered, is_switched, mode_of, sharding_of
 from hypercache.cluster_state.state import ControlState, Level, Sharding, StoreDefinition, Use
-from hypercache.errors import ConfigurationError, MalformedMessageError, NotLeaderError
+from hypercache.errors import CommandError, ConfigurationError, MalformedMessageError, NotLeaderError
 from hypercache.limits import JOIN_TIMEOUT_SECONDS, READY_POLL_SECONDS, SHARDING_SWITCH_SECONDS
 from hypercache.raft_stores.gateway import NO_LEADER, Log, refusal_line
 from hypercache.raft_stores.state_waiters import StateWaiters
 from hypercache.raft_stores.stores import dropped_log
 from hypercache.replication.resolvers import ConflictResolvers
-from hypercache.resp.definitions import LATER_STAMP, VERSION_VECTOR, ShardingFacts, StoreFacts, StoreRequest
+from hypercache.resp.definitions import (
+    DEFAULT_EVICTION,
+    LATER_STAMP,
+    VERSION_VECTOR,
+    LimitsRequest,
+    ShardingFacts,
+    StoreFacts,
+    StoreRequest,
+)
 from hypercache.resp.replies import OK, error
 from hypercache.store import EvictionPolicy, Keyspace, Store, policy_named
 
@@ -87,16 +96,10 @@ class ClusterStores:
     def create(self, request: StoreRequest, done: Callable[[bytes], None]) -> None:
         """Create a store. ``done`` is called later with the reply."""
         try:
-            eviction = policy_named(request.eviction, self._policies).name
-        except ConfigurationError as exc:
-            known = str(exc).partition("; ")[2]
-            self._clock.callLater(0, done, error(f"ERR unknown eviction policy {request.eviction!r}; {known}"))
-            return
-        if 0 < request.maxmemory < (minimum := _min_maxmemory()):
-            refusal = (
-                f"MAXMEMORY is {request.maxmemory} bytes, and a store with a single key takes {minimum}; it may be written 64mb"
-            )
-            self._clock.callLater(0, done, error(f"ERR {refusal}"))
+            eviction = self._policy_name(request.eviction)
+            _check_maxmemory(request.maxmemory)
+        except CommandError as refused:
+            self._clock.callLater(0, done, error(refused.line))
             return
         resolver = ""
         if request.conflict == VERSION_VECTOR:
@@ -120,6 +123,30 @@ class ClusterStores:
             self._propose_for_quorum(command, done)
         else:
             self._clock.callLater(0, self._propose, command, done)
+
+    def set_limits(self, request: LimitsRequest, done: Callable[[bytes], None]) -> None:
+        """Change a store's limits. ``done`` is called later with the reply."""
+        eviction = request.eviction
+        try:
+            if eviction == DEFAULT_EVICTION and is_numbered(request.name):
+                eviction = ""
+            elif eviction is not None:
+                eviction = self._policy_name(eviction)
+            _check_maxmemory(request.maxmemory or 0)
+        except CommandError as refused:
+            self._clock.callLater(0, done, error(refused.line))
+            return
+        self._clock.callLater(0, self._propose, SetStoreLimits(request.name, request.maxmemory, eviction, request.ttl_ms), done)
+
+    def _policy_name(self, name: str) -> str:
+        try:
+            return policy_named(name, self._policies).name
+        except ConfigurationError as exc:
+            raise CommandError(f"ERR unknown eviction policy {name!r}; {str(exc).partition('; ')[2]}") from None
+
+    def database_limits(self, name: str) -> StoreRequest | None:
+        """Return the limits of a numbered store; None if it was never given any."""
+        return database_limits(self._machine.control.state, name)
 
     def drop(self, name: str, done: Callable[[bytes], None]) -> None:
         """Drop a store. ``done`` is called later with the reply."""
@@ -266,6 +293,19 @@ def request_of(definition: StoreDefinition) -> StoreRequest:
         VERSION_VECTOR if definition.resolver else LATER_STAMP,
         definition.resolver,
     )
+
+
+def database_limits(state: ControlState, name: str) -> StoreRequest | None:
+    """Return the limits of a numbered store; None if it was never given any."""
+    limits = state.database_limits.get(name)
+    if limits is None:
+        return None
+    return StoreRequest(name, maxmemory=limits.maxmemory, eviction=limits.eviction or DEFAULT_EVICTION, ttl_ms=limits.ttl_ms)
+
+
+def _check_maxmemory(size: int) -> None:
+    if 0 < size < (minimum := _min_maxmemory()):
+        raise CommandError(f"ERR MAXMEMORY is {size} bytes, and a store with a single key takes {minimum}; it may be written 64mb")
 
 
 @cache

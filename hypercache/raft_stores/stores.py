@@ -113,19 +113,27 @@ class RaftStores:
             store.log = log_of(number)
 
     def define(self, definitions: Mapping[str, StoreDefinition]) -> None:
-        """Create and drop stores to match the definitions in the cluster state."""
+        """Create, change and drop stores to match the definitions in the cluster state."""
         wanted = {each.created_index: each for each in definitions.values() if each.level == Level.RAFT}
         for number in self._by_number.keys() - wanted.keys():
             self._drop(number)
         for number in sorted(wanted.keys() - self._by_number.keys()):
             self._add(number, self._make(wanted[number]))
+        for number, definition in wanted.items():
+            store = self._by_number[number]
+            store.maxmemory, store.ttl_ms = definition.maxmemory, definition.ttl_ms
+            if store.policy.name != definition.eviction:
+                store.policy = self._policy_of(definition)
 
-    def _make(self, definition: StoreDefinition) -> Store:
+    def _policy_of(self, definition: StoreDefinition) -> EvictionPolicy:
         try:
-            policy = policy_named(definition.eviction, self._policies)
+            return policy_named(definition.eviction, self._policies)
         except ConfigurationError:
             _log.warn("store {name}: {eviction} is no policy here", name=definition.name, eviction=definition.eviction)
-            policy = self._policies["none"]
+            return self._policies["none"]
+
+    def _make(self, definition: StoreDefinition) -> Store:
+        policy = self._policy_of(definition)
         # The generator serves only for sampling, which is local to this node.
         rng = random.Random(definition.created_index)
         store = Store(definition.name, origin=0, rng=rng, policy=policy, maxmemory=definition.maxmemory, ttl_ms=definition.ttl_ms)

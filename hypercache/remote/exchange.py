@@ -30,6 +30,7 @@ from hypercache.cluster_state.remotes import (
 )
 from hypercache.cluster_state.state import Role
 from hypercache.errors import RemoteError
+from hypercache.releases import STORE_LIMITS_LEVEL
 from hypercache.remote import _limits
 from hypercache.remote.connection import within
 from hypercache.remote.local_cluster import require_pair
@@ -300,7 +301,8 @@ class Exchanger:
         return replace(remote, advertised=request.addresses or remote.advertised)
 
     async def _copy(self, remote: Remote, digest: int, definitions: Definitions) -> None:
-        state, command = self._cluster.state(), CopyFromRemote(remote.name, remote.epoch, definitions)
+        state = self._cluster.state()
+        command = CopyFromRemote(remote.name, remote.epoch, definitions, copies_limits=state.feature_level >= STORE_LIMITS_LEVEL)
         if self._checked is not None and self._checked[0] == digest and self._checked[1] is state:
             return
         effect = copy_definitions(state, command, 0)

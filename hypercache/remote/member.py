@@ -12,7 +12,6 @@ from hypercache.changes.stamps import make_stamp
 from hypercache.cluster_state.remotes import (
     KEEP_OR_DELETE,
     covered_stores,
-    covers,
     fewest_copies,
     hold_reason,
     is_demoted,
@@ -109,7 +108,6 @@ class RemoteMember:
         was_replayed, self._is_replayed = self._is_replayed, own is not None and own.boot == self._boot
         if not self._is_replayed and before.remotes:
             # The replay passes through earlier roles.
-            self._lift_limits(before)
             return
         self._state = state
         if not (state.remotes or before.remotes):
@@ -142,14 +140,6 @@ class RemoteMember:
 
     def _refuse_writes(self, state: ControlState) -> None:
         self._server.admission.read_only.update(write_refusals(state))
-        self._lift_limits(state)
-
-    def _lift_limits(self, state: ControlState) -> None:
-        """Only the source enforces a store's MAXMEMORY. A copy needs a little more, or has fewer nodes."""
-        standbys = [each for each in state.remotes.values() if each.role is Role.STANDBY]
-        for name, definition in state.stores.items():
-            if definition.maxmemory and (store := self._cluster.keyspace.stores.get(name)) is not None:
-                store.maxmemory = 0 if any(covers(state, each, name) for each in standbys) else definition.maxmemory
 
     # Sentinel clients
 

@@ -67,6 +67,7 @@ _PYTHON_FEATURES: Final = frozenset(
         "REMOTES",
         "RESENT_WRITES",
         "SPLICES",
+        "STORE_LIMITS",
         "STREAM_NUMBERS",
     )
 )

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from hypercache.resp.acl.catalogue import Catalogue
     from hypercache.resp.acl.rules import User
     from hypercache.resp.acl.users import Change
-    from hypercache.resp.definitions import MemberFacts, ShardingFacts, StoreFacts, StoreRequest
+    from hypercache.resp.definitions import LimitsRequest, MemberFacts, ShardingFacts, StoreFacts, StoreRequest
     from hypercache.resp.glob import Glob
     from hypercache.resp.session import Session
     from hypercache.resp.stats.histogram import Durations
@@ -318,6 +318,12 @@ class NamedStores(Protocol):
 
     def drop(self, name: str, done: Callable[[bytes], None]) -> None:
         """Drop a store. ``done`` is called later with the reply."""
+
+    def set_limits(self, request: LimitsRequest, done: Callable[[bytes], None]) -> None:
+        """Change a store's limits. ``done`` is called later with the reply, once the live members have applied them."""
+
+    def database_limits(self, name: str) -> StoreRequest | None:
+        """Return the limits of a numbered store; None if it was never given any."""
 
     def set_sharding(self, name: str, mode: str, done: Callable[[bytes], None]) -> None:
         """Choose whether a store is sharded. ``done`` is called later with the reply, possibly before the switch has ended."""

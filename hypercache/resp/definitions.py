@@ -10,6 +10,7 @@ from hypercache.levels import ASYNC
 
 LATER_STAMP: Final = "later-stamp"
 VERSION_VECTOR: Final = "version-vector"
+DEFAULT_EVICTION: Final = "default"  # a numbered store follows each node's `memory.policy`
 SHARDING_MODES: Final = ("auto", "on", "off")
 
 
@@ -26,6 +27,15 @@ class StoreRequest(msgspec.Struct, frozen=True):
     conflict: str = LATER_STAMP
     resolver: str = ""  # the resolver's name; empty for the default one
     sharding: str = ""  # ``auto``, ``on`` or ``off``; empty for the cluster's default
+
+
+class LimitsRequest(msgspec.Struct, frozen=True):
+    """New limits for a store, as in `StoreRequest`. None keeps a value."""
+
+    name: str
+    maxmemory: int | None = None
+    eviction: str | None = None  # for a numbered store also `DEFAULT_EVICTION`
+    ttl_ms: int | None = None
 
 
 class StoreFacts(msgspec.Struct, frozen=True):

@@ -218,6 +218,21 @@ class Keyspace:
             store.policy = policy
         return True
 
+    def set_limits(self, store: Store, *, maxmemory: int, policy: EvictionPolicy | None, ttl_ms: int) -> None:
+        """Change the limits of a local store. Without a ``policy``, it follows the default one. `maintain` evicts any excess."""
+        if policy is None:
+            self._own_policy.discard(store.name)
+            policy = self._policy
+        else:
+            self._own_policy.add(store.name)
+        if store.policy is not policy:
+            store.policy = policy
+        store.ttl_ms = ttl_ms
+        if store.maxmemory != maxmemory:
+            store.maxmemory = maxmemory
+            self._ceilings.pop(store.name, None)
+            self.memory_changed()
+
     def drop(self, name: str, log: Any, *, created: int = 0) -> None:
         """Empty a store and hide it. ``log`` replies to clients that still have it selected.
 

@@ -30,6 +30,7 @@ BY_LEVEL = {
     "RELOCATIONS",
     "RESENT_WRITES",
     "STREAM_NUMBERS",
+    "STORE_LIMITS",
 }
 REFUSED = b"-ERR data types other than strings are not supported by cluster member old (2); finish the upgrade first\r\n"
 

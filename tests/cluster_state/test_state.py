@@ -46,6 +46,7 @@ from hypercache.cluster_state.state import (
     RingMember,
     Role,
     Sharding,
+    StoreLimits,
     StoreSharding,
     Use,
     decode_state,

@@ -78,6 +78,7 @@ SESSIONS: Final = {
     """,
     "administration": """
         hypercache.store create s; hypercache.store set s sharding off; hypercache.store map 1 s; hypercache.store list
+        hypercache.store set s maxmemory 1mb ttl 5; hypercache.store set 0 ttl 0
         hypercache.store info s; hypercache.store unmap 1; hypercache.store recover s accept-loss
         hypercache.metadata set s search n v; hypercache.metadata list; hypercache.metadata del s search n; hypercache.store drop s
         hypercache.node list; hypercache.node continuity; hypercache.node raise-feature-level; hypercache.node transfer 99

@@ -40,6 +40,22 @@ def test_standby_refuses_definitions_that_belong_to_the_source() -> None:
 
 
 @pytest.mark.medium
+def test_standby_copies_changed_limits_and_enforces_them_after_its_promotion() -> None:
+    source, standby = pair()
+    assert ask(source, "HYPERCACHE.STORE", "CREATE", "carts", "MAXMEMORY", "1mb") == b"OK"
+    source.wait(lambda: "carts" in standby.state.stores)
+    for name in ("carts", "db1"):
+        assert ask(source, "HYPERCACHE.STORE", "SET", name, "MAXMEMORY", "2mb", "EVICTION", "lfu", "TTL", 9000) == b"OK"
+        source.wait(lambda name=name: standby.state.limits_of(name) == source.state.limits_of(name))
+        assert "change it at the source" in str(ask(standby, "HYPERCACHE.STORE", "SET", name, "TTL", 1))
+    stores = [standby.node(number).keyspace.stores[name] for number in standby.running() for name in ("carts", "db1")]
+    assert {(each.maxmemory, each.policy.name, each.ttl_ms) for each in stores} == {(0, "lfu", 9000)}
+    catch_up(source)
+    assert remote(standby, "PROMOTE", "dr") == b"OK"
+    assert {each.maxmemory for each in stores} == {2 << 20}
+
+
+@pytest.mark.medium
 def test_standby_of_some_stores_has_definitions_of_its_own_and_keeps_them() -> None:
     source, standby = regions(2, 1)
     assert remote(source, "ADD", "dr", *standby.addresses, "STORES", "1") == b"OK"

@@ -176,6 +176,21 @@ def fill_cluster(port):
     connect(port, "accounts").execute_command("HSET", "ada", "balance", 5)
 
 
+@pytest.mark.medium
+def test_backup_restores_the_limits_of_a_database_and_gives_no_key_a_ttl(start_node, tmp_path):
+    port, file = start_node().resp_port, tmp_path / "backup"
+    run = connect(port, 3).execute_command
+    run("SET", "lasting", 1)
+    run("HYPERCACHE.STORE", "SET", 3, "MAXMEMORY", "1mb", "TTL", 900_000)
+    hypercache(port, "backup", file)
+    for options in (("EVICTION", "lru"), ("MAXMEMORY", 0, "TTL", 0)):
+        run("FLUSHALL")
+        run("HYPERCACHE.STORE", "SET", 3, *options)
+        hypercache(port, "restore", file)
+        assert run("HYPERCACHE.STORE", "INFO", 3)[-6:] == [b"maxmemory", 1 << 20, b"eviction", b"default", b"ttl", 900_000]
+        assert run("PTTL", "lasting") == -1
+
+
 def test_backup_restores_stores_definitions_users_and_functions(port, tmp_path):
     def state():
         run = connect(port).execute_command

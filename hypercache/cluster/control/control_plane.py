@@ -193,7 +193,7 @@ class ControlPlane:
             self._recovered = Recovered(recovered.hard_state, first, recovered.entries)
 
     def last_state(self) -> ControlState | None:
-        """Return the users, databases, plug-in metadata and remotes in the recovered log, before its replay; None without a log."""
+        """Return the users, stores, plug-in metadata and remotes in the recovered log, before its replay; None without a log."""
         if self._storage is None or self._recovered is None:
             return None
         return last_state(self._storage, self._recovered)

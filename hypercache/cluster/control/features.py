@@ -21,7 +21,7 @@ from twisted.logger import Logger
 from hypercache.cluster_state.feature_level import cluster_level
 from hypercache.cluster_state.state import ControlState
 from hypercache.listeners import Listeners
-from hypercache.releases import describe_level
+from hypercache.releases import STORE_LIMITS_LEVEL, describe_level
 from hypercache.wire import Capability, NodeType
 
 if TYPE_CHECKING:
@@ -71,6 +71,7 @@ FEATURES: Final[Mapping[str, Feature]] = {
     "RESENT_WRITES": Feature("writes that are resent after a failover", level=6),
     "RELOCATIONS": Feature("replicated moves and swaps", level=6),
     "STREAM_NUMBERS": Feature("the delivery counts of Redis for XCLAIM FORCE, and wrapped stream ids in dumps", level=6),
+    "STORE_LIMITS": Feature("changes of a store's MAXMEMORY, EVICTION and TTL", level=STORE_LIMITS_LEVEL),
 }
 
 

@@ -19,6 +19,7 @@ from hypercache.persistence.disk import DirectoryDisk
 from hypercache.persistence.io_worker import JournalThread, make_journal
 from hypercache.persistence.manifest import Manifest
 from hypercache.persistence.raft.records import ADVICE
+from hypercache.raft_stores._local_limits import LocalLimits
 from hypercache.raft_stores.gateway import Gateway
 from hypercache.raft_stores.libraries import ClusterLibraries
 from hypercache.raft_stores.log_clock import LogClock
@@ -102,6 +103,7 @@ class RaftWiring:
         self.members = MemberCommands(control, reactor, log)
         self.libraries = ClusterLibraries(log, machine, reactor)
         self.recovered = recovered = control.last_state()
+        self.limits = LocalLimits(keyspace, policies, recovered, self._is_replayed)
         self.users = ClusterUsers(log, machine, reactor, None if recovered is None else recovered.users)
         # The mapping of database numbers. That of the recovered log applies until the log is replayed up to this boot.
         self._databases: Mapping[int, str] = {} if recovered is None else recovered.databases
@@ -130,6 +132,7 @@ class RaftWiring:
             self._update_features,
             # The stores precede the ring: the slot comparison that a ring change triggers skips stores that do not exist yet.
             self.stores.changed,
+            self.limits.changed,
             sharding.replication.dropped_stores.applied,
             self._update_databases,
             self.libraries.changed,

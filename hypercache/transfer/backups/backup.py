@@ -119,6 +119,10 @@ def _write_backup(
                 writer.field(DATABASE_FIELD, b"USED %b CROSS-SLOT" % name.encode())
             for data in chain([first], pieces):
                 writer.write(data)
+            if name not in named and b"maxmemory" in info and (isinstance(store, int) or name == numbered_store(0)):
+                # After the keys, which the limits must not change.
+                limits = b"MAXMEMORY %d EVICTION %b TTL %d" % (info[b"maxmemory"], info[b"eviction"], info[b"ttl"])
+                writer.field(DATABASE_FIELD, b"SET %d %b" % (store if isinstance(store, int) else 0, limits))
             if first or name in named:
                 saved.append(name)
         snapshot.close()

@@ -71,24 +71,24 @@ def restore(path: Location, target: Connection, report: Report, *, merge: bool, 
         file.seek(0)
         reader = RdbReader(file.read, name)
         entries = reader.entries(now_ms=now_ms(), replaces=merge)
-        stores_with_ttl = set()
+        has_ttl = False
         for entry in entries if chosen is None else _entries_of(chosen, entries):
             if not isinstance(entry, Field):
                 loader.load(entry)
-                for key in _keys_without_deadline(entry) if loader.selected in stores_with_ttl else ():
+                for key in _keys_without_deadline(entry) if has_ttl else ():
                     # Writing the key has given it the store's default TTL.
                     loader.add(pack(b"PERSIST", key))
             elif entry.name == STORE_FIELD:
-                definition = entry.value.split()
-                _restore_store(definition, loader, existing)
-                if b"TTL" in definition[1::2]:
-                    stores_with_ttl.add(loader.selected)
+                _restore_store(entry.value.split(), loader, existing)
             elif entry.name == DATABASE_FIELD:
                 _restore_database(entry.value.split(), loader)
             elif entry.name == METADATA_FIELD:
                 _restore_metadata(_metadata_in(entry), loader)
             elif entry.name == USER_FIELD:
                 users.append(entry.value.split(b" ")[1:])
+            if started := _started_store(entry):
+                loader.flush()
+                has_ttl = bool(store_info(target, started).get(b"ttl"))
             report.progress("restoring", reader.position, size)
         loader.flush()
     _restore_users(users, target, report)

@@ -25,17 +25,19 @@ export function nameById(cluster, id) {
 /** Returns each store's definition, with its statistics summed over the nodes. */
 export function storesOf(cluster) {
   const parts = reportsOf(cluster).map((report) => new Map(Object.entries(report.stores ?? {})));
-  const names = new Set(["default", ...cluster.stores.map((store) => store.name), ...parts.flatMap((part) => [...part.keys()])]);
+  const names = new Set(["default", ...definitionsOf(cluster).map((store) => store.name), ...parts.flatMap((part) => [...part.keys()])]);
   return [...names].map((name) => {
     const total = (field) => sum(parts, (part) => part.get(name)?.[field]);
     const fields = ["keys", "primary_keys", "bytes", "hits", "misses", "expired", "evicted", "unsharded"];
-    const definition = cluster.stores.find((store) => store.name === name) ?? { name, level: "async" };
+    const definition = definitionsOf(cluster).find((store) => store.name === name) ?? { name, level: "async" };
     return { ...definition, ...Object.fromEntries(fields.map((field) => [field, total(field)])) };
   });
 }
 
+const definitionsOf = (cluster) => [...cluster.stores, ...(cluster.database_limits ?? [])];
+
 /** Returns whether a store is one of db1, db2 and so on, with neither keys nor a definition. */
-export const isEmptyDatabase = (cluster, { name, keys }) => /^db\d+$/.test(name) && !keys && !cluster.stores.some((each) => each.name === name);
+export const isEmptyDatabase = (cluster, { name, keys }) => /^db\d+$/.test(name) && !keys && !definitionsOf(cluster).some((each) => each.name === name);
 
 /** Returns the choices of a store selector. The `chosen` store stays among them when it becomes empty. */
 export const storeChoices = (cluster, chosen) =>

@@ -10,7 +10,15 @@ from hypercache.errors import CommandError
 from hypercache.levels import ASYNC, QUORUM, RAFT, SHARDING_LEVEL_ERROR
 from hypercache.limits import STORE_NAME_MAX_BYTES
 from hypercache.resp.arguments import INT64_MAX, SYNTAX_ERROR, parse_int
-from hypercache.resp.definitions import LATER_STAMP, SHARDING_MODES, VERSION_VECTOR, ShardingFacts, StoreFacts, StoreRequest
+from hypercache.resp.definitions import (
+    LATER_STAMP,
+    SHARDING_MODES,
+    VERSION_VECTOR,
+    LimitsRequest,
+    ShardingFacts,
+    StoreFacts,
+    StoreRequest,
+)
 from hypercache.resp.execution.read_only import require_writable_name
 from hypercache.resp.parameters import parse_memory
 from hypercache.resp.replies import OK, array, described, text
@@ -33,6 +41,7 @@ _STRING_OPTIONS: Final = {
 }
 _FIXED_SHARDING: Final = ((QUORUM, "on"), (RAFT, "off"))
 _NUMBER_OPTIONS: Final = {b"REPLICAS": "replicas", b"MAXMEMORY": "maxmemory", b"TTL": "ttl_ms"}
+_LIMITS: Final = frozenset(("maxmemory", "eviction", "ttl_ms"))
 
 
 def _stores(session: Session) -> NamedStores:
@@ -92,8 +101,8 @@ def _then_await_switch(session: Session, name: str, change: Callable[[Callable[[
     session.later = start
 
 
-def _request(args: list[bytes]) -> StoreRequest:
-    """Parse ``CREATE name [option value …]``. Raises CommandError for an unknown, repeated or invalid option."""
+def _options(args: list[bytes]) -> dict[str, str | int]:
+    """Parse the pairs of option and value after a store's name. Raises CommandError for an unknown, repeated or invalid option."""
     values: dict[str, str | int] = {}
     if len(args) % 2 == 0:
         raise CommandError(SYNTAX_ERROR)
@@ -111,6 +120,12 @@ def _request(args: list[bytes]) -> StoreRequest:
             values[field] = number
     if "sharding" in values:
         _check_mode(str(values["sharding"]))
+    return values
+
+
+def _request(args: list[bytes]) -> StoreRequest:
+    """Parse ``CREATE name [option value …]``."""
+    values = _options(args)
     request = StoreRequest(_name(args[2]), **values)  # type: ignore[arg-type]
     # The state machine must not refuse this: a member of an earlier release would accept the same entry.
     if request.sharding and request.level != ASYNC and (request.level, request.sharding) not in _FIXED_SHARDING:
@@ -144,19 +159,21 @@ def create(session: Session, args: list[bytes]) -> None:
 
 @_command(
     "hypercache.store|set",
-    5,
+    -5,
     _ADMIN,
-    "Chooses whether a store is sharded.",
-    wants=lambda _: "UNSHARDED",
+    "Changes a store's memory limit, eviction policy, default TTL or sharding.",
+    wants=lambda request: "UNSHARDED" if request[3].upper() == b"SHARDING" else "STORE_LIMITS",
     complexity="One Raft commit; data moves in the background",
 )
 def set_(session: Session, args: list[bytes]) -> None:
-    """Choose whether a store is sharded: ``SET name SHARDING auto|on|off``."""
-    if args[3].upper() != b"SHARDING":
-        raise CommandError(SYNTAX_ERROR)
-    name, mode = numbered_or_named(session, args[2]), _text(args[4]).lower()
-    _check_mode(mode)
-    _then_await_switch(session, name, partial(_stores(session).set_sharding, name, mode))
+    """Change a store: ``SET name option value [option value …]``."""
+    values, stores, name = _options(args), _stores(session), numbered_or_named(session, args[2])
+    if values.keys() <= _LIMITS:
+        session.later = partial(stores.set_limits, LimitsRequest(name, **values))  # type: ignore[arg-type]
+    elif values.keys() == {"sharding"}:
+        _then_await_switch(session, name, partial(stores.set_sharding, name, str(values["sharding"])))
+    else:
+        raise CommandError(f"{SYNTAX_ERROR}: SET changes either MAXMEMORY, EVICTION and TTL, or SHARDING")
 
 
 @_command(
@@ -248,8 +265,14 @@ def info(session: Session, args: list[bytes]) -> bytes:
             return _info_reply(session.resp, facts, sharding)
     if sharding is None:
         raise CommandError(f"ERR no such store '{name}'")
-    # A numbered store has no definition: the node's settings apply.
-    return described(session.resp, {"name": name, "level": ASYNC, **_sharding_fields(sharding)})
+    fields: dict[str, int | str | bytes] = {"name": name, "level": ASYNC, **_sharding_fields(sharding)}
+    if (limits := stores.database_limits(name)) is not None:
+        fields |= _limit_fields(limits)
+    return described(session.resp, fields)
+
+
+def _limit_fields(request: StoreRequest) -> dict[str, int | str | bytes]:
+    return {"maxmemory": request.maxmemory, "eviction": request.eviction, "ttl": request.ttl_ms}
 
 
 def _sharding_fields(sharding: ShardingFacts) -> dict[str, int | str | bytes]:
@@ -264,9 +287,7 @@ def _info_reply(resp: int, facts: StoreFacts, sharding: ShardingFacts | None) ->
             "name": request.name,
             "level": request.level,
             "replicas": request.replicas,
-            "maxmemory": request.maxmemory,
-            "eviction": request.eviction,
-            "ttl": request.ttl_ms,
+            **_limit_fields(request),
             "conflict": request.conflict,
             **(_conflict_fields(facts) if request.conflict == VERSION_VECTOR else {}),
             **(_sharding_fields(sharding) if sharding is not None else {}),
@@ -298,6 +319,8 @@ store = container(
         "CREATE <name> [LEVEL async|quorum|raft] [REPLICAS <n>] [MAXMEMORY <bytes>] [EVICTION <policy>] [TTL <milliseconds>]",
         "    [CONFLICT later-stamp|version-vector [RESOLVER <name>]] [SHARDING auto|on|off]",
         "    Create a store on every member.",
+        "SET <name> [MAXMEMORY <bytes>] [EVICTION <policy>] [TTL <milliseconds>]",
+        "    Change the limits of a named store or a numbered database, on every member. 0 removes a limit or a TTL.",
         "SET <name> SHARDING auto|on|off",
         "    Spread a store over the nodes (on), give it one primary (off), or switch when a command needs that (auto).",
         "DROP <name>",

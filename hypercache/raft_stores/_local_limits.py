@@ -1,0 +1,70 @@
+"""Applies the limits in the cluster state to the stores that no Raft log drives."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from hypercache.cluster_state.remotes import covers
+from hypercache.cluster_state.state import ControlState, Level, Role
+from hypercache.errors import ConfigurationError
+from hypercache.store import policy_named
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from hypercache.store import EvictionPolicy, Keyspace, Store
+
+
+class LocalLimits:
+    """Keeps MAXMEMORY, EVICTION and TTL of the ``async`` and ``quorum`` stores current.
+
+    A starting node replays past limits, and a lower one would evict keys. So the limits of ``recovered``, the last state in its
+    log, apply until ``is_replayed`` is true for a state.
+    """
+
+    def __init__(
+        self,
+        keyspace: Keyspace,
+        policies: Mapping[str, EvictionPolicy],
+        recovered: ControlState | None,
+        is_replayed: Callable[[ControlState], bool],
+    ) -> None:
+        self._keyspace = keyspace
+        self._policies = policies
+        self._recovered = recovered
+        self._is_replayed = is_replayed
+        self._databases: set[str] = set()  # the numbered stores that have been given limits
+
+    def start(self) -> None:
+        """Apply the recovered limits, because a single node serves before its replay. Call it once the stores are loaded."""
+        if self._recovered is not None:
+            self._apply(ControlState())
+
+    def changed(self, before: ControlState, after: ControlState) -> None:
+        """Apply a new cluster state, whose stores must be defined already (`ClusterMachine.on_control`)."""
+        if self._recovered is not None and self._is_replayed(after):
+            self._recovered = None
+        elif before.stores is after.stores and before.database_limits is after.database_limits and before.remotes is after.remotes:
+            return
+        self._apply(after)
+
+    def _apply(self, state: ControlState) -> None:
+        latest = self._recovered or state
+        self._databases.update(latest.database_limits)
+        for name in sorted(self._databases):
+            self._set(self._keyspace.by_name(name, create=True), latest)
+        for name, definition in state.stores.items():
+            if definition.level is not Level.RAFT:
+                self._set(self._keyspace.stores.get(name), latest if name in latest.stores else state)
+
+    def _set(self, store: Store | None, state: ControlState) -> None:
+        if store is None:
+            return
+        limits, policy = state.limits_of(store.name), None
+        # If this node lacks the plug-in of a policy, its default one applies.
+        with suppress(ConfigurationError):
+            policy = policy_named(limits.eviction, self._policies) if limits.eviction else None
+        # Only the source enforces MAXMEMORY. A copy needs a little more, or has fewer nodes.
+        is_copy = any(each.role is Role.STANDBY and covers(state, each, store.name) for each in state.remotes.values())
+        self._keyspace.set_limits(store, maxmemory=0 if is_copy else limits.maxmemory, policy=policy, ttl_ms=limits.ttl_ms)
