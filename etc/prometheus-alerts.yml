@@ -37,6 +37,12 @@ groups:
         annotations:
           summary: "{{ $value }} slots of quorum stores may have lost writes, and are not served"
           description: "Run HYPERCACHE.STORE RECOVER name ACCEPT-LOSS."
+      - alert: HyperCacheScriptBusy
+        expr: hypercache_script_busy_seconds > 15
+        labels: {severity: critical}
+        annotations:
+          summary: "A script has blocked {{ $labels.instance }} for {{ $value | humanizeDuration }}"
+          description: "Run SCRIPT KILL or FUNCTION KILL. If it has written, run HYPERCACHE.SCRIPT ABORT."
       - alert: HyperCacheDataLost
         expr: time() - max by (job, store) (hypercache_store_last_loss_timestamp_seconds) < 3600
         labels: {severity: critical}

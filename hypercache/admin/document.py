@@ -18,7 +18,7 @@ _TITLES: Final = {
     "Memory and persistence": {"memory": metrics.MEMORY, "persistence": metrics.PERSISTENCE},
     "By message type": {"messages": metrics.MESSAGES},
     "Links": {"links": Section((metrics.STATES, metrics.UNFINISHED, *metrics.LINKS.metrics))},
-    "Clients": {"clients": metrics.CLIENTS, "commands": metrics.COMMANDS},
+    "Clients": {"clients": metrics.CLIENTS, "scripts": metrics.SCRIPTS, "commands": metrics.COMMANDS},
     "Stores": {"stores": metrics.STORES},
     "Data losses": {"losses": metrics.LOSSES},
     "Fill leases": {"fill_leases": metrics.FILL_LEASES},

@@ -13,6 +13,7 @@ from hypercache.cluster_state.sharding import is_numbered
 from hypercache.limits import HEALTH_LAG_SECONDS, LOSS_WARNING_SECONDS
 from hypercache.resp.remotes import FULL, HELD, IN_SYNC, SYNCING
 from hypercache.serving.reasons import (
+    BUSY_SCRIPT,
     CLOCK_AHEAD,
     CUT_OFF,
     DUPLICATE,
@@ -21,6 +22,7 @@ from hypercache.serving.reasons import (
     FORKED,
     LAST_SICK_DISK,
     LOG_BLOCKED,
+    SCRIPT_REMEDY,
     SICK_DISK,
 )
 
@@ -335,7 +337,10 @@ def _serving_reasons(member: dict[str, Any]) -> Iterator[Reason]:
     for text, reasons in by_text.items():
         fails_probe = text == member["report"]["not_ready"]
         line = f"{member_name(member)}{' is not ready' if fails_probe else ''}: {text}"
-        if advice := _FAULT_ADVICE.get(reasons[0]["name"]):
+        if reasons[0]["name"] == BUSY_SCRIPT.name:
+            # No other node takes over its slots.
+            yield CRITICAL, line, SCRIPT_REMEDY
+        elif advice := _FAULT_ADVICE.get(reasons[0]["name"]):
             yield WARNING, line, advice
         elif any(each["seconds"] >= HEALTH_REASON_SECONDS for each in reasons):
             yield WARNING, line, "see its log"

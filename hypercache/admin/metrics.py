@@ -128,6 +128,16 @@ CLIENTS: Final = Section(
         MetricSpec("audit_dropped", "hypercache_audit_dropped_events", _COUNTER, "Events that were not written to audit.file."),
     )
 )
+SCRIPTS: Final = Section(
+    (
+        MetricSpec(
+            "busy_seconds",
+            "hypercache_script_busy_seconds",
+            _GAUGE,
+            "Run time of the script or function that has exceeded busy-reply-threshold; 0 if there is none.",
+        ),
+    )
+)
 STORES: Final = Section(
     (
         MetricSpec("keys", "hypercache_store_keys", _GAUGE, "Keys in the store."),
@@ -500,6 +510,7 @@ SECTIONS: Final = {
     "persistence": PERSISTENCE,
     "expiry": EXPIRY,
     "clients": CLIENTS,
+    "scripts": SCRIPTS,
     "stores": STORES,
     "fill_leases": FILL_LEASES,
     "plugins": PLUGINS,

@@ -8,6 +8,11 @@ from __future__ import annotations
 from enum import Enum
 from typing import Final, NamedTuple
 
+SCRIPT_REMEDY: Final = (
+    "run SCRIPT KILL or FUNCTION KILL; if it has written, HYPERCACHE.SCRIPT ABORT ends it without a restart "
+    '("Long scripts" in docs/guide/scripting.md)'
+)
+
 
 class Event(Enum):
     """Something that has happened to this node."""
@@ -37,6 +42,8 @@ class Event(Enum):
     DISKS_WORK = "disks work"
     LOG_BLOCKED = "log blocked"  # it reaches a majority only with voters that cannot write. The detail names them
     LOG_WRITABLE = "log writable"
+    SCRIPT_OVERDUE = "script overdue"  # a script has exceeded the busy threshold. The detail names the script
+    SCRIPT_ENDED = "script ended"
     FORK_FOUND = "fork found"
     STOPPING = "stopping"  # it has begun to close its clients, because it shuts down or leaves the cluster
     # These two set no reason. They concern only the commands that were in progress.
@@ -147,6 +154,13 @@ STOPPING: Final = Reason(
     cleared_by=(),
     rules=(Rule(_REFUSE, (Request.FORWARDED,), (StoreKind.RAFT,)), _NOT_READY),
 )
+BUSY_SCRIPT: Final = Reason(
+    "busy script",
+    "{} has exceeded busy-reply-threshold, and blocks all stores on this node",
+    set_by=(Event.SCRIPT_OVERDUE,),
+    cleared_by=(Event.SCRIPT_ENDED,),
+    rules=(_NOT_READY,),
+)
 SICK_DISK: Final = Reason(
     "sick disk",
     "{}",
@@ -234,6 +248,7 @@ REASONS: Final = (
     DUPLICATE_MEMBER,
     CLOCK_AHEAD,
     STOPPING,
+    BUSY_SCRIPT,
     SICK_DISK,
     LAST_SICK_DISK,
     LOG_BLOCKED,

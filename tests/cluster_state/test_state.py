@@ -46,7 +46,6 @@ from hypercache.cluster_state.state import (
     RingMember,
     Role,
     Sharding,
-    StoreLimits,
     StoreSharding,
     Use,
     decode_state,

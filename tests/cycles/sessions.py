@@ -85,7 +85,7 @@ SESSIONS: Final = {
         hypercache.node weight 99 1; hypercache.node drain 99; hypercache.node remove 99
         hypercache.remote add dr 127.0.0.1:1; hypercache.remote status; hypercache.remote promote dr
         hypercache.remote promote dr force; hypercache.remote resume dr; hypercache.remote remove dr
-        hypercache.remote count dr; hypercache.import record {}; hypercache.import forget
+        hypercache.script abort; hypercache.remote count dr; hypercache.import record {}; hypercache.import forget
     """,
     "between nodes": f"""
         hypercache.users x; hypercache.lastids K; hypercache.busy x s; hypercache.script text {_SHA}

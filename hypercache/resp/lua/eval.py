@@ -328,13 +328,16 @@ def flush(session: Session, args: list[bytes]) -> bytes | None:
     f"{_INTERNAL}|kill", 3, f"{_FLAGS} allow_busy", "Kills the running script or function, for another node.", between_nodes=True
 )
 def kill_here(session: Session, args: list[bytes]) -> bytes:
-    """Kill the ``script`` or ``function`` that runs on this node."""
-    session.server.scripting.kill(named=args[2] == b"script")
+    """Kill the ``script`` or ``function`` that runs on this node, or abort either if it is ``overdue``."""
+    if args[2] == b"overdue":
+        session.server.scripting.abort()
+    else:
+        session.server.scripting.kill(named=args[2] == b"script")
     return OK
 
 
 def kill_anywhere(session: Session, kind: bytes) -> bytes | None:
-    """Kill the running ``script`` or ``function`` on whichever node it runs, since the client may not know."""
+    """Run `kill_here` on whichever node has the script, since the client may not know."""
     router = session.server.router
     request = [_INTERNAL.encode(), b"kill", kind]
     local = call(session, kill_here, request) or b""
@@ -363,10 +366,23 @@ def kill(session: Session, args: list[bytes]) -> bytes | None:
     return kill_anywhere(session, b"script")
 
 
+@_command(
+    f"{_INTERNAL}|abort",
+    2,
+    f"admin {_FLAGS} allow_busy",
+    "Terminates a long script or function, even if it has written.",
+    complexity="O(1)",
+)
+@forward_from_proxy
+def abort(session: Session, args: list[bytes]) -> bytes | None:
+    """Abort the script or function that has exceeded the busy threshold."""
+    return kill_anywhere(session, b"overdue")
+
+
 script_between = container(
     _INTERNAL,
-    "Internal node-to-node commands for scripts.",
-    (script_text, load_here, script_forget, kill_here),
+    "A container for ABORT, and for internal node-to-node commands for scripts.",
+    (script_text, load_here, script_forget, kill_here, abort),
     flags=_FLAGS,
     group=_GROUP,
     cluster_wide=True,

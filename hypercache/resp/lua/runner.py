@@ -50,6 +50,8 @@ _OTHER_STORE: Final = b"SELECT is not allowed from script in a cluster or on thi
 _BUSY: Final = "BUSY Redis is busy running a script. You can only call {} KILL or SHUTDOWN NOSAVE."
 _KILLED: Final = b"ERR Script killed by user with SCRIPT KILL..."
 _STOPPED: Final = b"ERR this node is stopping; the script was aborted and its writes were discarded"
+_ABORTED: Final = b"ERR Script aborted by HYPERCACHE.SCRIPT ABORT; its writes so far are kept"
+_DISCARDED: Final = b"ERR Script aborted by HYPERCACHE.SCRIPT ABORT; its writes were discarded"
 _STALE: Final = b"ERR the script's keys have changed; it runs again"
 _TOO_LONG: Final = b"the reply is too long for the memory that the script has left"
 _SLOW_LOAD: Final = b"ERR FUNCTION LOAD timeout"
@@ -281,6 +283,12 @@ class Scripting:
         return run is not None and 0 < self.busy_after <= self.seconds() - run.since
 
     @property
+    def overdue(self) -> ScriptRun | None:
+        """The running script if it has exceeded the busy threshold. If clients never get BUSY, the default threshold counts."""
+        run = self.running
+        return run if run is not None and self.seconds() - run.since >= (self.busy_after or BUSY_SECONDS) else None
+
+    @property
     def busy_error(self) -> str:
         """The BUSY error text."""
         return _BUSY.format("SCRIPT" if self.running is None or self.running.script.named else "FUNCTION")
@@ -298,6 +306,16 @@ class Scripting:
         if run.script.named is not named:
             raise CommandError(self.busy_error)
         run.abort_error = _KILLED
+
+    def abort(self) -> None:
+        """End the `overdue` script as an error in it would, even if it has written. Raises CommandError if there is none."""
+        run = self.overdue
+        if run is None:
+            raise CommandError("NOTBUSY No script has exceeded busy-reply-threshold.")
+        if run.draft is None:
+            run.abort_error = _ABORTED
+        else:
+            run.abort_error = run.draft.abort_error = _DISCARDED
 
     def stop(self) -> bool:
         """Abort the running script if that leaves no partial writes. Return True if it will end.

@@ -9,6 +9,7 @@ from hypercache.cluster.clients.auto_sharding import AutoSharding
 from hypercache.cluster.clients.monitored import MonitoredCluster
 from hypercache.cluster.clients.topology import ClusterTopology
 from hypercache.cluster.fences._script_gate import ScriptGate
+from hypercache.cluster.fences._script_monitor import ScriptMonitor
 from hypercache.cluster.fences.gates import gate_commands, gate_confirmations
 from hypercache.cluster.fences.majority_fence import MajorityFence
 from hypercache.cluster.fences.monitor import ServingMonitor
@@ -179,6 +180,7 @@ class RoutingWiring:
         self._follow_ownership()
         self._connect_peers()
         self._scripts = gate_commands(self._sharding.serving, self._sharding.ring, self.router, server, self._reactor)
+        self._script_monitor = ScriptMonitor(self._sharding.serving, server, self._reactor.seconds)
         gate_confirmations(self._sharding.serving, self._barrier, self.fence.check)
         self._monitor.check_identity()
 
@@ -290,6 +292,7 @@ class RoutingWiring:
         """Check whether this node may serve, and report long work. Call it several times per second."""
         if self._has_long_work():
             self._cluster_port.busy.report_work()
+        self._script_monitor.check()
         self._monitor.tick()
         self._monitored.check()
         self._sharding.clock_skew.correct(latest=self._control.is_marked_in_sync)

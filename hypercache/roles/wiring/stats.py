@@ -81,6 +81,7 @@ class NodeStats:
             "node": {**identity_stats(self._name, self._identity), "resting": int(idle_detector_of(self._clients.clock).is_on)},
             "clients": client_stats(self._clients),
             "commands": command_stats(self._clients.server),
+            "scripts": script_stats(self._clients.server),
             "stores": {
                 store.name: {
                     "keys": len(store),
@@ -187,6 +188,12 @@ def client_stats(clients: ClientFactory) -> Mapping[str, int]:
         "sent_bytes": clients.bytes_out,
         "audit_dropped": clients.server.users.audit.dropped,
     }
+
+
+def script_stats(server: ServerContext) -> Mapping[str, float]:
+    """Return the statistics of scripts."""
+    run = server.scripting.overdue
+    return {"busy_seconds": 0.0 if run is None else round(server.scripting.seconds() - run.since, 3)}
 
 
 def command_stats(server: ServerContext) -> Mapping[str, Mapping[str, Any]]:

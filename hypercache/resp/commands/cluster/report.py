@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 @command(
     "hypercache.report",
     1,
-    "admin noscript loading stale no_multi",
+    "admin noscript loading stale no_multi allow_busy",
     "Returns the status and the health of the cluster as JSON.",
     group="server",
     since="7.0.0",
