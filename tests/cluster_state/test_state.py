@@ -46,6 +46,7 @@ from hypercache.cluster_state.state import (
     RingMember,
     Role,
     Sharding,
+    StoreLimits,
     StoreSharding,
     Use,
     decode_state,
@@ -133,6 +134,7 @@ def test_a_snapshot_holds_all_of_the_state() -> None:
         unrelated_losses={"west": 1},
         unmapped_losses=1,
         voter_epoch=2,
+        database_limits={"db1": StoreLimits("db1", 1000, "lru", 5)},
         imports=(Import("old:6379", 9, {"id": 14}, "has not finished", "10.0.0.1", 6379, -1, 5, b"lineage"),),
     )
     # Every field is set, so that a lost one is detected.
