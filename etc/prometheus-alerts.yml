@@ -97,6 +97,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot write to its disk"
           description: "Free or add space in node.data_dir."
+      - alert: HyperCacheClientsNearLimit
+        expr: hypercache_clients_used_ratio >= 0.9
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of resp.max_clients"
+          description: "Run hypercache doctor for the hosts that hold the connections."
       - alert: HyperCacheClientsRejected
         expr: rate(hypercache_clients_rejected_total[5m]) > 0
         for: 5m

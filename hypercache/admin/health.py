@@ -66,7 +66,9 @@ def assess(cluster: dict[str, Any]) -> dict[str, Any]:
     # A member that is not up often explains the state of the others.
     members = sorted(cluster["members"], key=lambda member: (member["state"] == "up", member_name(member)))
     reasons = [*_cluster_reasons(cluster), *loss_reasons(members)]
-    reasons += reasons_of_members(members, lambda member: [*_member_reasons(member), *_serving_reasons(member)])
+    reasons += reasons_of_members(
+        members, lambda member: [*_member_reasons(member), *_serving_reasons(member), *_client_reasons(member)]
+    )
     reasons += _wait_reasons(members)
     reasons += _unsynced_reasons(cluster, members)
     reasons += _external_replica_reasons(members)
@@ -204,6 +206,21 @@ def _member_reasons(member: dict[str, Any]) -> Iterator[Reason]:
         if remaining < HEALTH_EXPIRY_SECONDS:
             when = f"expires within {remaining // _DAY_SECONDS + 1:.0f} d" if remaining > 0 else "has expired"
             yield WARNING, f"{credential} of {name} {when}", "renew it (docs/guide/security.md) before connections are refused"
+
+
+def _client_reasons(member: dict[str, Any]) -> Iterator[Reason]:
+    """Yield that a member has few client connections left, and who holds the others."""
+    report = member["report"] or {}
+    if hosts := report.get("client_hosts"):
+        clients = report["clients"]
+        used, limit = clients["connected"] - clients["reserved"], clients["max_clients"]
+        problem = "refuses new clients, because it has" if used >= limit else "has"
+        holders = ", ".join("{connections:,} from {host} ({idle:,} idle)".format(**each) for each in hosts)
+        yield (
+            WARNING,
+            f"{member_name(member)} {problem} {used:,} of {limit:,} client connections (maxclients): {holders}",
+            "an administrator can still connect: see CLIENT LIST, then run CLIENT KILL, or CONFIG SET timeout or maxclients",
+        )
 
 
 def _wait_reasons(members: list[dict[str, Any]]) -> Iterator[Reason]:

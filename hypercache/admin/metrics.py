@@ -113,6 +113,9 @@ COMMANDS: Final = Section(
 CLIENTS: Final = Section(
     (
         MetricSpec("connected", "hypercache_clients", _GAUGE, "Connected clients."),
+        MetricSpec("reserved", "hypercache_clients_reserved", _GAUGE, "Those of them that use a connection for administrators."),
+        MetricSpec("max_clients", "hypercache_clients_max", _GAUGE, "resp.max_clients, which applies to each worker of a proxy."),
+        MetricSpec("used_ratio", "hypercache_clients_used_ratio", _GAUGE, "The used share of that limit, in the fullest worker."),
         MetricSpec("accepted", "hypercache_clients_accepted", _COUNTER, "Client connections accepted."),
         MetricSpec(
             "rejected",

@@ -19,6 +19,12 @@ PORT_RELEASE_SECONDS: Final = 10.0
 READ_CHUNK_BYTES: Final = 32 * KIB
 # Clients over the limit that have not read their error reply yet.
 REFUSED_CLIENTS_MAX_COUNT: Final = 16
+# Connections over the limit that administrators may use. Their descriptors count among the node's own.
+RESERVED_CLIENTS_COUNT: Final = 16
+# How long such a connection may stay without a request. It covers a TLS handshake.
+RESERVED_SILENCE_SECONDS: Final = 1.0
+# While the limit is reached, the log says so at this interval.
+FULL_REPORTS_SECONDS: Final = 60.0
 # How long a killed client's connection stays open for the replies to the commands that have begun.
 LAST_REPLIES_SECONDS: Final = 10.0
 

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from hypercache.resp.commands.server.transactions import Transaction
     from hypercache.resp.context import ServerContext
     from hypercache.resp.contracts import KeyspaceLike, StoreLike
+    from hypercache.resp.execution._reserved import Reservation
     from hypercache.resp.execution.blocking import BlockedClient
     from hypercache.resp.external_replicas import Handshake
     from hypercache.resp.lua.optimistic_run import Draft
@@ -77,6 +78,7 @@ class Session:
         "readonly",
         "replica",
         "reply_mode",
+        "reservation",
         "resp",
         "scripted",
         "seen",
@@ -116,6 +118,7 @@ class Session:
         # `closing`: close the connection after the current reply. `foreign`: it closes because the peer speaks HTTP.
         # `is_finishing`: it closes once the commands in progress have their replies. No further command starts or blocks.
         self.closing = self.foreign = self.is_finishing = False
+        self.reservation: Reservation | None = None  # set while the connection is beyond ``maxclients``
         self.withheld_error = ""  # the error in place of which the connection closes (`hypercache.resp.execution.failover`)
         # `clustered`: a Redis Cluster client, for which this node serves only its own slots.
         # `forwarded`: the commands come from a node that considers this one their primary, so they are never forwarded again.
@@ -177,11 +180,13 @@ class Session:
     @property
     def may_subscribe_plainly(self) -> bool:
         """Whether subscription commands need nothing but their function."""
-        return self.reply_mode == REPLY_ON and self.trace is None and self.tracking is None and self.transaction is None
+        plain = self.reply_mode == REPLY_ON and self.trace is None and self.reservation is None
+        return plain and self.tracking is None and self.transaction is None
 
     @property
     def _has_default_modes(self) -> bool:
         plain = self.reply_mode == REPLY_ON and self.trace is None and not self.holds and not self.import_source
+        plain = plain and self.reservation is None
         watch = self.server.admission.write_watch
         return plain and not self.no_touch and not (self.channels and self.resp == 2) and not (watch.is_on and watch.covers(self))
 

@@ -16,6 +16,7 @@ from hypercache.client.servers import display_address, parse_servers
 from hypercache.errors import ConfigurationError, TransferError
 from hypercache.limits import TRANSFER_BATCH_BYTES
 from hypercache.masking import masked_repr
+from hypercache.resp.execution._reserved import TOO_MANY_CLIENTS
 from hypercache.transfer._limits import TRANSFER_TIMEOUT_SECONDS
 from hypercache.transfer.port_probe import CLIENT_PORT, explain_failure
 
@@ -104,20 +105,19 @@ class Connection:
         self.name = display_address((host, port))
         self.user = parsed.user or "default"
         self.database = parsed.database  # as given in the URL; it is not selected
-        self._parser = CommandParser()
-        self._replies: list[Any] = []
         context = server.tls_context() if parsed.is_secure or server.has_tls_options else None
-        with self._errors():
-            try:
-                self.socket = socket.create_connection((host, port), TRANSFER_TIMEOUT_SECONDS) if port else _unix_socket(host)
-            except UnicodeError:
-                raise TransferError(f"{host} is not a valid host name") from None
-            if port:
-                self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self._connect()
         try:
             if context is not None:
                 self._start_tls(context)
-            self._log_in(parsed.user, parsed.password or server.password)
+            greeting = self._ping()
+            if str(greeting).startswith(TOO_MANY_CLIENTS):
+                # A reserved connection does not answer PING before a login.
+                self.socket.close()
+                self._connect()
+                if context is not None:
+                    self._start_tls(context)
+            self._log_in(greeting, parsed.user, parsed.password or server.password)
         except (ConnectionLostError, _NotRespError) as error:
             self.socket.close()
             if port and (cause := explain_failure(self.address, CLIENT_PORT, error.__cause__, used_tls=context is not None)):
@@ -126,6 +126,18 @@ class Connection:
         except TransferError:
             self.socket.close()
             raise
+
+    def _connect(self) -> None:
+        host, port = self.address
+        self._parser = CommandParser()
+        self._replies: list[Any] = []
+        with self._errors():
+            try:
+                self.socket = socket.create_connection((host, port), TRANSFER_TIMEOUT_SECONDS) if port else _unix_socket(host)
+            except UnicodeError:
+                raise TransferError(f"{host} is not a valid host name") from None
+            if port:
+                self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
     def __enter__(self) -> Self:
         return self
@@ -199,8 +211,7 @@ class Connection:
             raise TransferError(cause)
         return self.replies(1)[0]
 
-    def _log_in(self, user: str | None, password: str | None) -> None:
-        greeting = self._ping()
+    def _log_in(self, greeting: object, user: str | None, password: str | None) -> None:
         if password is not None:
             self.call("AUTH", *([user] if user else []), password)
         elif str(greeting).startswith("NOAUTH"):

@@ -28,12 +28,16 @@ from hypercache.net.log_limiter import LogLimiter
 from hypercache.net.reactor.close import hang_up
 from hypercache.net.reactor.direct_send import event_loop_of, socket_under
 from hypercache.net.reactor.periodic import PeriodicTask
+from hypercache.net.resp_server._reserve import Reserve
 from hypercache.net.resp_server.output_buffer import Hold, OutputBuffer
 from hypercache.net.resp_server.sockets import is_closed_by_peer, set_keepalive
 from hypercache.net.tls.port import peer_certificate
 from hypercache.net.tls.transport import direct_socket
 from hypercache.resp import CommandTable, RequestParser, ServerContext, Session, engine_for
+from hypercache.resp.acl.account import NODE
+from hypercache.resp.execution._reserved import TOO_MANY_CLIENTS
 from hypercache.resp.execution.failover import REPLACED_MEANWHILE
+from hypercache.resp.replies import error
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -49,7 +53,7 @@ class ClientLimits(msgspec.Struct):
     """Limits for client connections. CONFIG SET can change them at run time.
 
     Attributes:
-        max_clients: the maximum number of connections.
+        max_clients: the maximum number of connections, without those that are reserved for administrators.
         idle_timeout: seconds without a command after which a connection is closed; 0 disables it.
         value_max: the maximum argument size, in bytes.
         query_buffer: the maximum size of an incomplete command, or of the input after a blocked or paused one, in bytes.
@@ -100,7 +104,6 @@ class ClientProtocol(Protocol):
         self._served = False
         self._is_aborted = False
         self._abort_timer: Any = None
-        self._rejection_timer: Any = None
         # The compiled event loop, its object for this connection, and the socket's own transport; None if Python serves it.
         self._event_loop: Any = None
         self._conn: Any = None
@@ -112,18 +115,12 @@ class ClientProtocol(Protocol):
         self._producer: OutputProducer | None = None
 
     def connectionMade(self) -> None:
-        """Set up the connection, or reject it if ``max_clients`` is reached."""
+        """Set up the connection, as a reserved one if ``max_clients`` is reached."""
         transport: Any = self.transport
         factory = self.factory
         factory.accepted += 1
-        if len(factory.clients) >= factory.limits.max_clients:
-            factory.rejected += 1
-            transport.write(b"-ERR max number of clients reached\r\n")
-            transport.loseConnection()
-            # Otherwise a client that never finishes its TLS handshake would stay connected.
-            self._rejection_timer = factory.clock.callLater(factory.limits.output_stall, hang_up, transport)
-            factory.refused(self)
-            return
+        # The node's own connections are trusted from the start.
+        is_reserved = factory.reserve.is_needed and self.session.account is not NODE
         factory.make_room()
         self._addresses = (_format_address(transport.getPeer()), _format_address(transport.getHost()))
         self.session.address = self._addresses[0]
@@ -142,6 +139,8 @@ class ClientProtocol(Protocol):
         self.session.push = self.push
         self.session.hold_output = self._hold_output
         self._served = True
+        if is_reserved:
+            factory.reserve.add(self)
         if factory.user_of is not None:
             # The certificate is available only after the TLS handshake, so check it at the first read.
             self.dataReceived = self._first_data_received  # type: ignore[method-assign]
@@ -180,10 +179,6 @@ class ClientProtocol(Protocol):
             if self._producer is not None:
                 producer, self._producer = self._producer, None
                 producer.on_disconnected()
-        elif self._rejection_timer is not None:
-            self.factory.forget(self)
-            if self._rejection_timer.active():
-                self._rejection_timer.cancel()
 
     def _first_data_received(self, data: bytes) -> None:
         """On the first read, authenticate the user named by the client certificate, then handle the data."""
@@ -458,6 +453,19 @@ class ClientProtocol(Protocol):
         else:
             self._finish_now()
 
+    @property
+    def has_read(self) -> bool:
+        """Whether the client has sent anything."""
+        return self._has_read
+
+    def reject(self) -> None:
+        """Close a reserved connection with the error of a full server."""
+        self.factory.refused(self)
+        if not self.session.closing:
+            self.refresh_session()
+            self._replies.write(error(TOO_MANY_CLIENTS))
+            self._close()
+
     def abort(self) -> None:
         """Close the connection immediately, and discard its unsent replies."""
         self.session.closing = self._is_aborted = True
@@ -526,6 +534,7 @@ class ClientFactory(Factory):
         server: the node context for commands; set during wiring.
         user_of: maps a client certificate to a user name; None if certificates do not identify users.
         after_feed: called after the commands of each read have run.
+        reserve: those of the `clients` that are beyond ``max_clients``.
         next_id: returns the id of a new connection.
         accepted, rejected, cut: counts of accepted, rejected and forcibly closed connections.
         python_received_bytes, python_sent_bytes: bytes received and sent, excluding those that the compiled event loop handled.
@@ -552,6 +561,7 @@ class ClientFactory(Factory):
         self.user_of = user_of
         self.after_feed = after_feed or _nothing
         self.next_id: Callable[[], int] = count(1).__next__
+        self.reserve = Reserve(self)
         # Rejected clients that are still connected, oldest first.
         self._refused: dict[ClientProtocol, None] = {}
         # Connections that are closing, and that commands no longer see, oldest first.
@@ -660,6 +670,10 @@ class ClientFactory(Factory):
 
     def refused(self, client: ClientProtocol) -> None:
         """Give a rejected client time to read the error. Above `REFUSED_CLIENTS_MAX_COUNT`, close the oldest one."""
+        self.rejected += 1
+        self.forget(client)
+        # Otherwise a client that never finishes its TLS handshake would stay connected.
+        client._abort_later()
         self._refused[client] = None
         if len(self._refused) > REFUSED_CLIENTS_MAX_COUNT:
             oldest = next(iter(self._refused))
@@ -669,6 +683,7 @@ class ClientFactory(Factory):
     def unlist(self, client: ClientProtocol) -> None:
         """Hide a closing connection from commands. `drain` still waits for it."""
         if self.clients.pop(client.session.client_id, None) is not None:
+            self.reserve.remove(client)
             self._unlisted[client] = None
 
     def make_room(self) -> None:
@@ -681,6 +696,7 @@ class ClientFactory(Factory):
         self._refused.pop(client, None)
         self._unlisted.pop(client, None)
         self.clients.pop(client.session.client_id, None)
+        self.reserve.remove(client)
         self._throttled.pop(client, None)
         self._check_drained()
 

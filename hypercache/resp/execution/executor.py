@@ -8,6 +8,7 @@ from typing import Final
 
 from hypercache.resp.acl._audit import DENIED
 from hypercache.resp.commands.server.transactions import name_after_select, selected_store
+from hypercache.resp.execution._reserved import TOO_MANY_CLIENTS
 from hypercache.resp.execution._watched_writes import watch_delay
 from hypercache.resp.execution.call import INTERNAL_ERROR, OUT_OF_MEMORY, perform
 from hypercache.resp.execution.failover import closes_connection, may_block
@@ -115,6 +116,10 @@ class Executor:
                 session.server.users.audit.record(session, DENIED, reason="not logged in", object=entry.name)
                 return self._refuse(entry, "NOAUTH Authentication required.")
             permissions = None
+        if session.reservation is not None and not session.reservation.admits(entry):
+            session.reservation.refuse()
+            session.closing = True
+            return error(TOO_MANY_CLIENTS)
         denial = None if permissions is None else permissions.denial(entry, request, selected_store(session))
         if denial is not None:
             session.last_command = entry.name
@@ -221,7 +226,8 @@ class Executor:
 
     @property
     def _may_do_all(self) -> bool:
-        return self._session.authenticated and self._session.account.permissions is None
+        session = self._session
+        return session.authenticated and session.account.permissions is None and session.reservation is None
 
     def call_here(self, entry: Command, request: list[bytes]) -> bytes:
         """Run a data command that the router assigned to this node. `Engine` counts it with its batch."""
@@ -365,7 +371,7 @@ class Executor:
         rights = session.account.permissions
         if not session.authenticated or (rights is not None and rights.denial(entry, request, session.store.name) is not None):
             return None
-        return entry
+        return entry if session.reservation is None or session.reservation.admits(entry) else None
 
     def _may_wait(self, entry: Command, request: list[bytes]) -> bool:
         """Return True if a command's reply may be deferred, whichever node owns its keys."""

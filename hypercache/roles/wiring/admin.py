@@ -22,6 +22,7 @@ from hypercache.admin.inspection import Inspector
 from hypercache.admin.prometheus import Exposition
 from hypercache.admin.traffic import Traffic, TrafficHistory, summarize
 from hypercache.core import COMPILED
+from hypercache.limits import HEALTH_CLIENTS_SHARE
 from hypercache.net.exposure import unprotected_ports
 from hypercache.resp.commands.cluster.continuity import has_importer
 from hypercache.resp.execution.import_source import importer_count
@@ -183,6 +184,7 @@ class AdminWiring:
             "not_ready": self.resource.not_ready(),
             "serving": self._serving and self._serving(),
             "limits": {"open_files": open_files_limit(), "max_clients": clients.limits.max_clients if server else 0},
+            "client_hosts": _client_hosts(clients) if server else [],
             "settings": {name: attrgetter(name)(settings) for name in SHARED_SETTINGS},
             "unprotected_ports": unprotected_ports(settings, server),
             "importers": importer_count(server) if server and server.keyspace.importing else None,
@@ -196,3 +198,10 @@ class AdminWiring:
             "plan": (self._status() or {}).get("plan"),
             "clock_ms": int(time.time() * 1000),
         }
+
+
+def _client_hosts(clients: ClientFactory) -> list[dict[str, Any]]:
+    """Return the hosts with the most connections, if few are left. The admin port has no login, so users are left out."""
+    if clients.reserve.ordinary_count < HEALTH_CLIENTS_SHARE * clients.limits.max_clients:
+        return []
+    return [{"host": each.host, "connections": each.connections, "idle": each.idle} for each in clients.reserve.holders()]

@@ -175,10 +175,13 @@ def identity_stats(name: str, identity: Identity) -> Mapping[str, Any]:
     return {"name": name, "id": identity.node_id, "boot": identity.boot, "version": __version__}
 
 
-def client_stats(clients: ClientFactory) -> Mapping[str, int]:
+def client_stats(clients: ClientFactory) -> Mapping[str, int | float]:
     """Return the statistics of the client port."""
     return {
         "connected": len(clients),
+        "reserved": len(clients.reserve),
+        "max_clients": clients.limits.max_clients,
+        "used_ratio": clients.reserve.ordinary_count / max(1, clients.limits.max_clients),
         "accepted": clients.accepted,
         "rejected": clients.rejected,
         "cut": clients.cut,

@@ -21,10 +21,11 @@ SUMMED_SECTIONS: Final = ("clients", "commands", "proxy", "plugins", "plugin_met
 """The sections of `/stats` that a worker reports."""
 
 _MESSAGES: Final = "messages"
-_MAXIMA: Final = frozenset(("ring_version", "slowest_seconds", "average_seconds"))
+_MAXIMA: Final = frozenset(("max_clients", "used_ratio", "ring_version", "slowest_seconds", "average_seconds"))
 _GAUGES: Final = frozenset(
     (
         *("gauges", "connected", "states", "unfinished_bytes", "commands_waiting", "commands_waiting_bytes", "ring_version"),
+        *("reserved", "max_clients", "used_ratio"),
         *("near_keys", "near_bytes", "breakers_open", "filters_held", "filters_trusted", "filters_bytes", "average_seconds"),
     )
 )
