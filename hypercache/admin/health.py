@@ -48,6 +48,7 @@ _DISK_ADVICE: Final = "free space on that disk, or repair it; the node then reco
 _FAULT_ADVICE: Final = {
     SICK_DISK.name: f"{_DISK_ADVICE}. To replace the node, stop it and run hypercache node remove",
     LAST_SICK_DISK.name: _DISK_ADVICE,
+    BUSY_SCRIPT.name: SCRIPT_REMEDY,
     FORKED.name: "stop it, empty its data directory, and start it with --join",
     DUPLICATE.name: _DUPLICATE_ADVICE,
     DUPLICATE_MEMBER.name: _DUPLICATE_ADVICE,
@@ -354,10 +355,7 @@ def _serving_reasons(member: dict[str, Any]) -> Iterator[Reason]:
     for text, reasons in by_text.items():
         fails_probe = text == member["report"]["not_ready"]
         line = f"{member_name(member)}{' is not ready' if fails_probe else ''}: {text}"
-        if reasons[0]["name"] == BUSY_SCRIPT.name:
-            # No other node takes over its slots.
-            yield CRITICAL, line, SCRIPT_REMEDY
-        elif advice := _FAULT_ADVICE.get(reasons[0]["name"]):
+        if advice := _FAULT_ADVICE.get(reasons[0]["name"]):
             yield WARNING, line, advice
         elif any(each["seconds"] >= HEALTH_REASON_SECONDS for each in reasons):
             yield WARNING, line, "see its log"

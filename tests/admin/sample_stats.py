@@ -11,6 +11,9 @@ SAMPLE_STATS: dict[str, Any] = {
     "node": {"name": 'a "quoted" node', "id": (1 << 64) - 1, "boot": 7, "version": "1.2.3"},
     "clients": {
         "connected": 1,
+        "reserved": 0,
+        "max_clients": 10,
+        "used_ratio": 0.1,
         "accepted": 2,
         "rejected": 3,
         "cut": 4,
@@ -20,6 +23,7 @@ SAMPLE_STATS: dict[str, Any] = {
         "received_bytes": 5,
         "sent_bytes": 6,
     },
+    "scripts": {"busy_seconds": 0.0},
     "commands": {
         "get": {"calls": 90, "failures": 1, "rejections": 2, "seconds": 0.5, "within": {"1.02e-06": 60, "4.1e-06": 89, "+Inf": 90}},
         "client|list": {

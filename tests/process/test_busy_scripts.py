@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 import redis
 
-from hypercache.admin.health import CRITICAL
+from hypercache.admin.health import WARNING
 from tests.conftest import wait_until
 from tests.resp.exchange import request
 
@@ -44,7 +44,7 @@ def test_busy_node_is_not_ready_and_abort_loses_no_acknowledged_write(cluster: P
             assert busy.page("/stats")["scripts"]["busy_seconds"] >= 0.3
             assert "has written; this node is not ready" in busy.log.read_text()
             reason = nodes[-1].page("/cluster")["health"]["reasons"][0]
-            assert reason["severity"] == CRITICAL
+            assert reason["severity"] == WARNING
             assert "HYPERCACHE.SCRIPT ABORT" in reason["advice"]
             assert b"blocks all stores" in cluster.ask(busy.number, "HYPERCACHE.REPORT")
             assert cluster.ask(entry.number, "HYPERCACHE.SCRIPT", "ABORT") == b"OK"

@@ -16,6 +16,7 @@ PAGE = Path(__file__).parents[2] / "docs" / "internals" / "consistency.md"
 ENDS = {
     Event.DISK_FAILED: (Event.DISKS_WORK,),
     Event.ALL_DISKS_FAILED: (Event.DISKS_WORK,),
+    Event.SCRIPT_OVERDUE: (Event.SCRIPT_ENDED,),
     Event.LOG_BLOCKED: (Event.LOG_WRITABLE,),
     Event.STALLED: (Event.VIEW_CONFIRMED, Event.REJOINED),
     Event.VIEW_DOUBTED: (Event.VIEW_REGAINED,),
