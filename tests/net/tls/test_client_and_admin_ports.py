@@ -288,3 +288,12 @@ def test_flood_of_tls_attempts_does_not_fill_the_log() -> None:
             protocol.dataReceived(b"\x16\x03")
     assert len(lines) == REPORTS_MAX_COUNT + 1
     assert door.refused == REPORTS_MAX_COUNT * 2
+
+
+@pytest_twisted.ensureDeferred
+async def test_administrator_reaches_a_full_tls_port(sockets: Sockets, epoll_loop: EpollReactor, files: Files) -> None:
+    port = await sockets.listen(ENDPOINT, resp_tls(files).server(client_factory(max_clients=0)), epoll_loop)
+    remote = await dial_with(sockets, port, context(files))
+    remote.transport.write(b"CLIENT KILL ID 99\r\nGET k\r\n")
+    assert await remote.take(4 + len(FULL)) == b":0\r\n" + FULL
+    await until(lambda: remote.lost)
