@@ -346,6 +346,7 @@ class RemoteSettings(_Section, frozen=True):
     advertise: Annotated[str, Spec(advertised=True)] = ""
     key_file: Annotated[str, Spec(path=True)] = ""
     rate: Annotated[int, Spec(unit="bytes")] = 0
+    site: int = 0
 
 
 class JWTSettings(_Section, frozen=True):

@@ -62,17 +62,25 @@ class Identity:
 
     ``directory`` is the data directory, created if missing. Raises ConfigurationError if it is unusable or in use, or if its
     identity is corrupt or does not match the settings. With ``defers_boot``, a restart gets the same boot number until
-    `record_boot`.
+    `record_boot`. With ``has_site``, a node that has had other members looks for running copies only in `exclude_copies`.
     """
 
     def __init__(
-        self, directory: Path, rng: random.Random, *, node_id: int = 0, expected_cluster: int = 0, defers_boot: bool = False
+        self,
+        directory: Path,
+        rng: random.Random,
+        *,
+        node_id: int = 0,
+        expected_cluster: int = 0,
+        defers_boot: bool = False,
+        has_site: bool = False,
     ) -> None:
         self._path = directory / FILE_NAME
         self._lock = _lock(directory, "give this one its own with --data-dir")
         try:
             stored = _read(self._path, node_id, expected_cluster, warn=_log.warn)
-            self._mark = lock_clone_token(self._lock, anew=stored is None)
+            knows_site = not (has_site and stored is not None and stored.clustered)
+            self._mark = lock_clone_token(self._lock, anew=stored is None) if knows_site else None
         except OSError as error:
             self._lock.close()
             raise ConfigurationError(f"{self._lock.name} cannot be written: {error.strerror}") from None
@@ -94,13 +102,24 @@ class Identity:
         # If a duplicate of this node runs on a copy of the directory and takes precedence, where that was detected; else empty.
         self.duplicate = ""
         self.forked = False  # whether this node's own cluster has turned out to be a duplicate of an existing one
-        if self._mark is None:
+        if knows_site and self._mark is None:
             self.yield_to_duplicate("this machine")
         try:
             self._write()
         except ConfigurationError:
             self.close()
             raise
+
+    def exclude_copies(self, site: int) -> None:
+        """Yield to a process on this machine that runs on a copy of the directory at the same site, or make later ones yield."""
+        if self._mark is not None:
+            self._mark.close()
+        try:
+            self._mark = lock_clone_token(self._lock, anew=False, site=site)
+        except OSError as error:
+            raise ConfigurationError(f"{self._lock.name} cannot be written: {error.strerror}") from None
+        if self._mark is None:
+            self.yield_to_duplicate("this machine")
 
     def record_boot(self) -> None:
         """Durably use up the boot number, before any file or peer gets it. Raises ConfigurationError if the write fails."""

@@ -16,6 +16,7 @@ from hypercache.core import COMPILED, REASON
 from hypercache.net.exposure import enforce_exposure
 from hypercache.net.reactor.epoll import epoll_reactor
 from hypercache.net.tracing import Tracer, make_exporter
+from hypercache.persistence._site_file import SiteFile
 from hypercache.persistence.identity import Identity
 from hypercache.persistence.overrides import OverridesFile
 from hypercache.plugin_loader import check_plugin_settings, load_plugins
@@ -73,7 +74,12 @@ class RoleContext:
         defers_boot = has_stores and settings.persistence.mode in ("log", "snapshot")
         # Loading the identity locks the data directory.
         self.identity = Identity(
-            Path(node.data_dir), self.rng, node_id=node.id, expected_cluster=settings.cluster.id, defers_boot=defers_boot
+            Path(node.data_dir),
+            self.rng,
+            node_id=node.id,
+            expected_cluster=settings.cluster.id,
+            defers_boot=defers_boot,
+            has_site=True,
         )
         self.overrides_file = OverridesFile(Path(node.data_dir))
         self.role = role
@@ -95,6 +101,7 @@ class RoleContext:
             wall=time.time,
             tracer=self.tracer,
             has_busy_connections=True,
+            site_file=SiteFile(Path(self.settings.node.data_dir)),
             **parts,
         )
 

@@ -12,6 +12,7 @@ from twisted.internet.address import IPv4Address
 from hypercache.cluster.control.control_plane import ControlPlane
 from hypercache.net.addresses import parse_address
 from hypercache.net.tracing import Tracer
+from hypercache.persistence._site_file import SiteFile
 from hypercache.persistence.identity import Identity
 from hypercache.persistence.overrides import OverridesFile
 from hypercache.plugin_loader.stopwatch import Stopwatch
@@ -109,6 +110,7 @@ class NetworkEnvironment:
             default_zone=str,
             endpoint_for=self.endpoint_for,
             announces=self._announces,
+            site_file=SiteFile(self._directory),
             **parts,
         )
 

@@ -82,7 +82,7 @@ def test_a_cluster_founded_again_is_never_linked_with_the_first_one(
 def test_a_founder_refuses_members_of_a_release_that_sends_no_history(
     net: Network, survivors: list[Node], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(History, "nonce", lambda _, rng: rng.randbytes(NONCE_BYTES))
+    monkeypatch.setattr(History, "nonce", lambda _, rng, site: rng.randbytes(NONCE_BYTES))
     for node in survivors:
         net.cut(net.nodes[0], node)
     (second,) = founded(net, 1, directory="empty")

@@ -37,7 +37,9 @@ class ClusterTopology:
         links: Callable[[], Sequence[PeerLink]],
         own_addresses: Callable[[], ClientAddresses] | None = None,
         store: str = DEFAULT_STORE,
+        is_at_site: Callable[[str], bool] = lambda _: True,  # takes a cluster address
     ) -> None:
+        self._is_at_site = is_at_site
         self._store = store
         self._others: dict[str, ClusterTopology] = {}
         self.own_id = ring.own_id
@@ -71,7 +73,9 @@ class ClusterTopology:
         if store == self._store:
             return self
         if store not in self._others:
-            self._others[store] = ClusterTopology(self._ring, self._state, self._links, self._own_addresses, store)
+            self._others[store] = ClusterTopology(
+                self._ring, self._state, self._links, self._own_addresses, store, self._is_at_site
+            )
         return self._others[store]
 
     def nodes(self) -> list[TopologyNode]:
@@ -117,9 +121,17 @@ class ClusterTopology:
         """Return the advertised addresses that override the state: this node's, and those of peers that have moved."""
         members = self._state().members
         moved = {} if self._own_addresses is None else {self.own_id: self._own_addresses()}
+        for node_id, each in members.items():
+            if node_id != self.own_id and not self._is_at_site(each.address):
+                # A copy must not send its clients to the cluster that it was copied from.
+                moved[node_id] = _NOWHERE
         for link in self._links():
             member, greeting = members.get(link.node_id), link.greeting
-            if member is not None and greeting is not None and greeting.client_address != member.client_address:
+            if (
+                member is not None
+                and greeting is not None
+                and (link.node_id in moved or greeting.client_address != member.client_address)
+            ):
                 # Hello has no address for Redis Cluster clients. They use the client address until the new one is committed.
                 moved[link.node_id] = greeting.client_address, ""
         return moved

@@ -20,7 +20,7 @@ from hypercache.cluster.control.departure import Departure
 from hypercache.cluster.control.leader_log import LeaderLog, log_removal
 from hypercache.cluster.control.raft_stats import group_status
 from hypercache.cluster.control.reconciler import Reconciler
-from hypercache.cluster.control.recovered_users import last_state
+from hypercache.cluster.control.recovered_users import last_addresses, last_state
 from hypercache.cluster.control.state_push import StatePusher
 from hypercache.cluster.nodes.admission import Admission
 from hypercache.cluster.nodes.bootstrap import check_bootstrap
@@ -197,6 +197,12 @@ class ControlPlane:
         if self._storage is None or self._recovered is None:
             return None
         return last_state(self._storage, self._recovered)
+
+    def last_addresses(self) -> dict[int, str]:
+        """Return the members' cluster addresses in the recovered log, by id. Call before `attach`."""
+        if self._storage is None or self._recovered is None:
+            return {}
+        return last_addresses(self._storage, self._recovered)
 
     def _open(self) -> RaftStorage:
         if self._storage is None:

@@ -1,4 +1,4 @@
-"""Reads the ACL users, the database mapping and the plug-in metadata from a node's Raft log before the log is replayed.
+"""Reads the users, database mapping, plug-in metadata and members' addresses from a node's Raft log before it is replayed.
 
 After a restart, entries are applied only as the group confirms them, but clients connect at once. A revoked permission must not
 come back during that time, a mapped database must not select its former store, and a plug-in must not see an older entry.
@@ -6,12 +6,15 @@ come back during that time, a mapped database must not select its former store, 
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from hypercache.cluster_state.apply import apply_encoded
+from hypercache.cluster_state.commands import AddMember, FoundCluster, decode_command
 from hypercache.cluster_state.entries import EntryKind, split_entry
 from hypercache.cluster_state.machine import ControlMachine
 from hypercache.cluster_state.state import ControlState
+from hypercache.errors import MalformedMessageError
 from hypercache.raft import EntryType
 from hypercache.raft.sessions import proposal_of
 from hypercache.raft_driver.applier import opened
@@ -30,10 +33,7 @@ def last_users(storage: RaftStorage, recovered: Recovered) -> Mapping[str, bytes
 
 def last_state(storage: RaftStorage, recovered: Recovered) -> ControlState:
     """Return those parts of the state after the snapshot and all later entries, committed or not. Raises MalformedMessageError."""
-    state = ControlState()
-    if recovered.snapshot.index:
-        _, rest = opened(storage.load_snapshot())
-        state = ControlMachine.load(next(frames(rest), b""))
+    state = _snapshot_state(storage, recovered)
     seen: set[tuple[int, int]] = set()  # a retried proposal may be in the log twice
     for entry in recovered.entries:
         # The tags of the relevant commands contain these words, so this skips decoding nearly all other entries.
@@ -46,3 +46,24 @@ def last_state(storage: RaftStorage, recovered: Recovered) -> ControlState:
                 seen.add((proposed.client_id, proposed.sequence))
                 state = apply_encoded(state, rest_of_entry, 0, 0).state
     return state
+
+
+def last_addresses(storage: RaftStorage, recovered: Recovered) -> dict[int, str]:
+    """Return the latest cluster address of each node in the snapshot or the log, by id. Raises MalformedMessageError."""
+    addresses = {node_id: each.address for node_id, each in _snapshot_state(storage, recovered).members.items()}
+    for entry in recovered.entries:
+        if entry.type == EntryType.DATA and (b"AddMember" in entry.data or b"FoundCluster" in entry.data):
+            _, _, kind, rest_of_entry = split_entry(proposal_of(entry.data).data)
+            with suppress(MalformedMessageError):
+                command = decode_command(rest_of_entry) if kind == EntryKind.CONTROL else None
+                member = command.founder if isinstance(command, FoundCluster) else command
+                if isinstance(member, AddMember):
+                    addresses[member.node_id] = member.address
+    return addresses
+
+
+def _snapshot_state(storage: RaftStorage, recovered: Recovered) -> ControlState:
+    if not recovered.snapshot.index:
+        return ControlState()
+    _, rest = opened(storage.load_snapshot())
+    return ControlMachine.load(next(frames(rest), b""))

@@ -169,6 +169,7 @@ class Connector:
         if own and response.cluster_id and response.cluster_id != own:
             raise LinkLostError(f"it belongs to cluster {response.cluster_id}, this node to {own}")
         if not identity.cluster_id:
+            membership.site.join(link.greeting)
             membership.adopt_cluster(response.cluster_id, extended=link.extended)
             _log.info("joined cluster {id} at {address}", id=response.cluster_id, address=address)
         if not link.extended:

@@ -20,7 +20,8 @@ if TYPE_CHECKING:
     from hypercache.persistence.identity import Identity
 
 _MARK: Final = b"HIST\0\1"
-_PREFIX: Final = struct.Struct(f">{len(_MARK)}s?Q")
+_PREFIX: Final = struct.Struct(f">{len(_MARK)}sBQ")
+"""The byte is 0 if the cluster has never had a second member, and otherwise 1 more than the site number."""
 
 
 class History(NamedTuple):
@@ -34,15 +35,21 @@ class History(NamedTuple):
     def from_nonce(cls, nonce: bytes) -> History:
         """Return the history in a peer's nonce. An earlier release sends none, and is assumed to have other members."""
         mark, clustered, founding = _PREFIX.unpack_from(nonce)
-        return cls(clustered, founding) if mark == _MARK else cls(clustered=True, founding=0)
+        return cls(bool(clustered), founding) if mark == _MARK else cls(clustered=True, founding=0)
 
-    def nonce(self, rng: random.Random) -> bytes:
-        """Return a new nonce that carries this history."""
-        return _PREFIX.pack(_MARK, *self) + rng.randbytes(NONCE_BYTES)[_PREFIX.size :]
+    def nonce(self, rng: random.Random, site: int = 0) -> bytes:
+        """Return a new nonce that carries this history, and a site number (`hypercache.cluster.nodes._site`)."""
+        return _PREFIX.pack(_MARK, 1 + site if self.clustered else 0, self.founding) + rng.randbytes(NONCE_BYTES)[_PREFIX.size :]
 
     def differs_from(self, other: History) -> bool:
         """Return whether both foundings are known and are not the same."""
         return 0 != self.founding != other.founding != 0
+
+
+def site_in(nonce: bytes) -> int:
+    """Return the site number in a peer's nonce. Releases up to 0.6.0 are at site 0."""
+    mark, byte, _ = _PREFIX.unpack_from(nonce)
+    return max(int(byte) - 1, 0) if mark == _MARK else 0
 
 
 def founding_wait(settings: Settings, identity: Identity) -> float:

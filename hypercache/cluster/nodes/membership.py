@@ -16,6 +16,7 @@ from twisted.logger import Logger
 
 from hypercache.cluster._limits import INCUMBENT_SILENCE_SECONDS
 from hypercache.cluster.links.connector import Connector, build_join_request
+from hypercache.cluster.nodes._site import Site
 from hypercache.cluster.nodes.duplicate_nodes import are_duplicates, probe_incumbent, reject_own_id
 from hypercache.cluster.nodes.history import History
 from hypercache.cluster.nodes.members import Member, MembershipAuthority, NodeFacts, announcement_of, hello_clock, node_hash
@@ -80,7 +81,10 @@ class Membership:
         failure_delay: float = AUTH_FAILURE_DELAY_SECONDS,
         max_nodes: int = MAX_NODES_COUNT,
         founds: bool = True,  # False if the control plane decides when a cluster is founded
+        site: Site | None = None,
     ) -> None:
+        self.site = site or Site(identity, None)
+        self.site.changed.subscribe(self._site_changed)
         self.identity = identity
         self.facts = facts
         self.provider = provider  # the node's `IAuthProvider`
@@ -183,7 +187,7 @@ class Membership:
             cluster_id=self.identity.cluster_id,
             node_type=NodeType(self.facts.node_type),
             clock=hello_clock(int(self.wall() * 1000), self.facts),
-            nonce=history.nonce(self._rng),
+            nonce=history.nonce(self._rng, self.site.number),
             max_frame=self.facts.max_frame,
             schema_hash=self.facts.schema_hash,
             key_id=key_id,
@@ -239,6 +243,8 @@ class Membership:
             if greeting.is_program and not link.dialled:
                 # Its ids are those of its certificate, which may be a node's. It is no duplicate, and no other cluster.
                 return None
+            if refusal := self.site.meet(greeting, dialled=link.dialled):
+                return refusal
             self.greeted(link, greeting)
         expected = link.expected_peer
         if expected is not None:
@@ -330,11 +336,11 @@ class Membership:
                 continue
             known = self._members.get(node_id)
             if known is None:
-                self._members[node_id] = Member(node_id, _dialable(each.address), each.node_type, None, each.extended)
+                self._members[node_id] = Member(node_id, self._at_site(each.address), each.node_type, None, each.extended)
                 continue
             known.extended = known.extended or each.extended
             known.node_type = each.node_type
-            if known.link is None and (address := _dialable(each.address)):
+            if known.link is None and (address := self._at_site(each.address)):
                 # For a linked node, the address from its Hello takes precedence.
                 known.address = address
         if version > self.version:
@@ -342,6 +348,19 @@ class Membership:
             if members.keys() - {self.identity.node_id}:
                 self._remember_members()
             self._announce_ring(state)
+
+    def _at_site(self, address: str) -> str:
+        """Return a committed address if this node may dial it, and otherwise an empty one."""
+        address = _dialable(address)
+        return address if self.site.has(address) else ""
+
+    def _site_changed(self) -> None:
+        """Drop the links and addresses of the previous site."""
+        for link in self.links():
+            link.lose("this node has changed to the site that cluster.join leads to")
+        committed = {} if self.authority is None else self.authority.state.members
+        for member in self._members.values():
+            member.address = self._at_site(committed[member.node_id].address) if member.node_id in committed else ""
 
     def _announce_ring(self, state: ControlState) -> None:
         """Send a new ring to the peers that do not get the log. If all members sent it to all, a change would cost N³ bytes.
@@ -378,6 +397,12 @@ class Membership:
 
     def ring_updated(self, link: PeerLink, update: HashRingUpdate) -> None:
         """Learn members from a peer's ring update. Addresses of linked nodes are not overwritten."""
+        if self.site.number:
+            # The cluster state may have the addresses of an earlier site, but a peer reports only those of this one.
+            self.site.learn(_dialable(node.host) for node in update.nodes)
+            for node in update.nodes:
+                if (member := self._members.get(node.node_id)) is not None and not member.address:
+                    member.address = _dialable(node.host)
         if self.authority is not None and update.version <= self.version:
             # This node has already applied that version.
             return
@@ -424,6 +449,7 @@ class Membership:
             link.lose(DUPLICATE_LINK)
             return
         self._remember_members()
+        self.site.linked(member.address)
         member.link, member.is_port_closed = link, False
         member.extended = member.extended or link.extended
         link.member = True

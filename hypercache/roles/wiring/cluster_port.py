@@ -16,6 +16,7 @@ from hypercache.cluster.links.busy_connections import BusyConnections
 from hypercache.cluster.links.heartbeats import Heartbeats
 from hypercache.cluster.links.peer_links import PeerLinks
 from hypercache.cluster.links.relay import Relays
+from hypercache.cluster.nodes._site import Site
 from hypercache.cluster.nodes.bootstrap import Bootstrap
 from hypercache.cluster.nodes.handlers import membership_handlers
 from hypercache.cluster.nodes.members import CAPABILITIES, NodeFacts
@@ -59,6 +60,7 @@ if TYPE_CHECKING:
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.net.reactor.interfaces import IReactor
     from hypercache.net.tracing import Tracer
+    from hypercache.persistence._site_file import SiteFile
     from hypercache.persistence.identity import Identity
     from hypercache.replication.service import Replication
     from hypercache.store import Keyspace
@@ -95,7 +97,10 @@ class ClusterPort:
         endpoint_for: Callable[[str, int], Any] | None = None,
         default_zone: Callable[[], str] = platform.node,
         has_busy_connections: bool = False,  # they need real sockets and a thread
+        site_file: SiteFile | None = None,  # None if the data directory cannot be copied
     ) -> None:
+        self.site = Site(identity, site_file, settings.cluster.join)
+        self._has_site_file = site_file is not None
         self._zone = settings.node.zone or default_zone()
         self._settings = settings
         self._identity = identity
@@ -173,6 +178,7 @@ class ClusterPort:
         dialer = self._make_dialer()
         bootstraps = bool(cluster.bootstrap_expect and cluster.join) and self._node_type == NodeType.CACHE
         facts = self._facts(host, client_address, cluster_client_address)
+        self._start_site(facts)
         self.peers.terms = self.membership = membership = self._make_membership(facts, () if bootstraps else cluster.join, dialer)
         self._links.joined(membership)
         self._add_member_handlers(membership)
@@ -204,6 +210,13 @@ class ClusterPort:
 
     def _promise(self, node_id: int, voter_epoch: int | None) -> bool:
         return not isinstance(self._control, ControlPlane) or self._control.promise(node_id, voter_epoch)
+
+    def _start_site(self, facts: NodeFacts) -> None:
+        site, control = self.site, self._control
+        site.start(facts, control.last_addresses if isinstance(control, ControlPlane) else dict)
+        if self._has_site_file:
+            self._identity.exclude_copies(site.number)
+            site.changed.subscribe(lambda: self._identity.exclude_copies(site.number))
 
     def _make_dialer(self) -> Dialer:
         cluster = self._settings.cluster
@@ -247,6 +260,7 @@ class ClusterPort:
             failure_delay=self._settings.security.failure_delay,
             max_nodes=self._settings.cluster.max_nodes,
             founds=self._control is None,
+            site=self.site,
         )
 
     def _add_member_handlers(self, membership: Membership) -> None:

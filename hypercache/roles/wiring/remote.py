@@ -123,6 +123,7 @@ class RemoteWiring:
     ) -> None:
         settings, self._clock = env.settings, env.reactor
         self.port = RemotePort(env, self._serve_remote, lambda: self.service.request_limit()) if has_remote_port(settings) else None
+        self._site, self._remote_site = cluster_port.site, settings.remote.site
         self._first = env.identity.node_id
         self._is_member = lambda node_id: node_id in sharding.control_machine.state.members
         replication, replicas = sharding.replication, settings.replication.replicas
@@ -164,7 +165,16 @@ class RemoteWiring:
         cluster_port.add_handler(SyncHandler(RemoteRequest, responder.handle))
 
     def _serve_remote(self, link: PeerLink, request: ExternalRequest) -> Any:
+        self._check_site()
         return self.service.serve(link, request)
+
+    def _check_site(self) -> None:
+        """Keep a copy of the cluster away from the remotes of the original. Raises RemoteError."""
+        if (site := self._site.number) != self._remote_site:
+            raise RemoteError(
+                f"a node is at site {site}, but has remote.site = {self._remote_site}. If its cluster is a copy, "
+                f"turn remote.listen off; if the original has moved, set remote.site = {site}"
+            )
 
     def _serve_member(self, request: InternalRequest) -> Any:
         return self._member.answer(request) if isinstance(request, Poll) else self._receiver.receive(request)
@@ -176,4 +186,5 @@ class RemoteWiring:
     async def _dial(self, address: str) -> PeerLink:
         if self.port is None:
             raise RemoteError("this node has no remote.listen")
+        self._check_site()
         return await self.port.dial(address)

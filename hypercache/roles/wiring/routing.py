@@ -109,7 +109,9 @@ class RoutingWiring:
             has_kept_sending=self._has_kept_sending,
         )
         self._monitor = ServingMonitor(control, ring, self.fence, sharding.clock_skew, clock=reactor, is_founder=sharding.alone)
-        self._topology = ClusterTopology(ring, lambda: control.state, cluster_port.links, own_addresses)
+        self._topology = ClusterTopology(
+            ring, lambda: control.state, cluster_port.links, own_addresses, is_at_site=cluster_port.site.has
+        )
         self.router = Router(
             ring,
             replicas=settings.replication.replicas,

@@ -1,0 +1,154 @@
+"""Keeps a copy of a data directory away from the cluster that it was copied from (consistency.md, rule 13).
+
+A copy has the ids, keys and addresses of the original, and differs only in ``cluster.join``. So a member that starts with other
+seeds assumes that it is at a new *site*, and increases its site number. Nodes link only within a site, and above site 0 they dial
+only addresses that they have learned there. A node that dials a member of an earlier site was led there by its seeds, and returns
+to that site. Copies that find only each other stay at the new site, and so does a cluster that has moved as a whole.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from twisted.logger import Logger
+
+from hypercache.cluster.nodes.history import site_in
+from hypercache.listeners import Listeners
+from hypercache.net.addresses import format_address, parse_address
+from hypercache.persistence._site_file import HIGHEST_SITE, SavedSite
+from hypercache.wire import NodeType
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Mapping
+
+    from hypercache.cluster.nodes.members import NodeFacts
+    from hypercache.persistence._site_file import SiteFile
+    from hypercache.persistence.identity import Identity
+    from hypercache.wire.messages import Hello, HelloReply
+
+_log = Logger()
+_ADDRESSES_MAX_COUNT: Final = 1024
+"""Beyond this, the address that was learned first is forgotten, until a member reports it again."""
+
+_AT_LATER_SITE: Final = (
+    "it runs on a copy of this cluster's data with another cluster.join, or the cluster has moved without this node; "
+    "in that case, give this node the cluster.join of the others"
+)
+_AT_EARLIER_SITE: Final = "cluster.join of this node has changed, and has not led to that node's cluster"
+
+
+class Site:
+    """The site of a node. Without a file, the node is always at site 0."""
+
+    def __init__(self, identity: Identity, file: SiteFile | None, join: Iterable[str] = ()) -> None:
+        self.number = 0
+        self.changed: Listeners[[]] = Listeners()  # called when `number` has changed after the start
+        self._identity = identity
+        self._file = file
+        self._join = tuple(sorted({format_address(*parse_address(each)) for each in join}))
+        self._saved: SavedSite | None = None
+        self._addresses: dict[str, None] = {}
+        # The members' addresses by id, while the seeds are new, this node has kept its address, and it has not linked yet.
+        self._former: Mapping[int, str] = {}
+        self._follows_seeds = False  # a proxy or storage node knows no members at its start, so its seeds decide
+
+    def start(self, facts: NodeFacts, recorded: Callable[[], Mapping[int, str]]) -> None:
+        """Decide at which site this node starts. ``recorded`` returns the members' addresses in its Raft log, by id.
+
+        Raises ConfigurationError if the file is unreadable.
+        """
+        if self._file is None:
+            return
+        self._follows_seeds = facts.node_type != NodeType.CACHE
+        if self._identity.cluster_id and self._identity.clustered:
+            self._saved = self._file.load()
+            self._set(self._saved_number)
+            if self._has_other_seeds(facts.cluster_address, recorded):
+                self._set(min(self.number + 1, HIGHEST_SITE))
+                _log.warn(
+                    "the data directory was last used with {what}, so it may be a copy: this node links only to the members that "
+                    "cluster.join leads to. If it is the original, list a running member there. If it is a copy, start copies of "
+                    "most other nodes too, or run hypercache recover on it",
+                    what="another address" if self._saved is None else f"cluster.join = {list(self._saved.join)}",
+                )
+                return
+        self._save()
+
+    def _has_other_seeds(self, own: str, recorded: Callable[[], Mapping[int, str]]) -> bool:
+        saved, seeds = self._saved, set(self._join)
+        if saved is not None and (saved.join == self._join or seeds.intersection(saved.join)):
+            return False
+        addresses, own_id = recorded(), self._identity.node_id
+        former = {node_id: address for node_id, address in addresses.items() if self.has(address)}
+        is_in_place = addresses.get(own_id, own) == own
+        if seeds.intersection(former.values()):
+            return False
+        if saved is None:
+            # Releases up to 0.6.0 do not record their seeds, so the address stands in for them.
+            return bool(seeds) and not is_in_place
+        if is_in_place:
+            self._former = {node_id: address for node_id, address in former.items() if node_id != own_id}
+        return bool(seeds) or not is_in_place
+
+    def has(self, address: str) -> bool:
+        """Return whether a member's address belongs to this site, so that nodes and clients may connect to it."""
+        return not self.number or address in self._addresses
+
+    def meet(self, greeting: Hello | HelloReply, *, dialled: bool) -> str | None:
+        """Compare sites with an authenticated peer, and change to its site if the seeds say so. Return why not to link, or None."""
+        if not (greeting.cluster_id and self._identity.cluster_id):
+            return None
+        theirs = site_in(greeting.nonce)
+        if theirs == self.number and self._former.get(greeting.node_id) == greeting.cluster_address:
+            # Both have new seeds, but neither has moved.
+            self._change(self._saved_number)
+            return "both nodes return to their site"
+        if theirs < self.number:
+            if not dialled:
+                return _AT_EARLIER_SITE
+            self._change(theirs)
+        elif theirs > self.number and dialled:
+            if self._follows_seeds:
+                self._change(theirs)
+            return _AT_LATER_SITE
+        return None
+
+    def join(self, greeting: Hello | HelloReply | None) -> None:
+        """Durably take the site of the member that has admitted this node."""
+        number = 0 if greeting is None else site_in(greeting.nonce)
+        if number != self.number:
+            self._change(number)
+        self._save()
+
+    def linked(self, address: str) -> None:
+        """Durably settle at this site, because a member is linked."""
+        self._former, self._follows_seeds = {}, False
+        self.learn((address,))
+
+    def learn(self, addresses: Iterable[str]) -> None:
+        """Durably record the addresses that a linked member uses."""
+        if self.number:
+            known = self._addresses | dict.fromkeys(filter(None, addresses))
+            self._addresses = dict.fromkeys(list(known)[-_ADDRESSES_MAX_COUNT:])
+        self._save()
+
+    @property
+    def _saved_number(self) -> int:
+        return 0 if self._saved is None else self._saved.number
+
+    def _set(self, number: int) -> None:
+        saved = self._saved
+        self.number = number
+        self._addresses = dict.fromkeys(saved.addresses if saved is not None and saved.number == number else ())
+
+    def _change(self, number: int) -> None:
+        _log.info("cluster.join leads to site {number} of the cluster", number=number)
+        self._former = {}
+        self._set(number)
+        self.changed()
+
+    def _save(self) -> None:
+        current = SavedSite(self.number, self._join, tuple(self._addresses))
+        if self._file is not None and current != self._saved:
+            self._saved = current
+            self._file.save(current)
