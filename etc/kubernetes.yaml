@@ -98,6 +98,7 @@ spec:
           env:
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+            - {name: HYPERCACHE_RESP_SECOND_PASSWORD_FILE, value: /run/secrets/hypercache/second-password}
             - {name: HYPERCACHE_NODE_ZONE, valueFrom: {fieldRef: {fieldPath: "spec.nodeName"}}}
           ports:
             - {name: resp, containerPort: 6379}

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred, ensureDeferred, gatherResults
 
+from hypercache.admin._passwords import PasswordNumbers
 from hypercache.admin.health import assess
 from hypercache.cluster_state.worker_ids import proxies_by_worker
 from hypercache.errors import InspectionError
@@ -60,7 +62,9 @@ class ClusterReport:
         if cluster is None:
             return None
         members = cluster["members"]
-        await gatherResults([ensureDeferred(self._add_report(member)) for member in members], consumeErrors=True)
+        numbers = PasswordNumbers()
+        queries = [*map(self._add_report, members), *(self._add_passwords(member, numbers) for member in members)]
+        await gatherResults([ensureDeferred(each) for each in queries], consumeErrors=True)
         reports = {member["id"]: member["report"] for member in members if member["report"]}
         proxy_ids = [member["id"] for member in members if member["type"] == "proxy"]
         proxies = proxies_by_worker(proxy_ids, proxy_ids)
@@ -77,6 +81,13 @@ class ClusterReport:
                 if plan and cluster["plan"] and plan["index"] == cluster["plan"]["index"]:
                     cluster["plan"] = plan
         return cluster | {"health": assess(cluster)}
+
+    async def _add_passwords(self, member: dict[str, Any], numbers: PasswordNumbers) -> None:
+        member["passwords"] = None
+        if member["state"] not in ("down", "unknown") or member["id"] == self._inspector.own_id:
+            # Storage nodes, and releases up to 0.6.0, do not know the topic.
+            with suppress(InspectionError):
+                member["passwords"] = numbers.of(await self._inspector.query(member["id"], "passwords", key=numbers.key))
 
     async def _add_report(self, member: dict[str, Any]) -> None:
         member.update(report=None, report_error="", clock_offset_ms=None, round_trip_ms=None)

@@ -71,6 +71,7 @@ def assess(cluster: dict[str, Any]) -> dict[str, Any]:
         members, lambda member: [*_member_reasons(member), *_serving_reasons(member), *_client_reasons(member)]
     )
     reasons += _wait_reasons(members)
+    reasons += _password_reasons(members)
     reasons += _unsynced_reasons(cluster, members)
     reasons += _external_replica_reasons(members)
     reasons += remote_reasons(remotes_of(cluster))
@@ -222,6 +223,35 @@ def _client_reasons(member: dict[str, Any]) -> Iterator[Reason]:
             f"{member_name(member)} {problem} {used:,} of {limit:,} client connections (maxclients): {holders}",
             "an administrator can still connect: see CLIENT LIST, then run CLIENT KILL, or CONFIG SET timeout or maxclients",
         )
+
+
+def _password_reasons(members: list[dict[str, Any]]) -> Iterator[Reason]:
+    """Yield that a password works on only some members, or that a rotation is unfinished."""
+    known = [each for each in members if each.get("passwords") is not None]
+    # Nodes behind proxies may need no password, and so may proxies beside their application.
+    protected = {each["type"] for each in known if each["passwords"]}
+    groups: dict[tuple[int, ...], list[str]] = {}
+    for member in known:
+        if member["type"] in protected:
+            groups.setdefault(tuple(member["passwords"]), []).append(member_name(member))
+    if len(groups) > 1:
+        parts = (f"{_password_list(numbers)} on {', '.join(names)}" for numbers, names in groups.items())
+        yield (
+            WARNING,
+            f"the members accept different passwords for the default user: {'; '.join(parts)}",
+            "give all the same resp.password and resp.second_password, and send SIGHUP (docs/guide/security.md)",
+        )
+    elif any((each["report"] or {}).get("second_password") for each in known):
+        is_complete = len(known) == sum(each["type"] != "storage" for each in members)
+        yield (
+            NOTICE,
+            f"{'all' if is_complete else 'some'} members accept a second password",
+            "once all clients use the new password, remove resp.second_password, or send SIGHUP if that is not set",
+        )
+
+
+def _password_list(numbers: tuple[int, ...]) -> str:
+    return " and ".join(f"password {number}" for number in numbers) or "no password"
 
 
 def _wait_reasons(members: list[dict[str, Any]]) -> Iterator[Reason]:

@@ -12,12 +12,13 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 from msgspec.structs import replace
 
+from hypercache.config._secret_files import read_secret
 from hypercache.config._timeouts import derive_timeouts
 from hypercache.config.choices import did_you_mean
 from hypercache.config.saved_text import read_text
 from hypercache.config.sections import Settings, secret_names, setting_names
 from hypercache.config.toml import statements
-from hypercache.config.values import refuse, typed
+from hypercache.config.values import typed
 from hypercache.errors import ConfigurationError
 from hypercache.masking import masked_in
 
@@ -211,6 +212,7 @@ class _Collector:
     def settled(self) -> Reading:
         for name in secret_names():
             self._read_secret(name)
+        self._check_second_password()
         sections: dict[str, dict[str, Any]] = {}
         for name, written in self._written.items():
             section, _, key = name.partition(".")
@@ -242,17 +244,17 @@ class _Collector:
             del self._written[f"{name}_file"]
             return
         try:
-            path = typed(f"{name}_file", str, in_file.value)
-            lines = [line for line in read_text(path, f"{name}_file").split("\n") if line]
-            # Spaces are part of a secret, but a further line of spaces is blank.
-            secret, *others = [line for line in lines if line.strip()] or lines or [""]
-            if not secret or others:
-                refuse(f"{name}_file", path, "must contain only the secret, on one line")
+            secret = read_secret(f"{name}_file", typed(f"{name}_file", str, in_file.value))
         except ConfigurationError as error:
             self._add_error(in_file.place, str(error), name)
             del self._written[f"{name}_file"]
         else:
             self._written[name] = Written(secret, in_file.place, in_file.rank)
+
+    def _check_second_password(self) -> None:
+        first, second = self._written.get("resp.password"), self._written.get("resp.second_password")
+        if second is not None and second.value and not (first is not None and first.value) and "resp.password" not in self._misread:
+            self._add_error(second.place, "resp.second_password requires resp.password; without that, clients need no password")
 
     def _add_error(self, place: str, reason: str, name: str = "") -> None:
         reason = masked_in(reason, (each.value for each in self._written.values()))

@@ -76,6 +76,8 @@ class RespSettings(_Section, frozen=True):
     replica_json: bool = False
     sentinel_master: Annotated[str, Spec(choices=("auto", "source", "local"))] = "auto"
     authenticators: tuple[str, ...] = ()
+    second_password: Annotated[str, Spec(secret=True)] = ""
+    second_password_file: Annotated[str, Spec(path=True)] = ""
 
 
 class RespClusterSettings(_Section, frozen=True):

@@ -61,6 +61,7 @@ spec:
           env:
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+            - {name: HYPERCACHE_RESP_SECOND_PASSWORD_FILE, value: /run/secrets/hypercache/second-password}
             {{- $zone := ternary "metadata.labels['topology.kubernetes.io/zone']" "spec.nodeName" .Values.zones.enabled }}
             - {name: HYPERCACHE_NODE_ZONE, valueFrom: {fieldRef: {fieldPath: {{ quote $zone }}}}}
           {{- include "hypercache.ports" . | nindent 10 }}

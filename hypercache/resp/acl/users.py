@@ -1,6 +1,6 @@
 """A node's ACL users: authentication, and the user state that Raft replicates.
 
-The default user accepts the password from this node's settings unless ACL SETUSER has removed it. Its other passwords, and all
+The default user accepts the passwords from this node's settings unless ACL SETUSER has removed them. Its other passwords, and all
 other user state, are the same on all nodes.
 """
 
@@ -65,24 +65,24 @@ class _Default(msgspec.Struct, frozen=True):
     def format(self) -> bytes:
         return b" ".join([*([_AS_SET] if self.as_set else []), *(b"!" + each for each in self.revoked), self.user.format()])
 
-    def at(self, own: bytes) -> User:
-        """Return the effective user on a node whose configured password has the hash ``own`` (empty for none)."""
+    def at(self, own: tuple[bytes, ...]) -> User:
+        """Return the effective user on a node whose configured passwords have the hashes ``own``."""
         user = self.user
-        if own and own not in self.revoked:
-            passwords = tuple(dict.fromkeys((*(() if self.as_set else user.passwords), own)))
+        if valid := [each for each in own if each not in self.revoked]:
+            passwords = tuple(dict.fromkeys((*(() if self.as_set else user.passwords), *valid)))
             return msgspec.structs.replace(user, nopass=False, passwords=passwords)
         return msgspec.structs.replace(user, nopass=True, passwords=()) if self.as_set else user
 
-    def become(self, before: User, user: User, own: bytes) -> _Default:
+    def become(self, before: User, user: User, own: tuple[bytes, ...]) -> _Default:
         """Return the state to replicate after a node changed its effective user from ``before`` to ``user``."""
         if (before.nopass, before.passwords) == (user.nopass, user.passwords):
             passwords = () if self.as_set else self.user.passwords
             kept = msgspec.structs.replace(user, nopass=self.user.nopass, passwords=passwords)
             return msgspec.structs.replace(self, user=kept)
         taken = [each for each in self.revoked if each not in user.passwords]
-        if own and own not in user.passwords:
-            taken = [*(each for each in taken if each != own), own][-_REVOKED_MAX_COUNT:]
-        passwords = tuple(each for each in user.passwords if each != own)
+        removed = [each for each in own if each not in user.passwords]
+        taken = [*(each for each in taken if each not in removed), *removed][-_REVOKED_MAX_COUNT:]
+        passwords = tuple(each for each in user.passwords if each not in own)
         return _Default(msgspec.structs.replace(user, passwords=passwords), as_set=False, revoked=tuple(taken))
 
 
@@ -91,7 +91,7 @@ class Users:
 
     def __init__(self, server: ServerContext, password: bytes) -> None:
         self._server = server
-        self._password = self._password_hash = b""
+        self._password = self._second_password = b""
         self._catalogue: Catalogue | None = None
         self.default = Account(DEFAULT)  # the account of a client that has not authenticated
         self.default.used = True
@@ -117,11 +117,31 @@ class Users:
 
     @password.setter
     def password(self, password: bytes) -> None:
-        own = hashed(password) if password else b""
-        if own in self._default.revoked:
+        if password and hashed(password) in self._default.revoked:
             raise ValueError("that password was removed from the default user; restore it with ACL SETUSER")
-        self._password, self._password_hash = password, own
-        self._update(self.default, self._default.at(own))
+        self._password = password
+        self._update(self.default, self._default.at(self._own_hashes))
+
+    @property
+    def second_password(self) -> bytes:
+        """Another password from this node's settings, which is valid only while there is a `password`; empty for none."""
+        return self._second_password
+
+    @second_password.setter
+    def second_password(self, password: bytes) -> None:
+        if password != self._second_password:
+            self._second_password = password
+            self._update(self.default, self._default.at(self._own_hashes))
+
+    @property
+    def accepts_second_password(self) -> bool:
+        """Whether the default user accepts `second_password` in addition to `password`."""
+        return any(each in self.default.user.passwords for each in self._own_hashes[1:])
+
+    @property
+    def _own_hashes(self) -> tuple[bytes, ...]:
+        given = (self._password, self._second_password) if self._password else ()
+        return tuple(dict.fromkeys(hashed(each) for each in given if each))
 
     @property
     def is_open(self) -> bool:
@@ -235,7 +255,7 @@ class Users:
 
     def _replicated_rules(self, name: str, user: User) -> bytes:
         """Return the rules to replicate for a user, without this node's configured password."""
-        return self._default.become(self.default.user, user, self._password_hash).format() if name == DEFAULT else user.format()
+        return self._default.become(self.default.user, user, self._own_hashes).format() if name == DEFAULT else user.format()
 
     def replaced(self, users: Mapping[str, User]) -> Change:
         """Return the change that replaces all users with these. The default user is never deleted."""
@@ -297,7 +317,7 @@ class Users:
                 account = self._accounts.setdefault(name, Account(name))
                 self._update(account, changed(User(), rules.split(b" "), None))
         if before.get(DEFAULT) != agreed.get(DEFAULT):
-            self._update(self.default, self._default.at(self._password_hash))
+            self._update(self.default, self._default.at(self._own_hashes))
 
     def _update(self, account: Account, user: User) -> None:
         """Replace an account's user and update its open connections."""

@@ -9,6 +9,7 @@ from contextlib import chdir, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from msgspec.structs import replace
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred, maybeDeferred, succeed
 from twisted.logger import Logger
@@ -23,6 +24,7 @@ from hypercache.roles.process.ownership import DataDirectoryOwner
 from hypercache.roles.process.signals import install_signal_handlers
 from hypercache.roles.process.systemd import ServiceManager
 from hypercache.roles.process.tuning import abort_start, exit_after_failure, keep_free_memory, tune_garbage_collection
+from hypercache.roles.settings._password_files import PasswordFiles
 
 if TYPE_CHECKING:
     from collections.abc import Callable, MutableMapping
@@ -49,7 +51,10 @@ class Launch(Service):
         read: Callable[[], Settings],
         reactor: IReactor,
         twistd: MutableMapping[str, Any] | None,
+        watches_passwords: bool = True,  # False for a worker, which gets them from its supervisor
     ) -> None:
+        self._watches_passwords = watches_passwords
+        self._password_files: PasswordFiles | None = None
         self._make = make
         self._read = read  # rereads the settings; raises ConfigurationError if they are invalid
         self._reactor = reactor
@@ -108,6 +113,7 @@ class Launch(Service):
         if self._role is not None:
             self._role.on_removed.subscribe(lambda: self._reactor.callLater(0, self._reactor.stop))
             self._role.on_failure.subscribe(lambda: exit_after_failure(self._reactor))
+            self._watch_passwords()
             self._role.startService()
             self._role.started.addCallbacks(lambda _: self._has_started(), self._cannot_start)
             self._role.ready.addCallback(lambda _: self._is_ready())
@@ -117,6 +123,8 @@ class Launch(Service):
     def stopService(self) -> Deferred[Any]:
         """Stop the role gracefully."""
         self._manager.stopping()
+        if self._password_files is not None:
+            self._password_files.stop()
         stopping: Deferred[Any] = maybeDeferred(self._role.stopService) if self._role is not None else succeed(None)
         return stopping.addCallback(lambda _: super(Launch, self).stopService())
 
@@ -156,6 +164,20 @@ class Launch(Service):
                 os.write(status_pipe, b"1 it cannot start" if error else b"0")
                 os.close(status_pipe)
 
+    def _watch_passwords(self) -> None:
+        if self._password_files is not None:
+            self._password_files.stop()
+        if self._watches_passwords and self._role is not None and self._role.client_factory is not None:
+            self._password_files = PasswordFiles(self._settings.resp, self._directory, self._reactor, self._use_passwords)
+            self._password_files.start()
+
+    def _use_passwords(self, password: str, second: str) -> None:
+        assert self._role is not None, "it has started"
+        before = self._settings
+        self._settings = replace(before, resp=replace(before.resp, password=password, second_password=second))
+        with chdir(self._directory):
+            self._role.reload(before, self._settings)
+
     def _reload(self) -> None:
         """Reload the settings, keys and certificates that can change at run time."""
         if self._serves:
@@ -166,6 +188,7 @@ class Launch(Service):
                 settings = self._read()
                 self._role.reload(self._settings, settings)
             self._settings = settings
+            self._watch_passwords()
         except ConfigurationError as error:
             _log.error("keeping the current settings: {reason}", reason=error)
         if self._serves:

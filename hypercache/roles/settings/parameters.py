@@ -195,6 +195,9 @@ def _of_users(server: ServerContext) -> list[Parameter]:
     def set_password(value: str) -> None:
         server.password = value.encode("utf-8", "surrogateescape")
 
+    def set_second_password(value: str) -> None:
+        users.second_password = value.encode("utf-8", "surrogateescape")
+
     def set_channels(value: str) -> None:
         if value.lower() not in ("allchannels", "resetchannels"):
             raise ValueError("argument(s) must be one of the following: allchannels, resetchannels")
@@ -202,6 +205,7 @@ def _of_users(server: ServerContext) -> list[Parameter]:
 
     return [
         Parameter("requirepass", lambda: server.password.decode("utf-8", "surrogateescape"), set_password),
+        Parameter("requirepass-second", lambda: users.second_password.decode("utf-8", "surrogateescape"), set_second_password),
         Parameter("acl-pubsub-default", lambda: "allchannels" if users.all_channels else "resetchannels", set_channels),
         _number("acllog-max-len", users.denials, "capacity"),
     ]

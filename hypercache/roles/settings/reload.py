@@ -36,6 +36,7 @@ PARAMETERS: Final = {
     "resp.idle_timeout": "timeout",
     "resp.tcp_keepalive": "tcp-keepalive",
     "resp.password": "requirepass",
+    "resp.second_password": "requirepass-second",
     "resp.query_buffer": "client-query-buffer-limit",
 }
 """Reloadable settings and their CONFIG SET names."""

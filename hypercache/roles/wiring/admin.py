@@ -10,6 +10,7 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Protocol
 
 from hypercache.admin._forwarding import forwarding_report
+from hypercache.admin._passwords import encrypted_hashes
 from hypercache.admin.cluster_report import ClusterReport
 from hypercache.admin.dashboard.access import Logins
 from hypercache.admin.dashboard.api import Api, DataAccess
@@ -97,6 +98,8 @@ class AdminWiring:
             "history": lambda count: self.history.latest(count),
             "links": lambda: link_rows(cluster_port.metrics, cluster_port.links(), context.reactor.seconds()),
         }
+        if server is not None:
+            topics["passwords"] = self._passwords
         if events is not None:
             topics["events"] = events.recent
         policy, data = access_policy(context.settings), None
@@ -135,6 +138,12 @@ class AdminWiring:
             done(None)
 
         self.cluster.collect().addCallbacks(done, failed)
+
+    def _passwords(self, key: bytes) -> tuple[bytes, bytes] | None:
+        assert self._server is not None
+        user = self._server.users.default.user
+        has_clients = self._context.ports.host_of("resp") is not None
+        return encrypted_hashes(user.passwords, key) if user.enabled and has_clients else None
 
     def _stats(self) -> dict[str, Any]:
         """Return all statistics except those per message type."""
@@ -187,6 +196,7 @@ class AdminWiring:
             "client_hosts": _client_hosts(clients) if server else [],
             "settings": {name: attrgetter(name)(settings) for name in SHARED_SETTINGS},
             "unprotected_ports": unprotected_ports(settings, server),
+            "second_password": server is not None and server.users.accepts_second_password,
             "importers": importer_count(server) if server and server.keyspace.importing else None,
             "imports": import_reports(clients, int(clients.wall() * 1000)) if server else [],
             "disk": disk_space(settings.node.data_dir),

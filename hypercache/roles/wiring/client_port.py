@@ -127,6 +127,7 @@ def _configure(server: ServerContext, settings: Settings) -> None:
     server.packing = msgspec.convert(settings.encoding, Packing, from_attributes=True)
     server.config.events.classes = event_classes(settings.resp)
     server.scripting.busy_after = settings.resp.busy_reply_threshold
+    server.users.second_password = settings.resp.second_password.encode()
     server.users.all_channels = settings.resp.acl_pubsub_default == "allchannels"
     # With redirection, a client must follow -MOVED and therefore has to know of the cluster.
     redirects = settings.cluster.routing == "redirect" and settings.resp.standalone == "auto"

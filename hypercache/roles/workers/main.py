@@ -47,7 +47,7 @@ def run_worker() -> int:
         _log.critical("cannot start: {reason}", reason=error)
         return 1
     # New settings come from the supervisor. SIGHUP to a worker only reloads its keys and certificates.
-    launch = Launch(lambda _: worker, settings, lambda: settings, reactor, None)
+    launch = Launch(lambda _: worker, settings, lambda: settings, reactor, None, watches_passwords=False)
     launch.privilegedStartService()
     launch.startService()
     reactor.addSystemEventTrigger("before", "shutdown", launch.stopService)

@@ -1,0 +1,113 @@
+"""The password changes while clients log in, on nodes and on the workers of a proxy."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import signal
+import threading
+from contextlib import closing
+from typing import TYPE_CHECKING
+
+import pytest
+from click.testing import CliRunner
+
+from hypercache.cli.doctor import doctor
+from tests.conftest import wait_until
+from tests.harness.processes import ProcessCluster, SocketClient
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
+
+    from tests.harness.processes import Member
+
+pytestmark = [pytest.mark.process, pytest.mark.trial]
+
+
+def publish(secret: Path, password: str, second: str = "") -> None:
+    """Replace both files at once, as the kubelet does."""
+    version = secret.with_name(f"{password}-{second}")
+    version.mkdir(exist_ok=True)
+    (version / "password").write_text(password)
+    if second:
+        (version / "second-password").write_text(second)
+    link = secret.with_name("link")
+    link.symlink_to(version)
+    link.replace(secret)
+
+
+def accepts(member: Member, password: str) -> bool:
+    with closing(SocketClient(member.resp_at)) as client:
+        return bool(client.ask("AUTH", password) == b"OK")
+
+
+def wait_for(cluster: ProcessCluster, **expected: bool) -> None:
+    # Successive connections reach different workers.
+    wait_until(lambda: all(accepts(each, name) == value for each in cluster.members * 4 for name, value in expected.items()))
+
+
+def findings(member: Member) -> str:
+    return CliRunner().invoke(doctor, ["--admin", f"127.0.0.1:{member.admin_at}"]).output
+
+
+@pytest.fixture
+def secret(tmp_path: Path) -> Path:
+    publish(tmp_path / "secret", "old")
+    return tmp_path / "secret"
+
+
+@pytest.fixture
+def cluster(tmp_path: Path, secret: Path) -> Iterator[ProcessCluster]:
+    files = (f"resp.password_file={secret}/password", f"resp.second_password_file={secret}/second-password")
+    with ProcessCluster(tmp_path, "node.name=m{number}", "node.zone={number}", *files) as cluster:
+        cluster.form()
+        cluster.add("proxy.workers=2", "cluster.listen=0", role="proxy")
+        yield cluster
+
+
+def test_no_login_fails_during_a_rotation_with_a_restart(cluster: ProcessCluster, secret: Path) -> None:
+    password, results, done, turn = "old", [], threading.Event(), threading.Lock()
+
+    def log_in() -> None:
+        while not done.wait(0.02):
+            with turn:
+                results.extend(accepts(each, password) for each in cluster.members if each.number != 3)
+
+    thread = threading.Thread(target=log_in)
+    thread.start()
+    try:
+        publish(secret, "old", "new")
+        wait_until(lambda: "all members accept a second password" in findings(cluster.node(1)))
+        publish(secret, "new", "old")
+        with turn:
+            password = "new"
+        cluster.stop(3)
+        cluster.start(3)
+        cluster.wait_ready(3)
+        wait_for(cluster, old=True, new=True)
+        publish(secret, "new")
+        wait_for(cluster, old=False, new=True)
+    finally:
+        done.set()
+        thread.join()
+    assert set(results) == {True}
+    assert "password" not in findings(cluster.node(1))
+
+
+def test_a_replaced_password_stays_valid_until_sighup_and_doctor_reports_a_difference(
+    cluster: ProcessCluster, secret: Path
+) -> None:
+    publish(secret, "new")
+    wait_for(cluster, old=True, new=True)
+    cluster.stop(3)
+    cluster.start(3)
+    cluster.wait_ready(3)
+    wait_until(lambda: "accept different passwords" in findings(cluster.node(1)))
+    report = cluster.node(1).page("/cluster")
+    assert report["health"]["verdict"] == "degraded"
+    assert hashlib.sha256(b"new").hexdigest() not in json.dumps(report)
+    for member in cluster.members:
+        member.process.send_signal(signal.SIGHUP)
+    wait_for(cluster, old=False, new=True)
+    assert "password" not in findings(cluster.node(1))
