@@ -189,6 +189,19 @@ def test_removed_password_is_refused_even_if_still_configured() -> None:
     assert hashed(b"one") in (passwords(users_with(b"one", again)) or ())
 
 
+def test_second_password_is_valid_beside_the_first_until_it_is_removed() -> None:
+    users = users_with(b"")
+    users.second_password = b"two"
+    assert users.is_open
+    users.password = b"one"
+    assert passwords(users) == (hashed(b"one"), hashed(b"two"))
+    users.take({"default": users.changed("default", [b">three"])[2]})
+    assert hashed(b"two") not in users.agreed["default"]
+    users.take({"default": users.changed("default", [b"<two"])[2]})
+    assert passwords(users) == (hashed(b"three"), hashed(b"one"))
+    assert not users.accepts_second_password
+
+
 def test_nopass_default_user_stays_so_until_a_new_password_is_configured() -> None:
     agreed = agreed_behind(b"one", b"nopass")
     assert passwords(users_with(b"one", agreed)) is None
