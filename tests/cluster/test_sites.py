@@ -86,6 +86,19 @@ def test_a_restored_majority_and_its_new_members_never_dial_the_original(net: Ne
 
 
 @pytest.mark.medium
+def test_restored_identical_nodes_form_their_own_cluster_beside_the_original(net: Network) -> None:
+    net.resolve = lambda node, seed: at(11, 12, 13) if seed.startswith("staging") else at(1, 2, 3)
+    overrides = ["cluster.bootstrap_expect=3"]
+    nodes = [net.node(number, join=["production:7379"], overrides=overrides) for number in (1, 2, 3)]
+    settle(net, nodes)
+    copies = [restore(net, node, node.number + 10, join=["staging:7379"], overrides=overrides) for node in nodes]
+    nodes[2].kill()
+    settle(net, copies)
+    net.run(3)
+    assert (addresses_linked(copies), addresses_linked(nodes[:2])) == (set(at(11, 12, 13)), set(at(1, 2)))
+
+
+@pytest.mark.medium
 def test_a_restored_storage_node_refuses_the_original_cluster(net: Network) -> None:
     (node,) = cluster(net, 1)
     storage = net.replica(2, follows=NodeType.STORAGE, join=[node])

@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING
 import pytest
 
 from tests.conftest import free_port, wait_until
-from tests.harness.processes import Member, SocketClient
+from tests.harness.processes import Member, ProcessCluster, SocketClient
 
 if TYPE_CHECKING:
     from contextlib import ExitStack
+    from pathlib import Path
 
-    from tests.harness.processes import ProcessCluster
 
 pytestmark = [pytest.mark.process, pytest.mark.trial]
 
@@ -66,3 +66,25 @@ def test_copies_of_all_nodes_form_their_own_cluster_without_remotes(cluster: Pro
     client = SocketClient(copies[0].resp_at)
     stack.callback(client.close)
     assert "remote.site = 1" in str(client.ask("HYPERCACHE.REMOTE", "ADD", "dr", f"127.0.0.1:{free_port()}"))
+
+
+def test_a_copied_source_reaches_its_standby_only_with_remote_site(tmp_path: Path, stack: ExitStack) -> None:
+    port = free_port()
+    source = stack.enter_context(ProcessCluster(tmp_path / "source", "persistence.mode=log", f"remote.listen={free_port()}"))
+    standby = stack.enter_context(ProcessCluster(tmp_path / "standby", f"remote.listen={port}"))
+    source.add()
+    standby.add()
+    assert source.ask(1, "SET", "k", "production") == b"OK"
+    source.ask(1, "HYPERCACHE.REMOTE", "ADD", "dr", f"127.0.0.1:{port}")
+    wait_until(lambda: standby.ask(1, "GET", "k") == b"production", what="the standby")
+    source.stop(1)
+    options = (f"--join=127.0.0.1:{free_port()}", f"--set=remote.listen={free_port()}")
+    copy = restore(stack, source.node(1), *options).wait_ready()
+    with copy.client() as client:
+        assert client.set("k", "moved")
+    wait_until(lambda: "set remote.site = 1" in str(copy.page("/cluster")["health"]), what="the reason")
+    assert standby.ask(1, "GET", "k") == b"production"
+    copy.terminate()
+    confirmed = Member(copy.directory, 1, "--set=persistence.mode=log", "--set=remote.site=1", *options)
+    stack.callback(confirmed.kill)
+    wait_until(lambda: standby.ask(1, "GET", "k") == b"moved", what="the standby")

@@ -60,7 +60,7 @@ class Site:
         if self._file is None:
             return
         self._follows_seeds = facts.node_type != NodeType.CACHE
-        if self._identity.cluster_id and self._identity.clustered:
+        if self._identity.cluster_id:
             self._saved = self._file.load()
             self._set(self._saved_number)
             if self._has_other_seeds(facts.cluster_address, recorded):
@@ -83,6 +83,9 @@ class Site:
         is_in_place = addresses.get(own_id, own) == own
         if seeds.intersection(former.values()):
             return False
+        if not self._identity.clustered:
+            # No member could confirm its seeds. Only its remotes need protection from a copy.
+            return saved is not None and not is_in_place
         if saved is None:
             # Releases up to 0.6.0 do not record their seeds, so the address stands in for them.
             return bool(seeds) and not is_in_place

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 _MARK: Final = b"HIST\0\1"
 _PREFIX: Final = struct.Struct(f">{len(_MARK)}sBQ")
-"""The byte is 0 if the cluster has never had a second member, and otherwise 1 more than the site number."""
+"""The byte is 0 at site 0 if the cluster has never had a second member, and otherwise 1 more than the site number."""
 
 
 class History(NamedTuple):
@@ -39,7 +39,10 @@ class History(NamedTuple):
 
     def nonce(self, rng: random.Random, site: int = 0) -> bytes:
         """Return a new nonce that carries this history, and a site number (`hypercache.cluster.nodes._site`)."""
-        return _PREFIX.pack(_MARK, 1 + site if self.clustered else 0, self.founding) + rng.randbytes(NONCE_BYTES)[_PREFIX.size :]
+        return (
+            _PREFIX.pack(_MARK, 1 + site if self.clustered or site else 0, self.founding)
+            + rng.randbytes(NONCE_BYTES)[_PREFIX.size :]
+        )
 
     def differs_from(self, other: History) -> bool:
         """Return whether both foundings are known and are not the same."""
