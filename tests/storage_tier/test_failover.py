@@ -81,8 +81,9 @@ def test_a_discarded_transfer_never_reaches_the_tier(sharding: str, restarts: bo
 @pytest.mark.medium
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize("is_replicated", [False, True])
-def test_a_flush_reaches_the_tier_only_with_its_transaction(restarts: bool, is_replicated: bool) -> None:
-    cluster = TierCluster(3)
+@pytest.mark.parametrize("level", [5, 6, 0])
+def test_a_flush_reaches_the_tier_only_with_its_transaction(restarts: bool, is_replicated: bool, level: int) -> None:
+    cluster = TierCluster(3, f"cluster.max_feature_level={level}")
     cluster.set_sharding("off")
     cluster.run(2.0)
     a, b, c = ACCOUNTS
@@ -102,6 +103,55 @@ def test_a_flush_reaches_the_tier_only_with_its_transaction(restarts: bool, is_r
     recover(cluster)
     expected = [b"300", None, None] if is_replicated else [b"100"] * 3
     assert [cluster.stored(key) for key in ACCOUNTS] == cluster.ask(old, "MGET", *ACCOUNTS) == expected
+
+
+def with_stale_flush(level: int, values: dict[bytes, bytes], *settings: str) -> tuple[TierCluster, int, list[int]]:
+    """Return a cluster whose tier has some values, a primary that has flushed them alone and is down, and the other nodes."""
+    cluster = TierCluster(3, f"cluster.max_feature_level={level}", *settings)
+    cluster.set_sharding("off")
+    cluster.run(2.0)
+    for key, value in values.items():
+        assert cluster.ask(1, "SET", key, value) == b"OK"
+    cluster.drain()
+    old = cluster.primary()
+    others = cut_off(cluster, old)
+    cluster.client(old).send("FLUSHDB")
+    wait_until_down(cluster, old)
+    assert not cluster.node(old).keyspace.stores["default"].count
+    return cluster, old, others
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("level", [5, 6])
+def test_a_discarded_flush_keeps_the_keys_that_only_the_tier_has(level: int) -> None:
+    values = {b"k%d" % each: b"%d" % each * 2000 for each in range(400)}
+    cluster, old, others = with_stale_flush(level, values, "memory.maxmemory=1000000", "memory.policy=allkeys-lru")
+    assert cluster.node(others[0]).keyspace.stores["default"].count < len(values) / 2
+    recover(cluster)
+    assert {key: cluster.stored(key) for key in values} == values
+    assert {key: cluster.ask(old, "GET", key) for key in values} == values
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("level", [5, 6])
+@pytest.mark.parametrize("primary_fails", [False, True])
+def test_a_stale_flush_is_refused_until_the_tier_can_be_read(level: int, primary_fails: bool) -> None:
+    cluster, old, others = with_stale_flush(level, {b"k": b"old"})
+    cluster.run(3.0)
+    stores = [cluster.node(number).keyspace.stores["default"] for number in others]
+    for store in stores:
+        # As after an eviction whose marker was dropped.
+        store.table.delete(b"k")
+    cluster.heal()
+    cluster.partition(others, [cluster.storage.number])
+    cluster.run(5.0)
+    assert all(store.floor == store.creation_floor for store in stores)
+    if primary_fails:
+        primary = primary_of(cluster, b"k", others[0])
+        cluster.kill(primary, durable=True)
+        cluster.start(primary)
+    recover(cluster)
+    assert cluster.stored(b"k") == cluster.ask(old, "GET", "k") == b"old"
 
 
 @pytest.mark.medium
@@ -338,8 +388,9 @@ def test_a_returning_node_drops_the_keys_that_the_primary_has_evicted() -> None:
 
 
 @pytest.mark.medium
-def test_a_flush_that_only_a_node_without_the_store_has_received_does_not_reach_the_tier() -> None:
-    cluster = TierCluster(5)
+@pytest.mark.parametrize("level", [6, 0])
+def test_a_flush_that_only_a_node_without_the_store_has_received_does_not_reach_the_tier(level: int) -> None:
+    cluster = TierCluster(5, f"cluster.max_feature_level={level}")
     cluster.set_sharding("off")
     cluster.run(2.0)
     assert cluster.ask(1, "SET", "k", "old") == b"OK"

@@ -133,3 +133,9 @@ def test_an_emptied_node_that_has_missed_the_raise_of_the_feature_level_is_repla
 def test_a_node_that_reuses_a_boot_number_gets_the_flush_that_its_namesake_has_acknowledged() -> None:
     events = run_module("hypercache.testing", "--swarm", "--seed", "134114", "--seconds", "22", "--trace", "--no-shrink")
     assert "node 5 gets its old data directory" in events.partition("FLUSHALL at node 1")[2]
+
+
+@pytest.mark.deterministic
+def test_a_minoritys_flush_is_discarded_with_a_tier_and_a_held_feature_level() -> None:
+    events = run_module("hypercache.testing", "--swarm", "--seed", "133643", "--seconds", "22", "--trace", "--no-shrink")
+    assert "flush <33> at node 2" in events.partition("begins: CutOff, node 2")[2]

@@ -237,17 +237,9 @@ def test_a_successor_steps_down_if_an_outage_of_all_links_interrupts_its_handove
     assert Losses(SwarmScenario(), timeline).may_elect(StoreSpec("a", replicas=2), 15) is expected
 
 
-@pytest.mark.parametrize(
-    ("persistence", "is_held", "machine", "expected"),
-    [("storage", True, 1, ""), ("storage", True, 2, "lost"), ("storage", False, 1, "lost"), ("log", True, 1, "lost")],
-)
-def test_a_minoritys_flush_counts_only_with_a_tier_and_a_held_feature_level(persistence, is_held, machine, expected):
-    requests = [
-        request("flush", 5, 7, confirmed=2),
-        request("flush", 10.5 if machine == 1 else 15, 8, machine=machine),
-        read([None] * 3),
-    ]
-    assert verdict("Flushes", requests, losses_after(CUT_OFF, persistence=persistence, is_held=is_held), EXCLUSIVE) == expected
+def test_a_minoritys_flush_has_no_excuse_with_a_tier_and_a_held_feature_level():
+    requests = [request("flush", 5, 7, confirmed=2), request("flush", 10.5, 8, machine=1), read([None] * 3)]
+    assert verdict("Flushes", requests, losses_after(CUT_OFF, persistence="storage", is_held=True), EXCLUSIVE) == "lost"
 
 
 @pytest.mark.parametrize(("out_after", "paused_at", "expected"), [(3, 15, True), (3, 17, False), (inf, 15, False)])

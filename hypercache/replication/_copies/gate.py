@@ -18,6 +18,7 @@ from hypercache.changes.record_codec import SETS
 from hypercache.cluster_state.sharding import has_majority_side
 from hypercache.listeners import Listeners
 from hypercache.replication._copies.rule import NO_COPY, Role, Verdict, judge
+from hypercache.replication._legacy.stale_floors import StaleFloors
 from hypercache.replication.sync._screening import (
     IndependentKeys,
     discard,
@@ -98,6 +99,7 @@ class CopyGate:
         self._inbound = inbound
         self._branches = branches
         self._relay = relay
+        self._stale_floors = StaleFloors(replicator)
         self._state = state
         self._is_skewed = is_skewed
         self._merges_partitions = merges_partitions
@@ -284,23 +286,19 @@ class CopyGate:
         if verdict is Verdict.REFUSE or (verdict is Verdict.DISCARD and not serves) or self._is_skewed(floor):
             return False
         if verdict is Verdict.DISCARD:
-            store.rewrite_above(floor)
-            self.count_discarded(node_id, name, 1)
+            is_overwritten = self._stale_floors.overwrite(store, floor)
+            self.count_discarded(node_id, name, int(is_overwritten))
+            return is_overwritten
         take_floor(self._replicator, store, floor)
         return True
 
     def _keeps_flush(self, report: Report, store: Store) -> bool:
         """Return True if a member's flush counts although its copy is replaced, as a write to an independent key does.
 
-        A sharded store has no one primary that could discard a flush. Overwriting cannot restore a storage tier's records.
+        A sharded store has no one primary that could discard a flush.
         """
         is_sharded = not self._copies.of(store.name).placement.view.unsharded
-        return (
-            is_sharded
-            or (store.backing is not None and not self._copies.is_one_way(store))
-            or not has_majority_side(self._state())
-            or self._merges_if_independent(report, store, b"")
-        )
+        return is_sharded or not has_majority_side(self._state()) or self._merges_if_independent(report, store, b"")
 
     def _accepts(self, node_id: int, report: Report, name: str, versions: list[tuple[bytes, int]], *, is_own_write: bool) -> bool:
         """Discard the stale ones of some versions. Return False if any remain, so that none may be applied."""

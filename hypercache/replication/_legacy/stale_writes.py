@@ -16,13 +16,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from hypercache.changes.stamps import origin_of
+from hypercache.replication._legacy.stale_floors import StaleFloors
 from hypercache.replication.sync._screening import (
     IndependentKeys,
     discard,
     floors_in,
     has_unscreened,
     merges_all_writes,
-    take_floor,
     versions_by_store,
 )
 from hypercache.replication.sync.failover import Outcome
@@ -81,6 +81,7 @@ class StaleWrites:
         self._failover = failover
         self._recorded = recorded
         self._inbound = inbound
+        self._stale_floors = StaleFloors(replicator)
         self._awaited = awaited
         self._is_skewed = is_skewed
         # By member, the link on which it has pulled slots with a ring no newer than this node's, and that version. Without that
@@ -149,19 +150,18 @@ class StaleWrites:
         """Return False for a failed node's flush of an exclusive store. The primary writes its records again, above that floor."""
         store, ring = self._keyspace.stores.get(name), self._replicator.ring
         view = ring.committed.of(name)
-        if store is None or floor <= store.floor or link.node_id in view.live or origin_of(floor) != link.node_id:
+        if store is None or floor <= store.floor or link.node_id in view.live:
             return True
-        if not view.exclusive or self._recorded.cache_nodes <= _PAIR or store.backing is not None or merges_all_writes(store):
+        if not view.exclusive or self._recorded.cache_nodes <= _PAIR or merges_all_writes(store):
             return True
-        count = self._replicator.replicas_of(store)
-        recorded = self._recorded.outcomes(link.node_id, count).get(link.node_id, Outcome.UNKNOWN)
-        outcome = self._outcome_in(store, 0, link.node_id, recorded)
+        # Another member that is out of sync may pass the flush on.
+        count, origin = self._replicator.replicas_of(store), origin_of(floor)
+        recorded = self._recorded.outcomes(link.node_id, count).get(origin, Outcome.UNKNOWN)
+        outcome = self._outcome_in(store, 0, origin, recorded)
         if outcome is Outcome.UNKNOWN or not self._has_replica_in_sync(store, 0):
             return True
         serves = ring.view is ring.committed and view.primaries_by(count)[0] == view.own_id and not self._awaited(name)
-        if serves and outcome is Outcome.IN_SYNC and not self._is_skewed(floor):
-            store.rewrite_above(floor)
-            take_floor(self._replicator, store, floor)
+        if serves and outcome is Outcome.IN_SYNC and not self._is_skewed(floor) and self._stale_floors.overwrite(store, floor):
             self.discarded += 1
         return False
 

@@ -7,8 +7,10 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from hypercache.changes.stamps import origin_of
+from hypercache.levels import ASYNC
 from hypercache.listeners import Listeners
 from hypercache.replication._replica_acks import ReplicaAcks
+from hypercache.replication.sync._screening import merges_all_writes
 from hypercache.serving import Request, StoreKind
 from hypercache.serving.reasons import CUT_OFF
 from hypercache.slots import slot_of
@@ -74,7 +76,8 @@ class ReplicaGate:
 
     def may_discard_flush(self, store: Store) -> bool:
         """Return whether a failover can discard a flush of a store."""
-        return self._ring.committed.of(store.name).unsharded and self._copies.is_one_way(store)
+        is_unsharded = self._ring.committed.of(store.name).unsharded
+        return is_unsharded and store.level == ASYNC and not merges_all_writes(store) and self._ring.needs_majority
 
     def vouches_for_floor(self, store: Store) -> bool:
         """Return False if a failover could discard a store's floor without this node, which is not its origin and no replica."""

@@ -72,7 +72,7 @@ class Register(Workload):
     def judge(self, read: Request, required: list[Request]) -> Iterator[Violation]:
         """Find the write that a read has seen, and check that no required write is later."""
         value = int(read.reply[0] or 0)
-        sources = [each for each in self.writes if each.may_precede(read) and self._may_be_source(each, value)]
+        sources = [each for each in self.writes if each.may_precede(read) and _may_leave(each, value)]
         if value and not sources:
             yield self.violation("refused but applied", f"{read} has <{value}>", read)
         elif value or not self.is_evictable:
@@ -82,9 +82,6 @@ class Register(Workload):
                 if _replaces(write) and write.sent_at > written_at + margin and not (value and self._may_undo(sources[0], write)):
                     kind = "deleted key is back" if write.kind == "delete" else "lost"
                     yield self.violation(kind, f"{read} has {sources[0] if value else 'no value'} after {write}", write)
-
-    def _may_be_source(self, write: Request, value: int) -> bool:
-        return _may_leave(write, value)
 
     def reasons_to_lose(self, write: Request) -> Iterator[Reason]:
         """Also count a write that one particular older value may undo."""
@@ -206,12 +203,6 @@ class Flushes(Register):
     def write(self, value: int) -> Request:
         """Replace all keys."""
         return Request("flush", transaction(("FLUSHDB",), *self._sets(value)), value, list)
-
-    def _may_be_source(self, write: Request, value: int) -> bool:
-        """With a storage tier and a held feature level, a minority's flush counts although its SETs are discarded."""
-        losses = self._losses
-        keeps_flush = losses.scenario.has_tier and write.sent_at < losses.held_until and write.outcome is not Outcome.FAILED
-        return _may_leave(write, value) or (not value and keeps_flush and not write.confirmed and losses.is_exposed(write))
 
     def _sets(self, value: int) -> list[Command]:
         return [("SET", key, value) for key in self.keys]
