@@ -111,7 +111,7 @@ def raise_level(state: ControlState, command: RaiseFeatureLevel) -> Effect:
     """Commit a level, unless a member has joined, restarted or failed since the proposer saw the announcements. It never falls."""
     if command.level <= state.feature_level:
         return Effect(state)
-    # 0.6.0 does not check this, and may apply or have applied an entry for its own level.
+    # 0.6.0 does not check this, and may apply or have applied an entry for its own level. The leader checks before it appends one.
     if state.feature_level < COPY_HISTORIES_LEVEL < command.level and (failed := _catching_up(state)):
         return refused(state, Code.STALE, f"node {min(failed)} has just failed; try again once it is in sync")
     bits = {(node_id, boot): capabilities for node_id, boot, capabilities in command.members}

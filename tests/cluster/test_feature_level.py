@@ -16,7 +16,8 @@ from hypercache.cluster.control import features
 from hypercache.cluster.control.features import FEATURES, Feature, FeatureGate, unsupported_features
 from hypercache.cluster.nodes.members import CAPABILITIES
 from hypercache.cluster_state.apply import apply
-from hypercache.cluster_state.commands import AddMember, Code, RaiseFeatureLevel
+from hypercache.cluster_state.commands import AddMember, Code, MemberLevel, RaiseFeatureLevel, decode_outcome, proposal
+from hypercache.cluster_state.failovers import in_sync
 from hypercache.cluster_state.feature_level import cluster_level, level_of_bits
 from hypercache.cluster_state.state import (
     ControlState,
@@ -38,7 +39,7 @@ from hypercache.resp.table import command
 from hypercache.wire import Capability, NodeType, Status
 from hypercache.wire.messages import NodeJoinRequest, NodeJoinResponse
 from tests.cluster.network import connect_raw
-from tests.cluster.test_consensus import cluster, leader_of, settle
+from tests.cluster.test_consensus import cluster, leader_of, outcome_of, settle
 from tests.cluster.test_member_commands import reply_to
 from tests.resp.exchange import EngineClient
 
@@ -308,6 +309,37 @@ def test_a_raise_past_level_6_is_refused_after_a_failure_but_the_entries_of_earl
     members, ring = {1: Member(1, "", boot=1), 2: Member(2, "", boot=1)}, (RingMember(1, 1), RingMember(2, 1))
     state = ControlState(members=members, ring=ring, feature_level=5, failovers={2: FailoverRecord(2, 1, 1, (1,))})
     assert apply(state, RaiseFeatureLevel(level, ((1, 1, 0), (2, 1, 0))), 1, 0).outcome.code is code
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("leader_changes", [False, True])
+def test_a_raise_to_level_6_never_follows_a_failure_in_the_log(
+    net: Network, monkeypatch: pytest.MonkeyPatch, leader_changes: bool
+) -> None:
+    nodes = cluster(net, 3, announces={"max_feature_level": 5})
+    net.until(lambda: all(sum(map(each.cluster_state.in_ring, in_sync(each.cluster_state))) == 3 for each in nodes), 30)
+    net.run(2)
+    leader = leader_of(net, nodes)
+    successor, failed = (each for each in nodes if each is not leader)
+    step_down = proposal(MemberLevel(failed.identity.node_id, failed.identity.boot, level=False))
+    records = []
+
+    def note_raise(before: ControlState, after: ControlState) -> None:
+        if before.feature_level < after.feature_level:
+            records.append(before.failovers)
+
+    leader.control.machine.on_control.subscribe(note_raise)
+    if leader_changes:
+        # Both proposals then wait for the next leader.
+        leader.control.transfer(successor.identity.node_id)
+    outcomes = outcome_of((successor if leader_changes else leader).control.propose(step_down))
+    announced = {node_id: replace(each, hold=6) for node_id, each in leader.membership.announcements().items()}
+    monkeypatch.setattr(leader.control._reconciler, "_announced", lambda: announced)
+    leader.control._reconciler._lead()
+    net.run(5)
+    assert decode_outcome(outcomes[0]).ok
+    # Only the first leader has seen the holds change.
+    assert records == ([] if leader_changes else [{}])
 
 
 @pytest.mark.medium

@@ -312,6 +312,7 @@ class ControlPlane:
             # With "refuse", sharded stores stop when the leader is lost, which takes up to two election timeouts.
             failover_after=cluster.failover_seconds if cluster.on_partition == "serve" else 0.0,
             lease=settings.replication.lease,
+            is_state_final=lambda: self.last_control_index <= self.applied,
         )
         membership.port_closed.subscribe(reconciler.report_closed_port)
         consensus.changed.subscribe(self._changed)

@@ -42,7 +42,7 @@ from hypercache.cluster_state.commands import (
     decode_outcome,
     proposal,
 )
-from hypercache.cluster_state.feature_level import loses_features
+from hypercache.cluster_state.feature_level import loses_features, next_raise
 from hypercache.cluster_state.former_rings import FORMER_RINGS_LEVEL
 from hypercache.cluster_state.leader_actions import ChangeGroup, GroupView, Policy, mark_down, next_action
 from hypercache.cluster_state.losses import unconfirmed_sources
@@ -53,7 +53,8 @@ from hypercache.errors import HyperCacheError
 from hypercache.limits import HEARTBEAT_INTERVAL_SECONDS, SUSPICION_PAUSE_SECONDS
 from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.raft import ProgressState, Raft, State
-from hypercache.releases import FAST_FAILOVER_LEVEL, FIRST_COMMITTED_LEVEL
+from hypercache.releases import COPY_HISTORIES_LEVEL, FAST_FAILOVER_LEVEL, FIRST_COMMITTED_LEVEL
+from hypercache.serving import Verdict
 from hypercache.wire import Capability
 from hypercache.wire.messages import ClosedPorts, SuspectedNode, Suspicion
 
@@ -86,8 +87,8 @@ class Group(Protocol):
     def raft(self) -> Raft:
         """The Raft core."""
 
-    def propose(self, data: bytes) -> Deferred[bytes]:
-        """Propose an entry. The Deferred fires with its result."""
+    def propose(self, data: bytes, admit: Callable[[], Verdict] | None = None) -> Deferred[bytes]:
+        """Propose an entry. The Deferred fires with its result. ``admit`` decides before each attempt."""
 
     def change_members(self, voters: Iterable[int], learners: Iterable[int]) -> None:
         """Start a configuration change. Raises RaftError or BusyError if that is not possible now."""
@@ -122,6 +123,7 @@ class Reconciler:
         closed_ports: Callable[[], Iterable[int]] = tuple,
         failover_after: float = 0.0,
         lease: float = 0.0,
+        is_state_final: Callable[[], bool] = lambda: True,
     ) -> None:
         self.suspects: frozenset[int] = frozenset()  # the members that have been silent for too long
         self._closed_ports = closed_ports  # returns the members with `Member.is_port_closed`
@@ -150,6 +152,7 @@ class Reconciler:
         self.suspects_changed = suspects_changed
         self._group = group
         self._state = state
+        self._is_state_final = is_state_final  # returns whether all entries of the log that may change the ring are applied
         self._own = own  # describes this node and its cluster: id, address, boot
         self._linked_members = linked_members  # describes the linked members, from their Hello
         self._announced = announced  # the releases of this node and of the linked members
@@ -567,14 +570,26 @@ class Reconciler:
         if self._data.is_log_blocked():
             # The leader grants no lease while its log has a command that is not committed, so quorum stores would serve no reads.
             return
+        propose = partial(self._group.propose, proposal(command))
+        if isinstance(command, RaiseFeatureLevel) and command.level == COPY_HISTORIES_LEVEL:
+            if self._admit_raise(command) is not Verdict.SERVE:
+                return
+            propose = partial(propose, partial(self._admit_raise, command))
         self._busy = True
         self._proposed = command
         self._has_proposed_sync |= isinstance(command, FoundCluster) or (isinstance(command, MemberLevel) and command.level)
-        propose = partial(self._group.propose, proposal(command))
         result = self._data.hand_over(propose) if _may_move_primaries(command) else propose()
         result.addBoth(self._end_proposal)
         result.addCallback(self._on_result, command)
         result.addErrback(self._failed, command)
+
+    def _admit_raise(self, command: RaiseFeatureLevel) -> Verdict:
+        """Let a raise enter only this node's log, and only behind the state that allows it.
+
+        0.6.0 applies a raise to its own level even after a failure, so all members must.
+        """
+        is_allowed = self._leads and self._is_state_final() and next_raise(self._state(), self._announced()) == command
+        return Verdict.SERVE if is_allowed else Verdict.REFUSE
 
     def _end_proposal(self, result: bytes | Failure) -> bytes | Failure:
         self._busy = False
