@@ -378,7 +378,7 @@ class Copies:
         self._add_entries()
         # The queue has only writes that this node has made as a primary. A node that has missed the raise of the feature level
         # could save no history. In both cases, a failover after its last epoch in sync covers its data.
-        has_missed_raise = self._level < COPY_HISTORIES_LEVEL and not self._has_run_without and has_majority_side(state)
+        has_missed_raise = self._level < COPY_HISTORIES_LEVEL and has_majority_side(state)
         epoch = own.synced_until - 1 if (self._has_queue or has_missed_raise) and own.synced_until else UNKNOWN_EPOCH
         for name, each in self.stores.items():
             if own.node_id in committed.live:
@@ -386,6 +386,10 @@ class Copies:
                 continue
             with_data = self._anti_entropy.slots_of if self._has_run_without else lambda name: self._unknown.get(name, 0)
             unknown = reduce(or_, map(with_data, self.names_of(name)), 0) & each.table.where(lambda copy: not copy.history)
+            if self._has_run_without and has_missed_raise and own.synced_until:
+                # It has learned of the raise and of its failure from one snapshot.
+                each.begin_failed(unknown | each.placement.held, epoch)
+                continue
             each.update(ALL_SLOTS, Copy.loaded)
             each.begin_loaded(unknown, epoch)
             each.add_unknown(each.placement.held if self._has_served_alone else 0)
