@@ -21,5 +21,6 @@ WORKDIR /data
 VOLUME /data
 EXPOSE 6379 7379 8379 9379 10379
 HEALTHCHECK --interval=10s --start-period=60s CMD ["python", "-c", "import urllib.request as r; r.urlopen('http://127.0.0.1:8379/health/ready')"]
-ENTRYPOINT ["twistd", "-n", "--pidfile=", "hypercache"]
+# The kernel discards a signal for process 1 that is neither handled nor blocked. The node unblocks these once it handles them.
+ENTRYPOINT ["env", "--block-signal=TERM,INT", "twistd", "-n", "--pidfile=", "hypercache"]
 CMD ["node"]

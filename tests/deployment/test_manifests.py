@@ -68,7 +68,7 @@ def containers(tmp_path, commands, twistd=TWISTD):
         arguments, environment = commands[HOSTS.index(host)]
         variables = {"HYPERCACHE_ADMIN_LISTEN": f"{host}:8379", "HYPERCACHE_NODE_DATA_DIR": str(tmp_path / host)}
         variables |= {name: localized(value, tmp_path, host) for name, value in environment.items()}
-        command = [twistd, *ENTRYPOINT[1:], *(localized(each, tmp_path, host) for each in arguments)]
+        command = [twistd if each == "twistd" else localized(each, tmp_path, host) for each in (*ENTRYPOINT, *arguments)]
         processes[host] = stack.enter_context(subprocess.Popen(command, env=os.environ | variables, cwd=tmp_path))
         stack.callback(processes[host].kill)
 
