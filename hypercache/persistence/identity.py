@@ -5,6 +5,7 @@ from __future__ import annotations
 import fcntl
 import os
 from contextlib import contextmanager
+from enum import Enum, auto
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
@@ -57,6 +58,13 @@ class _Level(msgspec.Struct, frozen=True):
     feature_level: int = msgspec.field(default=0, name=_LEVEL_KEY)
 
 
+class Removal(Enum):
+    """When a process has learned that its node was removed from the cluster."""
+
+    WHILE_RUNNING = auto()
+    AT_START = auto()
+
+
 class Identity:
     """A node's identity, locked by one process at a time.
 
@@ -102,6 +110,7 @@ class Identity:
         # If a duplicate of this node runs on a copy of the directory and takes precedence, where that was detected; else empty.
         self.duplicate = ""
         self.forked = False  # whether this node's own cluster has turned out to be a duplicate of an existing one
+        self.removal: Removal | None = None
         if knows_site and self._mark is None:
             self.yield_to_duplicate("this machine")
         try:

@@ -619,7 +619,7 @@ class ControlPlane:
         """Record that this node was removed from the cluster."""
         if not self._ended:
             self._ended = True
-            log_removal(prevents_start=not self._leader_log.had_leader)
+            self._identity.removal = log_removal(prevents_start=not self._leader_log.had_leader)
             self._left()
 
     def turn(self) -> None:

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 from twisted.logger import Logger, LogLevel
 
+from hypercache.persistence.identity import Removal
+
 _log = Logger()
 
 
-def log_removal(*, prevents_start: bool) -> None:
-    """Log this node's removal. It is an operator's decision, and an error only if it keeps a node from starting."""
+def log_removal(*, prevents_start: bool) -> Removal:
+    """Log this node's removal, and return its kind. It is an error only if it keeps a node from starting."""
     level = LogLevel.critical if prevents_start else LogLevel.warn
     _log.emit(level, "this node was removed from the cluster; it can rejoin with an empty data directory")
+    return Removal.AT_START if prevents_start else Removal.WHILE_RUNNING
 
 
 class LeaderLog:

@@ -112,5 +112,5 @@ class ClusterObserver:
         """Record that this node was removed from the cluster."""
         if not self._ended:
             self._ended = True
-            log_removal(prevents_start=not (self.state.version or self._rejoins))
+            self._identity.removal = log_removal(prevents_start=not (self.state.version or self._rejoins))
             self._left()

@@ -16,7 +16,9 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from hypercache.errors import ConfigurationError
+from hypercache.persistence.identity import Removal
 from hypercache.roles.process._limits import START_WATCHED_SECONDS
+from hypercache.roles.process._removal import POD_VARIABLE, move_old_files, record_removal
 from hypercache.roles.process.fatal_signals import log_fatal_signals
 from hypercache.roles.process.huge_pages import use_huge_pages
 from hypercache.roles.process.log_output import configure_log
@@ -79,6 +81,7 @@ class Launch(Service):
             self._role = self._make_role()
 
     def _make_role(self) -> Role:
+        move_old_files(Path(self._settings.node.data_dir))
         role = self._make(self._settings)
         if self._owner is not None:
             self._owner.transfer()
@@ -111,7 +114,7 @@ class Launch(Service):
             self._timeout = self._reactor.callLater(START_WATCHED_SECONDS, self._report_start, "")
         install_signal_handlers(self._reactor, self._reload)
         if self._role is not None:
-            self._role.on_removed.subscribe(lambda: self._reactor.callLater(0, self._reactor.stop))
+            self._role.on_removed.subscribe(self._stop_after_removal)
             self._role.on_failure.subscribe(lambda: exit_after_failure(self._reactor))
             self._watch_passwords()
             self._role.startService()
@@ -140,6 +143,17 @@ class Launch(Service):
         self._serves = True
         self._manager.ready()
         self._report_start("")
+
+    def _stop_after_removal(self) -> None:
+        """Stop at the role's request. A start that a removal prevents has failed."""
+        assert self._role is not None, "it has asked to stop"
+        removal, node, pod = self._role.identity.removal, self._role.settings.node, os.environ.get(POD_VARIABLE)
+        if removal is not None and pod and node.replace_former_self:
+            record_removal(self._directory / node.data_dir, removal, pod)
+        if removal is Removal.AT_START:
+            # As in `abort_start`.
+            atexit.register(os._exit, 1)
+        self._reactor.callLater(0, self._reactor.stop)
 
     def _cannot_start(self, failure: Failure) -> None:
         """Log the error and exit."""

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 import msgspec
 
+from hypercache.persistence.identity import Removal
 from hypercache.testing.cluster.persistence import MemoryOverrides
 from hypercache.testing.cluster.process import SimulatedProcess
 from hypercache.testing.cluster.raft_log import EPOCH_SECONDS
@@ -35,6 +36,7 @@ class MemoryIdentity(msgspec.Struct):
     forked: bool = False
     feature_level: int = 0
     write_refusal: str = ""
+    removal: Removal | None = None
 
     def adopt_cluster(self, cluster_id: int, *, joined: bool = False) -> None:
         """Record membership of a cluster."""
