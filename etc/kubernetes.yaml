@@ -19,6 +19,7 @@ spec:
   selector: {app.kubernetes.io/name: "hypercache"}
   ports:
     - {name: resp, port: 6379}
+    - {name: resp-cluster, port: 9379}
 ---
 # Nodes find each other here, before they are ready.
 apiVersion: v1
@@ -32,6 +33,7 @@ spec:
   selector: {app.kubernetes.io/name: "hypercache"}
   ports:
     - {name: resp, port: 6379}
+    - {name: resp-cluster, port: 9379}
     - {name: cluster, port: 7379}
     - {name: admin, port: 8379}
 ---
@@ -48,18 +50,21 @@ spec:
     matchLabels: {app.kubernetes.io/name: "hypercache"}
   template:
     metadata:
-      labels: {app.kubernetes.io/name: "hypercache"}
-      annotations: {prometheus.io/scrape: "true", prometheus.io/port: "8379"}
+      labels:
+        app.kubernetes.io/name: hypercache
+      annotations:
+        prometheus.io/port: "8379"
+        prometheus.io/scrape: "true"
     spec:
       enableServiceLinks: false
       automountServiceAccountToken: false
       securityContext:
+        fsGroup: 10001
         runAsNonRoot: true
         runAsUser: 10001
-        fsGroup: 10001
-        seccompProfile: {type: RuntimeDefault}
-      # A node with the last copy of a slot waits up to 60 s, and then up to 10 s for its clients.
-      terminationGracePeriodSeconds: 90
+        seccompProfile:
+          type: RuntimeDefault
+      terminationGracePeriodSeconds: 95
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -72,9 +77,11 @@ spec:
         - name: node
           image: "hypercache:0.7.0"
           securityContext:
-            readOnlyRootFilesystem: true
             allowPrivilegeEscalation: false
-            capabilities: {drop: [ALL]}
+            capabilities:
+              drop:
+              - ALL
+            readOnlyRootFilesystem: true
           args:
             - node
             - --name=$(POD)
@@ -99,11 +106,14 @@ spec:
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
             - {name: HYPERCACHE_RESP_SECOND_PASSWORD_FILE, value: /run/secrets/hypercache/second-password}
+            # A removed node joins again with its old volume only in a new pod.
+            - {name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}
             - {name: HYPERCACHE_NODE_ZONE, valueFrom: {fieldRef: {fieldPath: "spec.nodeName"}}}
           ports:
             - {name: resp, containerPort: 6379}
             - {name: cluster, containerPort: 7379}
             - {name: admin, containerPort: 8379}
+            - {name: resp-cluster, containerPort: 9379}
           startupProbe:
             httpGet: {path: /health/live, port: admin}
             periodSeconds: 2
@@ -115,6 +125,10 @@ spec:
           readinessProbe:
             httpGet: {path: /health/ready, port: admin}
             periodSeconds: 2
+          # Services send new connections to a terminating pod until all hosts have learned of its deletion.
+          lifecycle:
+            preStop:
+              exec: {command: [sleep, "5"]}
           resources:
             limits:
               memory: 2Gi

@@ -73,8 +73,25 @@ zones:
   # Spreads pods, replicas and voters over availability zones, and not only over hosts. Requires Kubernetes 1.35.
   enabled: false
 
+# These apply to the pods of nodes, proxies and backups. The same name in `proxy` or `backup` replaces the value for those pods.
+podAnnotations: {}
+podLabels: {}
+# Entries are added to the defaults, which meet the restricted Pod Security Standard. null removes one, such as runAsUser.
+podSecurityContext: {}
+containerSecurityContext: {}
+affinity: {}
 nodeSelector: {}
 tolerations: []
+# Not set: nodes and proxies are spread over hosts.
+topologySpreadConstraints:
+priorityClassName: ""
+runtimeClassName: ""
+schedulerName: ""
+serviceAccountName: ""
+# How long a terminating node or proxy still accepts connections, until services and load balancers have dropped it.
+preStopSeconds: 5
+# Not set: preStopSeconds plus 90 s for a node or 30 s for a proxy, and 30 s for a backup.
+terminationGracePeriodSeconds:
 
 disruptionBudget:
   enabled: true
@@ -82,7 +99,7 @@ disruptionBudget:
 
 networkPolicy:
   enabled: false
-  # The peers that may use the client port, as in a rule's `from`. The default is all pods of the namespace.
+  # The peers that may use the client ports, as in a rule's `from`. The default is all pods of the namespace.
   clients:
     - podSelector: {}
   # The peers that may use the admin port, such as Prometheus.

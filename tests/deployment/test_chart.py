@@ -22,6 +22,7 @@ ALL_OPTIONS = [
     "--set=existingSecret=credentials,tls.existingSecret=certificate,storage.className=fast,imagePullSecrets[0].name=registry",
     "--set=networkPolicy.enabled=true,networkPolicy.monitoring[0].namespaceSelector.matchLabels.team=monitoring",
     "--set=serviceMonitor.enabled=true,backup.enabled=true,backup.existingClaim=backups,backup.keep=2",
+    "--set=podAnnotations.inject=false,priorityClassName=high,podSecurityContext.fsGroupChangePolicy=OnRootMismatch",
     "--set=nodeSelector.pool=cache,tolerations[0].operator=Exists,kubernetesApi.enabled=true",
 ]
 S3 = "--set=backup.enabled=true,backup.s3.url=s3://bucket/nightly/,backup.s3.existingSecret=aws"

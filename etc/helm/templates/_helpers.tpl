@@ -11,33 +11,6 @@
 {{ .Values.existingSecret | default .Release.Name | quote }}
 {{- end }}
 
-{{/* The fields that the pods of nodes, proxies and backups share. */}}
-{{- define "hypercache.pod" -}}
-enableServiceLinks: false
-automountServiceAccountToken: false
-securityContext:
-  runAsNonRoot: true
-  runAsUser: 10001
-  fsGroup: 10001
-  seccompProfile: {type: RuntimeDefault}
-{{- range $field := list "imagePullSecrets" "nodeSelector" "tolerations" }}
-{{- with get $.Values $field }}
-{{ $field }}: {{- toYaml . | nindent 2 }}
-{{- end }}
-{{- end }}
-{{- end }}
-
-{{- define "hypercache.container" -}}
-image: {{ quote .Values.image }}
-{{- with .Values.imagePullPolicy }}
-imagePullPolicy: {{ . }}
-{{- end }}
-securityContext:
-  readOnlyRootFilesystem: true
-  allowPrivilegeEscalation: false
-  capabilities: {drop: [ALL]}
-{{- end }}
-
 {{/* The arguments for authentication and TLS, which nodes and proxies share. */}}
 {{- define "hypercache.security" -}}
 - --set=resp.password_file=/run/secrets/hypercache/password
@@ -76,6 +49,14 @@ remote: {{ quote .Values.remote.existingSecret }}
 remote-tls: {{ quote . }}
 {{- end }}
 {{- end }}
+{{- end }}
+
+{{/* The nodes' port for Redis Cluster clients, which the setting resp_cluster.listen can change. Empty if it is off. */}}
+{{- define "hypercache.clusterClientPort" -}}
+{{- $arguments := include "hypercache.settings" (list . .Values.settings "settings") }}
+{{- $listen := regexFind `--set=resp_cluster\.listen=[^"]*` $arguments | trimPrefix "--set=resp_cluster.listen=" | trim | default "9379" }}
+{{- /* PORT, HOST:PORT, or an endpoint such as tcp:PORT:interface=HOST. */}}
+{{- regexFind `^(tcp6?|ssl):(port=)?\d+` $listen | default $listen | regexFind `(^|[:=])[1-9]\d*$` | regexFind `\d+` }}
 {{- end }}
 
 {{- define "hypercache.ports" -}}
@@ -127,13 +108,15 @@ volumeMounts:
 {{- end }}
 {{- end }}
 
-{{/* The rules for clients and monitoring. A rule with an empty `from` would admit everyone. */}}
+{{/* The rules for clients and monitoring. Takes the root context and a second client port, if any. */}}
 {{- define "hypercache.outsideIngress" -}}
-{{- with .Values.networkPolicy.clients }}
+{{- $policy := (index . 0).Values.networkPolicy }}
+{{- /* A rule with an empty `from` would admit everyone. */}}
+{{- with $policy.clients }}
 - from: {{- toYaml . | nindent 4 }}
-  ports: [{port: 6379}]
+  ports: [{port: 6379}{{ with index $ 1 }}, {port: {{ . }}}{{ end }}]
 {{- end }}
-{{- with .Values.networkPolicy.monitoring }}
+{{- with $policy.monitoring }}
 - from: {{- toYaml . | nindent 4 }}
   ports: [{port: 8379}]
 {{- end }}

@@ -19,6 +19,11 @@ It works on a copy, because a parent chart shares the values, and a second call 
 {{- include "hypercache.alias" (list $values "replicas" 3 $values "replicaCount") }}
 {{- include "hypercache.alias" (list $values.proxy "replicas" 0 $values.proxy "replicaCount") }}
 {{- include "hypercache.alias" (list $values.tls "existingSecret" "" $values.tls "secretName") }}
+{{- range $section := list $values $values.proxy $values.backup }}
+  {{- if $section.securityContext }}
+    {{- include "hypercache.alias" (list $section "containerSecurityContext" dict $section "securityContext") }}
+  {{- end }}
+{{- end }}
 {{- $persistence := $values.persistence | default dict }}
 {{- include "hypercache.alias" (list $values.storage "size" "5Gi" $persistence "size") }}
 {{- range $section := list $values.storage $persistence }}

@@ -1,6 +1,8 @@
 {{- include "hypercache.normalize" . -}}
 {{- if .Values.backup.enabled }}
 {{- $tls := .Values.tls.existingSecret }}
+{{- $section := merge (dict "preStopSeconds" "0") .Values.backup }}
+{{- $pod := include "hypercache.podValues" (list . $section (printf "%s-backup" .Release.Name) 30) | fromJson }}
 {{- $s3 := .Values.backup.s3.url | default "" | trimSuffix "/" }}
 {{- if and $s3 (not (hasPrefix "s3://" $s3)) }}
 {{- fail "backup.s3.url must start with s3://" }}
@@ -24,18 +26,20 @@ spec:
       activeDeadlineSeconds: {{ int .Values.backup.timeoutSeconds }}
       template:
         metadata:
-          labels: {app.kubernetes.io/name: {{ .Release.Name }}-backup}
+          {{- include "hypercache.podMetadata" (list $pod false) | nindent 10 }}
         spec:
           restartPolicy: Never
-          {{- include "hypercache.pod" . | nindent 10 }}
+          {{- include "hypercache.pod" $pod | nindent 10 }}
           containers:
             - name: backup
-              {{- include "hypercache.container" . | nindent 14 }}
+              {{- include "hypercache.container" $pod | nindent 14 }}
               workingDir: /backup
               command:
                 - sh
                 - -ec
                 - |
+                  # As process 1, the shell would ignore the signal.
+                  trap 'exit 143' TERM
                   REDISCLI_AUTH=`cat /run/secrets/hypercache/password`
                   export REDISCLI_AUTH
                   # Only the shell gets the signal that stops the pod.

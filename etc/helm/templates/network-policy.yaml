@@ -1,5 +1,6 @@
 {{- include "hypercache.normalize" . -}}
 {{- if .Values.networkPolicy.enabled }}
+{{- $clusterClients := include "hypercache.clusterClientPort" . }}
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -12,7 +13,7 @@ spec:
     - from:
         - podSelector:
             matchLabels: {{ include "hypercache.selector" . }}
-      ports: [{port: 6379}, {port: 7379}, {port: 8379}]
+      ports: [{port: 6379}, {port: 7379}, {port: 8379}{{ with $clusterClients }}, {port: {{ . }}}{{ end }}]
     {{- if .Values.proxy.replicas }}
     - from:
         - podSelector:
@@ -29,5 +30,5 @@ spec:
     - from: {{- toYaml .Values.networkPolicy.remote | nindent 8 }}
       ports: [{port: 10379}]
     {{- end }}
-    {{- include "hypercache.outsideIngress" . | trim | nindent 4 }}
+    {{- include "hypercache.outsideIngress" (list . $clusterClients) | trim | nindent 4 }}
 {{- end }}

@@ -2,6 +2,7 @@
 {{- if .Values.proxy.replicas }}
 {{- $name := printf "%s-proxy" .Release.Name }}
 {{- $pods := printf "%s-proxies.$(NAMESPACE).svc" .Release.Name }}
+{{- $pod := include "hypercache.podValues" (list . .Values.proxy $name 30) | fromJson }}
 {{- $workers := int .Values.proxy.workers }}
 {{- if or (lt $workers 0) (gt $workers 64) }}
 {{- fail "proxy.workers must be between 0 and 64" }}
@@ -45,19 +46,20 @@ spec:
     matchLabels: {{ include "hypercache.proxySelector" . }}
   template:
     metadata:
-      labels: {{ include "hypercache.proxySelector" . }}
-      annotations: {prometheus.io/scrape: "true", prometheus.io/port: "8379"}
+      {{- include "hypercache.podMetadata" (list $pod true) | nindent 6 }}
     spec:
-      {{- include "hypercache.pod" . | nindent 6 }}
+      {{- include "hypercache.pod" $pod | nindent 6 }}
+      {{- if not (hasKey $pod "topologySpreadConstraints") }}
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels: {{ include "hypercache.proxySelector" . }}
+      {{- end }}
       containers:
         - name: proxy
-          {{- include "hypercache.container" . | nindent 10 }}
+          {{- include "hypercache.container" $pod | nindent 10 }}
           args:
             - proxy
             - --workers={{ $workers }}
@@ -80,6 +82,7 @@ spec:
             - {name: INDEX, valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}}
           {{- include "hypercache.ports" . | nindent 10 }}
           {{- include "hypercache.probes" . | nindent 10 }}
+          {{- include "hypercache.preStop" $pod | nindent 10 }}
           resources: {{- toYaml .Values.proxy.resources | nindent 12 }}
           {{- include "hypercache.mounts" . | nindent 10 }}
       volumes:
@@ -114,6 +117,6 @@ spec:
             matchLabels: {{ include "hypercache.proxySelector" . }}
       # Each worker has a cluster port of its own.
       ports: [{port: 7379, endPort: {{ add 7379 $workers }}}]
-    {{- include "hypercache.outsideIngress" . | trim | nindent 4 }}
+    {{- include "hypercache.outsideIngress" (list . "") | trim | nindent 4 }}
 {{- end }}
 {{- end }}

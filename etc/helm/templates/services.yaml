@@ -8,6 +8,9 @@ spec:
   selector: {{ include "hypercache.selector" . }}
   ports:
     - {name: resp, port: 6379}
+    {{- with include "hypercache.clusterClientPort" . }}
+    - {name: resp-cluster, port: {{ . }}}
+    {{- end }}
 ---
 # Nodes find each other here, before they are ready.
 apiVersion: v1
@@ -21,6 +24,9 @@ spec:
   selector: {{ include "hypercache.selector" . }}
   ports:
     - {name: resp, port: 6379}
+    {{- with include "hypercache.clusterClientPort" . }}
+    - {name: resp-cluster, port: {{ . }}}
+    {{- end }}
     - {name: cluster, port: 7379}
     - {name: admin, port: 8379}
 {{- if .Values.remote.enabled }}

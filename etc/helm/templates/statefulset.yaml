@@ -1,6 +1,8 @@
 {{- include "hypercache.normalize" . -}}
 {{- $nodes := printf "%s-nodes.$(NAMESPACE).svc" .Release.Name }}
 {{- $remoteSecrets := include "hypercache.remoteSecrets" . | fromYaml }}
+{{- /* A node with the last copy of a slot waits up to 60 s, and then up to 10 s for its clients. */}}
+{{- $pod := include "hypercache.podValues" (list . dict .Release.Name 90) | fromJson }}
 {{- if .Release.IsInstall }}
 {{- if or (gt (int .Values.bootstrapExpect) (int .Values.replicas)) (le (mul 2 .Values.bootstrapExpect) (int .Values.replicas)) }}
 {{- fail (printf "bootstrapExpect must be more than half of replicas, and at most replicas: set it to %v" .Values.replicas) }}
@@ -22,12 +24,10 @@ spec:
     matchLabels: {{ include "hypercache.selector" . }}
   template:
     metadata:
-      labels: {{ include "hypercache.selector" . }}
-      annotations: {prometheus.io/scrape: "true", prometheus.io/port: "8379"}
+      {{- include "hypercache.podMetadata" (list $pod true) | nindent 6 }}
     spec:
-      {{- include "hypercache.pod" . | nindent 6 }}
-      # A node with the last copy of a slot waits up to 60 s, and then up to 10 s for its clients.
-      terminationGracePeriodSeconds: 90
+      {{- include "hypercache.pod" $pod | nindent 6 }}
+      {{- if not (hasKey $pod "topologySpreadConstraints") }}
       topologySpreadConstraints:
         {{- range compact (list "kubernetes.io/hostname" (ternary "topology.kubernetes.io/zone" "" .Values.zones.enabled)) }}
         - maxSkew: 1
@@ -38,9 +38,10 @@ spec:
           labelSelector:
             matchLabels: {{ include "hypercache.selector" $ }}
         {{- end }}
+      {{- end }}
       containers:
         - name: node
-          {{- include "hypercache.container" . | nindent 10 }}
+          {{- include "hypercache.container" $pod | nindent 10 }}
           args:
             - node
             - --name=$(POD)
@@ -62,13 +63,19 @@ spec:
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
             - {name: HYPERCACHE_RESP_SECOND_PASSWORD_FILE, value: /run/secrets/hypercache/second-password}
+            # A removed node joins again with its old volume only in a new pod.
+            - {name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}
             {{- $zone := ternary "metadata.labels['topology.kubernetes.io/zone']" "spec.nodeName" .Values.zones.enabled }}
             - {name: HYPERCACHE_NODE_ZONE, valueFrom: {fieldRef: {fieldPath: {{ quote $zone }}}}}
           {{- include "hypercache.ports" . | nindent 10 }}
+            {{- with include "hypercache.clusterClientPort" . }}
+            - {name: resp-cluster, containerPort: {{ . }}}
+            {{- end }}
             {{- if .Values.remote.enabled }}
             - {name: remote, containerPort: 10379}
             {{- end }}
           {{- include "hypercache.probes" . | nindent 10 }}
+          {{- include "hypercache.preStop" $pod | nindent 10 }}
           resources: {{- toYaml .Values.resources | nindent 12 }}
           {{- include "hypercache.mounts" . | nindent 10 }}
             {{- range $volume, $_ := $remoteSecrets }}
