@@ -1,6 +1,6 @@
 # On a fresh Debian-like machine, `make run` and `make test` install everything that they need.
-.PHONY: run test build core lint types pytest trial deterministic repeats seeds processes ecosystem watched sanitize sanitized-core fmt pages bench lock clean
-.PHONY: servers allocators newer-servers pythons fuzzer prometheus kubernetes manifest frameworks browser suites suite-sources ecosystem-tools downloads arm64
+.PHONY: run test build core lint types pytest trial deterministic repeats seeds processes ecosystem pods watched sanitize sanitized-core fmt pages bench lock clean
+.PHONY: servers allocators newer-servers pythons fuzzer prometheus kubernetes manifest frameworks browser suites suite-sources ecosystem-tools downloads arm64 containers
 # Concurrent installations would corrupt the virtual environment. `test` enables parallelism where it is safe.
 ifndef TOGETHER
 .NOTPARALLEL:
@@ -75,8 +75,11 @@ repeats: $(VENV)/.installed-dev build servers
 ecosystem: ecosystem-tools
 	@$(GATE) --seed $(SEED) $@ -- $(ARGS)
 
-trial: ecosystem-tools
-	@$(WATCH_SLOW); watched=$$?; $(GATE) --seed $(SEED) deterministic repeats seeds processes ecosystem -- $(ARGS) && exit $$watched
+pods: $(VENV)/.installed-dev build kubernetes containers
+	@$(GATE) $@ -- $(ARGS)
+
+trial: ecosystem-tools containers
+	@$(WATCH_SLOW); watched=$$?; $(GATE) --seed $(SEED) deterministic repeats seeds processes ecosystem pods -- $(ARGS) && exit $$watched
 
 # The downloads run while the core compiles.
 ecosystem-tools: $(VENV)/.installed-dev
@@ -221,6 +224,16 @@ kubernetes: $(VENV)/bin/python
 	@command -v micromamba >/dev/null 2>&1 || exit 0; test "$$(cat $(KUBERNETES)/.installed 2>/dev/null)" = "$(KUBERNETES_PACKAGES)" || { \
 		micromamba create --yes --quiet --prefix $(KUBERNETES) --channel conda-forge $(KUBERNETES_PACKAGES) >/dev/null \
 		&& echo $(KUBERNETES_PACKAGES) >$(KUBERNETES)/.installed; } || true
+
+# What tests/pods needs to build and run the image without a container engine or a registry. Only root can use it.
+PODS := $(CURDIR)/build/pods
+DEBIAN_CONTAINERS := buildah bubblewrap debootstrap iproute2 nftables
+COMPOSE_VERSION := 5.5.1
+containers: $(VENV)/.installed-dev
+	@dpkg -s $(DEBIAN_CONTAINERS) >/dev/null 2>&1 || ./tools/apt-install $(DEBIAN_CONTAINERS) || true
+	@test "$$(id -u)" = 0 && command -v micromamba >/dev/null 2>&1 || exit 0; ./tools/base-images $(PODS); \
+		ls $(PODS)/compose/conda-meta/docker-compose-$(COMPOSE_VERSION)-*.json >/dev/null 2>&1 \
+		|| micromamba create --yes --quiet --prefix $(PODS)/compose --channel conda-forge docker-compose=$(COMPOSE_VERSION) >/dev/null || true
 
 # Regenerates etc/kubernetes.yaml from the chart in etc/helm.
 manifest: kubernetes

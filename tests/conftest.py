@@ -112,7 +112,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         is_slow = "slow" in marks or (item.path.parent.name == "released" and "process" in marks)
         if is_slow and "trial" not in marks:
             item.add_marker(pytest.mark.deterministic)
-        if any(mark.name in ("long", "deterministic", "new_seeds", "ecosystem") for mark in item.iter_markers()):
+        if any(mark.name in ("long", "deterministic", "new_seeds", "ecosystem", "pods") for mark in item.iter_markers()):
             item.add_marker(pytest.mark.trial)
     is_long, sample = config.getoption("--long"), config.getoption("--sample")
     omitted = {item for item in items if ("long" in item.keywords and not is_long) or zlib.crc32(item.nodeid.encode()) % sample}

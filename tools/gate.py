@@ -105,7 +105,7 @@ PARTS: Final = {
     "seeds": Part((Stage("simulators with new seeds", "new_seeds"),), seeded=True, budget=400),
     "processes": Part(
         (
-            Stage("real processes", "trial and not (deterministic or new_seeds or ecosystem or alone)", _CORES + 1),
+            Stage("real processes", "trial and not (deterministic or new_seeds or ecosystem or pods or alone)", _CORES + 1),
             Stage("timed tests, one at a time", "alone and not ecosystem", 0),
         ),
         seeded=True,
@@ -119,6 +119,7 @@ PARTS: Final = {
         seeded=True,
         budget=2000,
     ),
+    "pods": Part((Stage("the image in containers", "pods", 0, paths=("tests/pods",)),), budget=600),
 }
 
 

@@ -1,4 +1,4 @@
-"""The Helm chart, checked by Helm and by a real Kubernetes API server. No kubelet runs, so pods run as local processes."""
+"""The Helm chart, checked by Helm and by a real Kubernetes API server. Here pods are local processes; see tests/pods."""
 
 import contextlib
 import json
