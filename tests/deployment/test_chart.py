@@ -223,6 +223,15 @@ def test_the_cron_job_passes_sigterm_on_and_waits_for_the_cleanup(tmp_path):
     assert (done.returncode, (tmp_path / "cleaned").exists()) == (143, True)
 
 
+def test_the_cron_job_handles_sigterm_before_the_backup_starts(tmp_path):
+    (job,) = rendered(*ALL_OPTIONS)["CronJob"]["spec"]["jobTemplate"]["spec"]["template"]["spec"]["containers"]
+    (tmp_path / "cat").write_text("#!/bin/sh\nkill $PPID\n")
+    (tmp_path / "cat").chmod(0o700)
+    done = subprocess.run(job["command"], cwd=tmp_path, env={"PATH": f"{tmp_path}:{os.environ['PATH']}"}, check=False, timeout=120)
+    # Without a handler the status would be -15, and as process 1 the shell would continue.
+    assert done.returncode == 143
+
+
 def test_an_api_server_accepts_the_manifest_and_the_chart(kubeconfig):
     def kubectl(*arguments, given=None):
         return output("kubectl", "--warnings-as-errors", *arguments, kubeconfig=kubeconfig, given=given)
