@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 _PACKAGES = {"buildah": "buildah", "bwrap": "bubblewrap", "ip": "iproute2", "nft": "nftables", "unshare": "util-linux"}
-_KERNEL_CHECK = "ip link add bridge0 type bridge; ip link add type veth; nft add table ip test; grep -qw overlay /proc/filesystems"
+_KERNEL_CHECK = "ip link add bridge0 type bridge; ip link add type veth; nft add table ip test"
 
 
 @pytest.fixture(scope="session")
@@ -34,7 +34,7 @@ def image() -> Image:
     command = ["unshare", "--net", "--pid", "--fork", "--mount-proc", "sh", "-ec", _KERNEL_CHECK]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     if done.returncode:
-        pytest.skip(f"containers require namespaces, bridges, nftables and overlayfs: {done.stderr.strip() or 'no overlayfs'}")
+        pytest.skip(f"containers require namespaces, bridges and nftables: {done.stderr.strip()}")
     if not all(each.exists() for each in prepared_marks()):
         pytest.skip("the base images are missing: make containers, which requires debootstrap and micromamba")
     return build()

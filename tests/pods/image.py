@@ -18,7 +18,8 @@ DOCKERFILE: Final = ROOT / "etc" / "Dockerfile"
 _BUILT: Final = FOLDER / "image"
 _PATH: Final = "/usr/local/bin:/usr/local/sbin:/usr/sbin:/usr/bin:/sbin:/bin"
 # The build has no network, and what Buildah keeps outside of its storage ends with the mount namespace.
-_ISOLATED: Final = ("unshare", "--net", "--mount", "sh", "-ec", 'mount -t tmpfs none /run; mount -t tmpfs none /var/lib; "$@"', "-")
+_MOUNTS: Final = 'for each in /run /var/lib/containers; do mount --mkdir -t tmpfs none $each; done; "$@"'
+_ISOLATED: Final = ("unshare", "--net", "--mount", "sh", "-ec", _MOUNTS, "-")
 
 
 @dataclass(frozen=True)
@@ -96,7 +97,8 @@ def _import_base(name: str, folder: Path) -> None:
 
 
 def _buildah(*arguments: str) -> str:
-    storage = [f"--root={FOLDER}/storage", "--runroot=/run/storage", "--storage-driver=overlay"]
+    # The driver overlay would not work inside a container.
+    storage = [f"--root={FOLDER}/storage", "--runroot=/run/storage", "--storage-driver=vfs"]
     command = [*_ISOLATED, "buildah", *storage, *arguments]
     done = subprocess.run(command, env={"PATH": os.environ["PATH"], "HOME": "/root"}, capture_output=True, text=True, check=False)
     assert done.returncode == 0, f"buildah {arguments[0]} failed:\n{done.stdout}{done.stderr}"

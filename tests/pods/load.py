@@ -21,7 +21,8 @@ if TYPE_CHECKING:
 
 PASSWORD: Final = "sesame"
 FILLER_BYTES: Final = 4096
-_TIMEOUT_SECONDS: Final = 30.0
+_CONNECT_SECONDS: Final = 3.0
+_REPLY_SECONDS: Final = 30.0
 _PAUSE_SECONDS: Final = 0.02
 _WRITES_PER_CONNECTION: Final = 5
 _WRITES_AROUND_COUNT: Final = 20
@@ -44,7 +45,8 @@ class Connection:
         addresses = [address] if address else service.addresses()
         if not addresses:
             raise ConnectionRefusedError(f"{service.name} has no endpoints")
-        self._socket = socket.create_connection(random.choice(addresses), _TIMEOUT_SECONDS, (CLIENT, 0))
+        self._socket = socket.create_connection(random.choice(addresses), _CONNECT_SECONDS, (CLIENT, 0))
+        self._socket.settimeout(_REPLY_SECONDS)
         if service.tls is not None:
             self._socket = service.tls.wrap_socket(self._socket, server_hostname=service.name)
         self._reader = hiredis.Reader()

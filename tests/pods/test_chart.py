@@ -92,7 +92,10 @@ def release(kubernetes, tmp_path):
     command += ["-addext", "subjectAltName=" + ",".join(f"DNS:{name}" for name in NAMES), "-keyout", "tls.key", "-out", "tls.crt"]
     subprocess.run(command, cwd=tmp_path, check=True, capture_output=True)
     certificate, key = ((tmp_path / name).read_bytes() for name in ("tls.crt", "tls.key"))
-    kubernetes.secrets = {"cache": new_credentials(), "certificate": {"tls.crt": certificate, "tls.key": key, "ca.crt": certificate}}
+    kubernetes.secrets = {
+        "cache": new_credentials(),
+        "certificate": {"tls.crt": certificate, "tls.key": key, "ca.crt": certificate},
+    }
     release = Release(kubernetes, certificate)
     release.upgrade()
     return release
@@ -142,24 +145,31 @@ def test_keys_survive_the_loss_of_each_volume_in_turn(release, kubernetes):
     assert not release.restarts()
 
 
-def test_scaling_up_down_and_up_again_with_the_old_claim_loses_no_key(release, kubernetes):
+def test_scaling_up_down_and_up_again_with_the_old_claim_fails_no_request(release, kubernetes):
+    def ask(*commands, address=None):
+        with closing(Connection(release.nodes, address)) as connection:
+            return connection.ask(*commands)
+
     release.fill()
+    keys = [f"deleted:{number}" for number in range(50)]
+    assert ask(*(("SET", key, "old") for key in keys)) == [b"OK"] * len(keys)
     with release.ledger.during():
-        release.upgrade("replicas=4")
-    with closing(Connection(release.nodes)) as connection:
-        assert connection.ask(*(("SET", f"deleted:{number}", "old") for number in range(50))) == [b"OK"] * 50
-    removed = kubernetes.pods["cache-3"]
-    # The service leads to a removed node until its readiness probe has failed.
-    with release.ledger.during(is_planned=False):
+        release.upgrade("replicas=4", "proxy.replicas=3")
+        release.operate("node", "drain", "cache-3")
+        release.upgrade("replicas=3", "proxy.replicas=2")
         release.operate("node", "remove", "cache-3")
-        wait_until(lambda: len(removed.exits) > 1, what="a restart")
-        assert removed.exits[:2] == [0, 1]
-        release.upgrade("replicas=3")
-    with closing(Connection(release.nodes)) as connection:
-        assert connection.ask(*(("DEL", f"deleted:{number}") for number in range(50))) == [1] * 50
+        release.operate("node", "remove", "cache-proxy-2")
+    assert ask(*(("DEL", key) for key in keys)) == [1] * len(keys)
     with release.ledger.during():
         release.upgrade("replicas=4")
+    pod = kubernetes.pods["cache-3"]
     assert release.restarts() == {"cache-3": [1]}
-    with closing(Connection(release.nodes, (kubernetes.pods["cache-3"].sandbox.address, 6379))) as connection:
-        assert connection.ask(*(("GET", f"deleted:{number}") for number in range(50))) == [None] * 50
+    assert ask(*(("GET", key) for key in keys), address=(pod.sandbox.address, 6379)) == [None] * len(keys)
     assert list(kubernetes.claim("data-cache-3").glob("removed-2*/stores/*"))
+
+    # Restarts in the same pod do not undo a removal.
+    release.operate("node", "remove", "cache-3")
+    wait_until(lambda: len(pod.exits) >= 4, what="two restarts")
+    assert pod.exits[:4] == [1, 0, 1, 1]
+    release.upgrade("replicas=3")
+    release.ledger.check()
