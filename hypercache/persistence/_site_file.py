@@ -24,6 +24,7 @@ class SavedSite(msgspec.Struct, frozen=True):
 
     number: Annotated[int, msgspec.Meta(ge=0, le=HIGHEST_SITE)]
     join: tuple[str, ...]  # the node's ``cluster.join``
+    address: str  # its cluster address
     addresses: tuple[str, ...] = ()  # the members' addresses at this site, oldest first; empty at site 0
 
 

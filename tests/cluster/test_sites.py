@@ -51,15 +51,18 @@ def test_earlier_releases_read_a_site_number_as_clustered() -> None:
         {"join": [NOWHERE], "host": "10.0.0.3"},
         {"join": [NOWHERE], "without": "site.json"},
     ],
-    ids=["other seed", "no seed", "own seed", "the members dial it", "earlier release"],
+    ids=["other seed", "no seed", "own seed", "the address of the original", "earlier release"],
 )
 def test_a_copy_does_not_take_the_place_of_a_stopped_member(net: Network, options: dict[str, Any]) -> None:
     one, two, three = cluster(net, 3)
     three.kill()
     copy = restore(net, three, 13, **options)
+    # In its own network, a copy may have the address of the original.
+    listener = net.listeners.pop(copy.address)
     net.run(8)
     assert copy.linked() == set()
     assert addresses_linked([one, two]) == set(at(1, 2))
+    net.listeners[copy.address] = listener
     copy.kill()
     settle(net, [one, two, net.node(3, join=[one])])
 
@@ -99,14 +102,19 @@ def test_restored_identical_nodes_form_their_own_cluster_beside_the_original(net
 
 
 @pytest.mark.medium
-def test_a_restored_storage_node_refuses_the_original_cluster(net: Network) -> None:
+def test_a_storage_node_with_other_seeds_returns_only_at_its_former_address(net: Network) -> None:
     (node,) = cluster(net, 1)
     storage = net.replica(2, follows=NodeType.STORAGE, join=[node])
     net.until(lambda: storage.identity.node_id in node.cluster_state.members and storage.linked())
     storage.kill()
-    net.replica(2, follows=NodeType.STORAGE, join=[NOWHERE])
+    copy = net.replica(2, follows=NodeType.STORAGE, join=[NOWHERE], host="10.0.0.12")
+    # The members reach the copy, but it knows that it has moved.
+    net.listeners[storage.address] = net.listeners[copy.address]
     net.run(8)
     assert node.linked() == set()
+    copy.kill()
+    storage = net.replica(2, follows=NodeType.STORAGE, join=[NOWHERE])
+    net.until(lambda: bool(storage.linked()), 30)
 
 
 @pytest.mark.medium
@@ -118,8 +126,9 @@ def test_a_restored_storage_node_refuses_the_original_cluster(net: Network) -> N
         {"join": ["alias:7379"], "host": "10.0.0.13"},
         {"join": []},
         {"join": at(3)},
+        {"join": [NOWHERE]},
     ],
-    ids=["another member", "one more seed", "another name", "no seed", "own seed"],
+    ids=["another member", "one more seed", "another name", "no seed", "own seed", "dead seed"],
 )
 def test_a_member_with_other_seeds_returns(net: Network, options: dict[str, Any]) -> None:
     one, two, three = cluster(net, 3)
@@ -128,6 +137,38 @@ def test_a_member_with_other_seeds_returns(net: Network, options: dict[str, Any]
     three = net.node(3, **options)
     settle(net, [one, two, three])
     assert three.port.site.number == 0
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("seeds", [[], [NOWHERE]], ids=["no seed", "dead seed"])
+def test_members_that_stay_in_place_need_no_seed(net: Network, seeds: list[str]) -> None:
+    for node in cluster(net, 3):
+        node.kill()
+    nodes = [net.node(number, join=seeds) for number in (1, 2, 3)]
+    settle(net, nodes)
+    assert {each.port.site.number for each in nodes} == {0}
+
+
+@pytest.mark.medium
+def test_pods_of_an_earlier_release_may_all_get_new_addresses(net: Network) -> None:
+    for node in cluster(net, 3):
+        node.kill()
+        (net.directory / f"node{node.number}" / "site.json").unlink()
+    nodes = [net.node(number, join=["cache:7379"], host=f"10.0.0.1{number}") for number in (1, 2, 3)]
+    net.listeners["cache:7379"] = net.listeners[nodes[0].address]
+    settle(net, nodes)
+    assert {each.port.site.number for each in nodes} == {0}
+
+
+@pytest.mark.medium
+def test_a_copy_refuses_the_original_at_the_former_address_of_another_copy(net: Network) -> None:
+    nodes = cluster(net, 3)
+    copies = [restore(net, node, node.number + 10, join=at(11)) for node in nodes[:2]]
+    net.until(lambda: any(each.leads for each in copies), 30)
+    copies[1].kill()
+    net.listeners[copies[1].address] = net.listeners[nodes[1].address]
+    net.run(8)
+    assert (copies[0].port.site.number, copies[0].linked()) == (1, set())
 
 
 @pytest.mark.medium

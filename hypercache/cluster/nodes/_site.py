@@ -2,12 +2,14 @@
 
 A copy has the ids, keys and addresses of the original, and differs only in ``cluster.join``. So a member that starts with other
 seeds assumes that it is at a new *site*, and increases its site number. Nodes link only within a site, and above site 0 they dial
-only addresses that they have learned there. A node that dials a member of an earlier site was led there by its seeds, and returns
-to that site. Copies that find only each other stay at the new site, and so does a cluster that has moved as a whole.
+only addresses that they have learned there. A node returns to an earlier site if its seeds lead to a member there, or if it has
+kept its address and a member reaches it. Copies that find only each other stay at the new site, and so does a cluster that has
+moved as a whole.
 """
 
 from __future__ import annotations
 
+from ipaddress import ip_address
 from typing import TYPE_CHECKING, Final
 
 from twisted.logger import Logger
@@ -32,7 +34,7 @@ _ADDRESSES_MAX_COUNT: Final = 1024
 
 _AT_LATER_SITE: Final = (
     "it runs on a copy of this cluster's data with another cluster.join, or the cluster has moved without this node; "
-    "in that case, give this node the cluster.join of the others"
+    "in that case, restart this node with the cluster.join of the others"
 )
 _AT_EARLIER_SITE: Final = "cluster.join of this node has changed, and has not led to that node's cluster"
 
@@ -48,8 +50,9 @@ class Site:
         self._join = tuple(sorted({format_address(*parse_address(each)) for each in join}))
         self._saved: SavedSite | None = None
         self._addresses: dict[str, None] = {}
-        # The members' addresses by id, while the seeds are new, this node has kept its address, and it has not linked yet.
-        self._former: Mapping[int, str] = {}
+        self._own = ""  # this node's cluster address
+        # The members' former addresses by id, while the seeds are new, this node has kept its address, and it has not linked yet.
+        self._former: Mapping[int, str] | None = None
         self._follows_seeds = False  # a proxy or storage node knows no members at its start, so its seeds decide
 
     def start(self, facts: NodeFacts, recorded: Callable[[], Mapping[int, str]]) -> None:
@@ -59,55 +62,71 @@ class Site:
         """
         if self._file is None:
             return
-        self._follows_seeds = facts.node_type != NodeType.CACHE
+        self._own, self._follows_seeds = facts.cluster_address, facts.node_type != NodeType.CACHE
         if self._identity.cluster_id:
             self._saved = self._file.load()
             self._set(self._saved_number)
-            if self._has_other_seeds(facts.cluster_address, recorded):
+            if self._has_other_seeds(recorded):
                 self._set(min(self.number + 1, HIGHEST_SITE))
                 _log.warn(
                     "the data directory was last used with {what}, so it may be a copy: this node links only to the members that "
-                    "cluster.join leads to. If it is the original, list a running member there. If it is a copy, start copies of "
-                    "most other nodes too, or run hypercache recover on it",
+                    "cluster.join leads to, or that reach it at its former address. If it is the original and finds none, list a "
+                    "running member in cluster.join. If it is a copy, start copies of most other nodes too, or run hypercache "
+                    "recover on it",
                     what="another address" if self._saved is None else f"cluster.join = {list(self._saved.join)}",
                 )
                 return
         self._save()
 
-    def _has_other_seeds(self, own: str, recorded: Callable[[], Mapping[int, str]]) -> bool:
+    def _has_other_seeds(self, recorded: Callable[[], Mapping[int, str]]) -> bool:
         saved, seeds = self._saved, set(self._join)
         if saved is not None and (saved.join == self._join or seeds.intersection(saved.join)):
             return False
         addresses, own_id = recorded(), self._identity.node_id
         former = {node_id: address for node_id, address in addresses.items() if self.has(address)}
-        is_in_place = addresses.get(own_id, own) == own
         if seeds.intersection(former.values()):
             return False
-        if not self._identity.clustered:
-            # No member could confirm its seeds. Only its remotes need protection from a copy.
-            return saved is not None and not is_in_place
         if saved is None:
-            # Releases up to 0.6.0 do not record their seeds, so the address stands in for them.
-            return bool(seeds) and not is_in_place
-        if is_in_place:
-            self._former = {node_id: address for node_id, address in former.items() if node_id != own_id}
-        return bool(seeds) or not is_in_place
+            # Releases up to 0.6.0 do not record their seeds, so the address stands in for them. But it is normal for a node that
+            # advertises an IP address and finds its cluster by name to get a new one.
+            is_pod = _is_numeric(self._own) and not all(map(_is_numeric, seeds))
+            return self._identity.clustered and bool(seeds) and addresses.get(own_id, self._own) != self._own and not is_pod
+        if saved.address != self._own:
+            return True
+        # No member could confirm the seeds of a single node.
+        if not (seeds and self._identity.clustered):
+            return False
+        self._former = {node_id: address for node_id, address in former.items() if node_id != own_id}
+        return True
 
     def has(self, address: str) -> bool:
         """Return whether a member's address belongs to this site, so that nodes and clients may connect to it."""
         return not self.number or address in self._addresses
 
-    def meet(self, greeting: Hello | HelloReply, *, dialled: bool) -> str | None:
-        """Compare sites with an authenticated peer, and change to its site if the seeds say so. Return why not to link, or None."""
+    def may_dial(self, address: str) -> bool:
+        """Return whether to dial a member's address. A node that has kept its own looks for members that have new seeds too."""
+        return self.has(address) or (self._former is not None and address in self._former.values())
+
+    def meet(self, greeting: Hello | HelloReply, *, dialled: bool, is_seed: bool) -> str | None:
+        """Compare sites with an authenticated peer, and change to its site if this node belongs there.
+
+        ``is_seed`` means that this node has dialled one of its seeds. Returns why not to link, or None.
+        """
         if not (greeting.cluster_id and self._identity.cluster_id):
             return None
         theirs = site_in(greeting.nonce)
-        if theirs == self.number and self._former.get(greeting.node_id) == greeting.cluster_address:
-            # Both have new seeds, but neither has moved.
-            self._change(self._saved_number)
-            return "both nodes return to their site"
+        if self._former is not None:
+            if theirs == self._saved_number and not dialled:
+                # A copy can advertise the address of the original, but the members do not reach it there.
+                self._change(theirs)
+                return "this node returns to its site"
+            if theirs == self.number and self._former.get(greeting.node_id) == greeting.cluster_address:
+                # Both have new seeds, but neither has moved.
+                self._change(self._saved_number)
+                return "both nodes return to their site"
         if theirs < self.number:
-            if not dialled:
+            # Any other address may have passed from a copy to a member of the original cluster.
+            if not is_seed:
                 return _AT_EARLIER_SITE
             self._change(theirs)
         elif theirs > self.number and dialled:
@@ -125,7 +144,7 @@ class Site:
 
     def linked(self, address: str) -> None:
         """Durably settle at this site, because a member is linked."""
-        self._former, self._follows_seeds = {}, False
+        self._former, self._follows_seeds = None, False
         self.learn((address,))
 
     def learn(self, addresses: Iterable[str]) -> None:
@@ -145,13 +164,22 @@ class Site:
         self._addresses = dict.fromkeys(saved.addresses if saved is not None and saved.number == number else ())
 
     def _change(self, number: int) -> None:
-        _log.info("cluster.join leads to site {number} of the cluster", number=number)
-        self._former = {}
+        _log.info("this node is at site {number} of the cluster", number=number)
+        self._former = None
         self._set(number)
         self.changed()
 
     def _save(self) -> None:
-        current = SavedSite(self.number, self._join, tuple(self._addresses))
+        current = SavedSite(self.number, self._join, self._own, tuple(self._addresses))
         if self._file is not None and current != self._saved:
             self._saved = current
             self._file.save(current)
+
+
+def _is_numeric(address: str) -> bool:
+    """Return whether the host in ``HOST:PORT`` is an IP address."""
+    try:
+        ip_address(address.rpartition(":")[0].strip("[]"))
+    except ValueError:
+        return False
+    return True

@@ -239,14 +239,15 @@ class Membership:
     def settle(self, link: PeerLink) -> str | None:
         """Decide whether to keep an authenticated link; return the reason to drop it, or None."""
         greeting = None if link.negotiation is None else link.negotiation.greeting
+        expected = link.expected_peer
         if greeting is not None:
             if greeting.is_program and not link.dialled:
                 # Its ids are those of its certificate, which may be a node's. It is no duplicate, and no other cluster.
                 return None
-            if refusal := self.site.meet(greeting, dialled=link.dialled):
+            is_seed = expected is not None and expected.address in self._connector.seeds
+            if refusal := self.site.meet(greeting, dialled=link.dialled, is_seed=is_seed):
                 return refusal
             self.greeted(link, greeting)
-        expected = link.expected_peer
         if expected is not None:
             self._connector.identified(expected.address, link.node_id)
         if link.node_id == self.identity.node_id:
@@ -352,12 +353,12 @@ class Membership:
     def _at_site(self, address: str) -> str:
         """Return a committed address if this node may dial it, and otherwise an empty one."""
         address = _dialable(address)
-        return address if self.site.has(address) else ""
+        return address if self.site.may_dial(address) else ""
 
     def _site_changed(self) -> None:
         """Drop the links and addresses of the previous site."""
         for link in self.links():
-            link.lose("this node has changed to the site that cluster.join leads to")
+            link.lose("this node has changed its site")
         committed = {} if self.authority is None else self.authority.state.members
         for member in self._members.values():
             member.address = self._at_site(committed[member.node_id].address) if member.node_id in committed else ""
