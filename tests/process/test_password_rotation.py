@@ -111,3 +111,13 @@ def test_a_replaced_password_stays_valid_until_sighup_and_doctor_reports_a_diffe
         member.process.send_signal(signal.SIGHUP)
     wait_for(cluster, old=False, new=True)
     assert "password" not in findings(cluster.node(1))
+
+
+def test_a_changed_file_does_not_bring_back_a_password_that_config_set_has_replaced(cluster: ProcessCluster, secret: Path) -> None:
+    for member in cluster.members:
+        with closing(SocketClient(member.resp_at)) as client:
+            assert client.ask("AUTH", "old") == b"OK"
+            assert client.ask("CONFIG", "SET", "requirepass", "interim") == b"OK"
+    publish(secret, "new")
+    wait_for(cluster, new=True)
+    assert not any(accepts(each, "old") for each in cluster.members * 4)

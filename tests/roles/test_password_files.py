@@ -31,7 +31,11 @@ def test_changed_files_are_applied(tmp_path: Path, changes: list[tuple[str, str]
     first, second, clock, applied = tmp_path / "first", tmp_path / "second", Clock(), []
     first.write_text("a")
     settings = load_settings(overrides=[f"resp.password_file={first}", f"resp.second_password_file={second}"])
-    PasswordFiles(settings.resp, tmp_path, clock, lambda *passwords: applied.append(passwords)).start()
+
+    def current() -> bytes:
+        return applied[-1][0].encode() if applied else b"a"
+
+    PasswordFiles(settings.resp, tmp_path, clock, lambda *passwords: applied.append(passwords), current).start()
     for texts in changes:
         for path, text in zip((first, second), texts, strict=True):
             path.with_suffix(".new").write_text(text)
