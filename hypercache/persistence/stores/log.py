@@ -17,7 +17,7 @@ from twisted.logger import Logger
 from hypercache.changes.acked_stamps import AcknowledgedStamps
 from hypercache.changes.dispatcher import Changes, Sink
 from hypercache.changes.outbox import Change, Outbox
-from hypercache.errors import DiskFullError, NoFileError
+from hypercache.errors import DiskFullError, NoFileError, StorageError
 from hypercache.levels import QUORUM
 from hypercache.limits import DELTA_VALUE_MIN_BYTES, PERSIST_DEADLINE_ONLY_MIN_BYTES
 from hypercache.persistence._disk_watch import FULL, DiskWatch
@@ -111,6 +111,7 @@ class StoreLog(Sink):
         self._sync_due = False
         self._stopped: Callable[[], None] | None = None
         self._retry_due = False
+        self._may_write_parts = False  # until the disk has refused a part of the current batch
         # The stamps of large values in the log, on which deltas can build.
         self._acknowledged = AcknowledgedStamps()
         # Earliest time for the next attempt to create a segment.
@@ -129,9 +130,8 @@ class StoreLog(Sink):
     @property
     def unwritten(self) -> bool:
         """Whether a change is still unwritten or, under `ALWAYS`, not yet durable."""
-        return bool(
-            self._busy or self._pending or self._batch or self._awaited or self._waiting or self._journal_waiters or self._copies
-        )
+        has_changes = self._pending or self._copies or self._batch is not None
+        return bool(self._busy or has_changes or self._awaited or self._waiting or self._journal_waiters)
 
     @property
     def is_syncing(self) -> bool:
@@ -325,10 +325,15 @@ class StoreLog(Sink):
         names = generation.keys() | levels.keys() if levels else generation
         self._add_incarnations(batch, (generation[name].store if name in generation else stores.get(name) for name in names))
         epochs_by_store = {stores[name]: changed for name, changed in levels.items() if name in stores} if levels else {}
-        _add_changes(batch, list(generation.values()), epochs_by_store, self._acknowledged)
+        _add_changes(batch, list(generation.values()), epochs_by_store, self._acknowledged, self._write_part)
         if copies:
             batch.copies(copies)
         return batch
+
+    def _write_part(self, frames: Buffers) -> bool:
+        """Write the start of a large batch. After a stall of the disk, a batch can have a copy of all the data."""
+        self._may_write_parts = self._may_write_parts and self._segments.append_part(frames)
+        return self._may_write_parts
 
     def _add_incarnations(self, batch: Batch, stores: Iterable[Store | None]) -> None:
         """Mark the creation of the stores that are new to the log."""
@@ -360,7 +365,12 @@ class StoreLog(Sink):
             return False
         self._pending, self._copies = held, b"" if copies else self._copies
         self._awaited, self._waiting = self._waiting, []
-        batch = self._encode_changes(generation, levels, copies)
+        self._may_write_parts = not self.full
+        try:
+            batch = self._encode_changes(generation, levels, copies)
+        except StorageError as error:
+            self._fail(error)
+            return True
         if batch.count:
             self._batch = batch.take_buffers()
         return True
@@ -565,7 +575,11 @@ class StoreLog(Sink):
 
 
 def _add_changes(
-    batch: Batch, generation: list[_Pending], levels: dict[Store, dict[int, int]], acknowledged: AcknowledgedStamps
+    batch: Batch,
+    generation: list[_Pending],
+    levels: dict[Store, dict[int, int]],
+    acknowledged: AcknowledgedStamps,
+    write_part: Callable[[Buffers], bool] | None = None,
 ) -> None:
     """Add the current records of changed keys, with "out of sync" markers before them and "in sync" markers after them."""
     for store, changed in levels.items():
@@ -583,10 +597,12 @@ def _add_changes(
         while True:
             before = batch.size
             special = batch.put_changed(store, name, changes, acknowledged)
+            if special is None and batch.size - before < PERSIST_BATCH_BYTES:
+                break
+            if write_part is not None:
+                batch.spill(write_part)
             if special is not None:
                 _add(batch, pending, name, *special, acknowledged)
-            elif batch.size - before < PERSIST_BATCH_BYTES:
-                break
     for store, changed in levels.items():
         reached = {slot: level for slot, level in changed.items() if level}
         if reached:

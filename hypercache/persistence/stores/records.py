@@ -22,7 +22,12 @@ from hypercache.core.checksum import crc32, crc32_of_all
 from hypercache.errors import MalformedMessageError
 from hypercache.limits import HEADER_BYTES, PERSIST_PART_BYTES
 from hypercache.persistence.raft.records import BadRecord
-from hypercache.persistence.stores._limits import PERSIST_BATCH_BYTES, PERSIST_READ_BYTES, PERSIST_RECORD_MAX_BYTES
+from hypercache.persistence.stores._limits import (
+    PERSIST_BATCH_BYTES,
+    PERSIST_HELD_MAX_BYTES,
+    PERSIST_READ_BYTES,
+    PERSIST_RECORD_MAX_BYTES,
+)
 from hypercache.resp.replies import bulks
 from hypercache.values import Encoded
 from hypercache.wire import Operation
@@ -33,7 +38,7 @@ from hypercache.wire.messages import LogBatch, ReplicateData, StoreFile
 from hypercache.wire.schema import declare
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Callable, Iterator, Mapping
 
     from hypercache.changes.acked_stamps import AcknowledgedStamps
     from hypercache.changes.outbox import Change
@@ -118,6 +123,11 @@ class Batch:
             return self.take()
         pieces, self._pieces, self.count, self.size = self._pieces, [], 0, 0
         return Buffers(pieces)
+
+    def spill(self, write: Callable[[Buffers], bool]) -> None:
+        """Pass on the frames so far if they are large, unless ``write`` returns False. The batch continues."""
+        if self.size > PERSIST_HELD_MAX_BYTES and write(Buffers(self._pieces)):
+            self._pieces, self.size = [], 0
 
     def take_frames(self) -> bytes:
         """Return the frames so far. The batch continues."""
@@ -326,10 +336,10 @@ def epochs_in(value: bytes) -> dict[int, int] | None:
 class StoreReader:
     """Incremental reader of a store file. Yields runs of records and the markers between them."""
 
-    def __init__(self, disk: Disk, name: str) -> None:
+    def __init__(self, disk: Disk, name: str, offset: int = 0) -> None:
         self._disk = disk
         self._name = name
-        self._base = 0
+        self._base = offset
         self.data = b""  # the buffered part of the file
         self.at = 0  # position of the next frame in `data`; a caller that consumes frames itself may advance it
 
@@ -382,6 +392,35 @@ class StoreReader:
         if magic != MAGIC_NUMBER or (version, kind) not in KINDS or not 0 < length <= PERSIST_RECORD_MAX_BYTES:
             raise BadRecord(self.offset, "no valid store record at this offset")
         return HEADER_BYTES + int(length)
+
+
+class ReadBatch:
+    """The runs of records since the last batch end in a file. They may be applied only once the next end has been read."""
+
+    def __init__(self, disk: Disk, name: str) -> None:
+        self._disk = disk
+        self._name = name
+        self._runs: list[tuple[int, list[Extended]]] = []  # the first ones, with their offsets
+        self._rest = 0  # the offset of the first run that is not kept; 0 for none
+
+    def add(self, offset: int, run: list[Extended]) -> None:
+        """Add the next run."""
+        if self._runs and offset - self._runs[0][0] > PERSIST_HELD_MAX_BYTES:
+            self._rest = self._rest or offset
+        else:
+            self._runs.append((offset, run))
+
+    def take(self, end: int) -> Iterator[tuple[int, list[Extended]]]:
+        """Yield all runs, which end at a file offset, and begin a new batch."""
+        runs, rest, self._runs, self._rest = self._runs, self._rest, [], 0
+        yield from runs
+        if rest:
+            reader = StoreReader(self._disk, self._name, rest)
+            for offset, found in reader:
+                if isinstance(found, list):
+                    yield offset, found
+                if reader.offset >= end:
+                    return
 
 
 def _decoded(version: int, kind: int, payload: bytes, offset: int) -> list[Extended] | Mark:

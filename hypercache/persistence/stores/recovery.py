@@ -14,6 +14,7 @@ from hypercache.changes.stamps import deadline_of
 from hypercache.core import COMPILED
 from hypercache.errors import ConfigurationError, DiskFullError, LogDamagedError, MalformedMessageError
 from hypercache.limits import DELTA_VALUE_MIN_BYTES
+from hypercache.persistence.disk import SECTOR_BYTES
 from hypercache.persistence.raft.records import BATCH_END_BYTES, BadRecord
 from hypercache.persistence.segments import segment_name, segment_numbers
 from hypercache.persistence.stores._high_water_mark import NO_FILES
@@ -26,6 +27,7 @@ from hypercache.persistence.stores.records import (
     KINDS,
     SEGMENT,
     SNAPSHOT,
+    ReadBatch,
     StoreReader,
     begun_in,
     copies_in,
@@ -42,7 +44,7 @@ from hypercache.wire import Operation
 from hypercache.wire.messages import LogBatch, ReplicateData, StoreFile
 
 if TYPE_CHECKING:
-    from collections.abc import Generator, Iterator, Mapping
+    from collections.abc import Generator, Iterable, Iterator, Mapping
 
     from hypercache.persistence.disk import Disk
     from hypercache.persistence.manifest import Manifest
@@ -293,7 +295,7 @@ class StoreRecovery:
         # The end of the last complete batch, and the offset up to which the file is known to be durable.
         end = durable = 0
         head: StoreFile | None = None
-        batch: list[tuple[int, list[Extended]]] = []
+        batch = ReadBatch(self._disk, name)
         before, ended = self._last, self._ended
         self._ended = False
         bad_record: BadRecord | None = None
@@ -303,7 +305,7 @@ class StoreRecovery:
                 if isinstance(found, list):
                     _require(head is not None, offset, "it does not begin as a segment")
                     _require(not self._ended, offset, "a record follows the end of the log")
-                    batch.append((offset, found))
+                    batch.add(offset, found)
                 elif isinstance(found, StoreFile):
                     if head is None:
                         head = self._last = self._head(name, found, (SEGMENT,), number)
@@ -316,8 +318,7 @@ class StoreRecovery:
                 else:
                     _require(durable <= found.begin <= end, offset, f"a batch says that {found.begin} bytes of {end} are durable")
                     durable = found.begin
-                    yield from self._apply_batch(batch)
-                    batch.clear()
+                    yield from self._apply_batch(batch.take(offset))
                     if head is not None and not self._ended:
                         durable = yield from self._load_batches(reader, base, durable)
                     end = reader.offset
@@ -336,11 +337,10 @@ class StoreRecovery:
             )
         self.cut_bytes = size - end
         if bad_record is not None:
-            tail = self._require_torn(name, end, bad_record)
-            self.cut_bytes = content_end(tail)
-            if is_batch_end(tail[bad_record.offset - end :]):
+            self.cut_bytes = self._require_torn(name, end, bad_record) - end
+            if is_batch_end(self._disk.read(name, bad_record.offset, BATCH_END_BYTES)):
                 # Only the last batch's end marker is damaged. It carries no data, so the batch is complete.
-                yield from self._apply_batch(batch)
+                yield from self._apply_batch(batch.take(bad_record.offset))
                 end, self.cut_bytes = bad_record.offset, 0
                 self._cut = (name, end, durable)
                 self.segments[-1] = (number, end + BATCH_END_BYTES)
@@ -362,23 +362,23 @@ class StoreRecovery:
         self.stamp = max(self.stamp, head.hlc << 64)
         return head
 
-    def _require_torn(self, name: str, begin: int, bad_record: BadRecord) -> bytes:
-        """Return the file's content from ``begin`` on if the bad record was never durable. Otherwise raise LogDamagedError.
+    def _require_torn(self, name: str, begin: int, bad_record: BadRecord) -> int:
+        """Return where the file's content ends if the bad record was never durable. Otherwise raise LogDamagedError.
 
-        The result is empty if only zeros follow.
+        ``begin`` is the offset of the record's batch, which may be too large to read at once.
         """
-        if not bad_record.checksum_ok and self._is_blank_from(name, begin):
-            return b""
-        tail = self._disk.read(name, begin, self._disk.size(name))
-        if bad_record.checksum_ok or not is_unsynced(tail, begin, bad_record.offset - begin, KINDS):
+        start, end = max(begin, bad_record.offset // SECTOR_BYTES * SECTOR_BYTES), self._content_end(name, begin)
+        tail = self._disk.read(name, start, max(0, end - start) + 2 * SECTOR_BYTES)
+        if bad_record.checksum_ok or not is_unsynced(tail, start, bad_record.offset - start, KINDS):
             raise self._damaged(name, bad_record.offset, bad_record.reason)
-        return tail
+        return end
 
-    def _is_blank_from(self, name: str, begin: int) -> bool:
-        """Return whether a file ends in zeros from an offset on. Reading a preallocated segment in one piece takes far longer."""
-        zeros = bytes(PERSIST_READ_BYTES)
-        offsets = range(begin, self._disk.size(name), len(zeros))
-        return all(zeros.startswith(self._disk.read(name, offset, len(zeros))) for offset in offsets)
+    def _content_end(self, name: str, begin: int) -> int:
+        """Return the offset of a file's trailing zeros, but at least ``begin``. They can be many megabytes."""
+        for offset in reversed(range(begin, self._disk.size(name), PERSIST_READ_BYTES)):
+            if size := content_end(self._disk.read(name, offset, PERSIST_READ_BYTES)):
+                return offset + size
+        return begin
 
     def _is_complete(self) -> bool:
         last = self._last
@@ -426,7 +426,7 @@ class StoreRecovery:
                     yield
         return durable
 
-    def _apply_batch(self, batch: list[tuple[int, list[Extended]]]) -> Iterator[None]:
+    def _apply_batch(self, batch: Iterable[tuple[int, list[Extended]]]) -> Iterator[None]:
         first = 0
         for offset, run in batch:
             yield from self._apply(offset, run, first)

@@ -70,6 +70,7 @@ class StoreSegments(SegmentedLog):
         self._manifest = manifest
         # The durable offset of the last segment, which each batch end marker records.
         self._durable = 0
+        self._batch_begin = 0  # the offset of a batch of which `append_part` has written the start; 0 for none
         self.size = sum(self._segments.values())  # total size of all segments in bytes
         # The end of the last whole batch. Unlike `number` and `end`, another thread may read it during a call.
         self.position = NO_FILES
@@ -113,7 +114,7 @@ class StoreSegments(SegmentedLog):
 
     def has_room(self, size: int) -> bool:
         """Return whether a batch of ``size`` bytes goes into the last segment."""
-        return super().has_room(size + BATCH_END_BYTES)
+        return bool(self._batch_begin) or super().has_room(size + BATCH_END_BYTES)
 
     def append(self, batch: bytes | Buffers) -> int | None:
         """Append a small batch to the page cache.
@@ -138,6 +139,23 @@ class StoreSegments(SegmentedLog):
         self.append_unsynced(batch)
         self.sync()
 
+    def append_part(self, frames: Buffers) -> bool:
+        """Append the start of a batch, which the next batch that is appended must complete. Return False if the disk is full."""
+        begin = self.end
+        with self._translate_errors():
+            if self._add(*frames.buffers) is not None:
+                self._sync_withdrawal()
+                return False
+        self._batch_begin = self._batch_begin or begin
+        self.size += self.end - begin
+        self.written += self.end - begin
+        return True
+
+    def _sync_withdrawal(self) -> None:
+        """Sync, so that truncated data cannot reappear after the next append. Only whole batches count as durable."""
+        self._opened.sync()
+        self._durable = self._batch_begin or self.end
+
     def append_unsynced(self, batch: bytes | Buffers) -> None:
         """Append a batch without syncing. Raises DiskFullError, with nothing written, if it does not fit."""
         mark, begin = LogBatch(self._durable).encode_frame(), self.end
@@ -145,12 +163,11 @@ class StoreSegments(SegmentedLog):
         try:
             full = self._add(*batch.buffers, mark) if isinstance(batch, Buffers) else self._add(batch + mark)
             if full is not None:
-                # Sync, so that the truncated data cannot reappear after the next append.
-                self._opened.sync()
-                self._durable = self.end
+                self._sync_withdrawal()
                 self._refuse(full, f"{self.name} cannot grow")
         except OSError as error:
             raise self._failed(error) from error
+        self._batch_begin = 0
         self.size += self.end - begin
         self.written += self.end - begin
         self.position = self._boot, self._next - 1, self.end
@@ -182,7 +199,7 @@ class StoreSegments(SegmentedLog):
             with self._translate_errors():
                 # Sync the data before writing the marker. Trim only once the manifest has the shorter size.
                 file.sync()
-                if self._update_manifest(self.end):
+                if self._update_manifest(self._batch_begin or self.end):
                     file.truncate(self.end)
                 file.sync()
                 if whole:
