@@ -89,7 +89,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is close to the memory limit of its cgroup"
-          description: "Lower memory.maxmemory or raise the limit, before the kernel kills it."
+          description: "It evicts keys or closes clients to stay below. See INFO memory; lower memory.maxmemory or raise the limit."
       - alert: HyperCachePersistenceFailing
         expr: hypercache_persistence_ok == 0 or hypercache_raft_disk_full == 1
         for: 1m

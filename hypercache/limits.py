@@ -36,6 +36,15 @@ LARGE_REPLY_BYTES: Final = 16 * KIB
 OUTPUT_BUFFER_MAX_BYTES: Final = 256 * MIB
 # A reply of up to this size is never refused, however low the output limit is set.
 REPLY_UNCHECKED_BYTES: Final = 1 * MIB
+# A request of up to this size is never refused for lack of memory.
+REQUEST_UNCHECKED_BYTES: Final = 1 * MIB
+# However little memory is free, a client's commands run until they have this many bytes of replies.
+REPLIES_SHARE_MIN_BYTES: Final = 32 * KIB
+# The value of a size limit that is off.
+UNLIMITED_BYTES: Final = 1 << 62
+# The size that a connection expects of the reply to a forwarded command at first, and by how much that falls per batch at most.
+REPLY_ESTIMATE_FIRST_BYTES: Final = 128 * KIB
+REPLY_ESTIMATE_DECAY_FACTOR: Final = 16
 OUTPUT_PIECE_BYTES: Final = 256 * KIB
 # An incremental command runs for this long at a time; other clients are served in between.
 STEP_SECONDS: Final = 0.001

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from hypercache.limits import KIB
+from hypercache.limits import KIB, MIB
 
 # Admin port
 
@@ -24,8 +24,9 @@ METRICS_STEP_BYTES: Final = 8 * KIB
 # hypercache doctor
 
 DOCTOR_DISK_FREE_SHARE: Final = 0.1
-# The rest is for connections, buffers, fragmentation and Python itself.
-DOCTOR_MAXMEMORY_SHARE: Final = 0.75
+# The sizing rule: ``maxmemory`` is at most this share of the memory limit, less the size of the empty process.
+SIZING_KEYS_PERCENT: Final = 75
+SIZING_PROCESS_BYTES: Final = 128 * MIB
 DOCTOR_EXPIRY_SECONDS: Final = 60 * 86_400.0
 DOCTOR_PAUSE_MS: Final = 100
 # Forwarding is reported from this share of the requests in the last minute, and only if it is frequent enough to matter.

@@ -8,11 +8,11 @@ from hypercache.admin._forwarding import forwarding_findings
 from hypercache.admin._limits import (
     DOCTOR_DISK_FREE_SHARE,
     DOCTOR_EXPIRY_SECONDS,
-    DOCTOR_MAXMEMORY_SHARE,
     DOCTOR_PAUSE_MS,
     HEALTH_EXPIRY_SECONDS,
 )
 from hypercache.admin._losses import store_list
+from hypercache.admin._memory import limit_of, maxmemory_for, sizing_advice
 from hypercache.admin.health import NOTICE, WARNING, blocked_reasons, member_name, reasons_of_members, serving_of
 from hypercache.admin.remotes import grouped, is_copied, remotes_of, store_names
 from hypercache.cluster_state.sharding import is_numbered
@@ -162,17 +162,12 @@ def _differing_settings(nodes: list[dict[str, Any]]) -> Iterator[Reason]:
 
 def _resources(name: str, report: dict[str, Any], *, holds_keys: bool) -> Iterator[Reason]:
     memory, limits, disk = report["memory"], report["limits"], report["disk"]
-    available = memory["cgroup_limit"] or memory["system"]
-    source = "its cgroup's limit" if memory["cgroup_limit"] else "its machine's memory"
-    advice = f"set memory.maxmemory to at most {int(available * DOCTOR_MAXMEMORY_SHARE) // MIB}mb"
+    limit = limit_of(memory)
+    available, source = (limit, "its memory limit") if limit else (memory["system"], "its machine's memory")
     if holds_keys and not memory["maxmemory"]:
-        yield (
-            WARNING if memory["cgroup_limit"] else NOTICE,
-            f"{name} has no maxmemory, and is killed if it exceeds {source}",
-            advice,
-        )
-    elif holds_keys and memory["maxmemory"] > available * DOCTOR_MAXMEMORY_SHARE:
-        yield WARNING, f"maxmemory of {name} is {memory['maxmemory'] / available:.0%} of {source}", advice
+        yield WARNING if limit else NOTICE, f"{name} has no maxmemory, so its keys can fill {source}", sizing_advice(available)
+    elif holds_keys and memory["maxmemory"] > maxmemory_for(available):
+        yield WARNING, f"maxmemory of {name} is {memory['maxmemory'] / available:.0%} of {source}", sizing_advice(available)
     if limits["open_files"] // 2 < limits["max_clients"] < min(limits["open_files"], CLIENTS_MAX_COUNT):
         yield (
             WARNING,

@@ -5,8 +5,9 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.admin._limits import HEALTH_CLOCK_OFFSET_SECONDS, HEALTH_EXPIRY_SECONDS, HEALTH_MEMORY_SHARE, HEALTH_REASON_SECONDS
+from hypercache.admin._limits import HEALTH_CLOCK_OFFSET_SECONDS, HEALTH_EXPIRY_SECONDS, HEALTH_REASON_SECONDS
 from hypercache.admin._losses import loss_messages, store_list
+from hypercache.admin._memory import memory_warnings
 from hypercache.admin.external_replicas import external_replicas_of
 from hypercache.admin.remotes import cause_and_remedy, format_duration, grouped, is_copied, remotes_of, store_names
 from hypercache.cluster_state.sharding import is_numbered
@@ -182,19 +183,7 @@ def _member_reasons(member: dict[str, Any]) -> Iterator[Reason]:
             yield WARNING, f"the disk of {name} is full", "free or add space in node.data_dir"
         if error := report.get("persistence", {}).get("error"):
             yield WARNING, f"{name} cannot persist its data: {error}", "check its disk"
-    memory = report["memory"]
-    if memory["policy"] in ("none", "noeviction") and 0 < HEALTH_MEMORY_SHARE * memory["maxmemory"] <= memory["used"]:
-        yield (
-            WARNING,
-            f"{name} uses {memory['used'] / memory['maxmemory']:.0%} of maxmemory and has no eviction policy",
-            "raise memory.maxmemory or set memory.policy",
-        )
-    if 0 < HEALTH_MEMORY_SHARE * memory["cgroup_limit"] <= memory["rss"]:
-        yield (
-            WARNING,
-            f"{name} uses {memory['rss'] / memory['cgroup_limit']:.0%} of its cgroup's memory limit",
-            "lower memory.maxmemory, or raise the limit",
-        )
+    yield from ((WARNING, *each) for each in memory_warnings(name, report["memory"]))
     # The measurement is uncertain by half of the round trip.
     if abs(member["clock_offset_ms"]) - member["round_trip_ms"] / 2 >= HEALTH_CLOCK_OFFSET_SECONDS * 1000:
         offset = member["clock_offset_ms"] / 1000

@@ -123,6 +123,7 @@ CLIENTS: Final = Section(
             _COUNTER,
             "Clients rejected because of resp.max_clients or the open file limit.",
         ),
+        MetricSpec("evicted", "hypercache_clients_evicted", _COUNTER, "Clients closed for maxmemory-clients or memory.limit."),
         MetricSpec("cut", "hypercache_clients_cut", _COUNTER, "Clients disconnected because they did not read their replies."),
         MetricSpec("throttled", "hypercache_clients_throttled", _GAUGE, "Clients and forwarded batches that wait for an index."),
         MetricSpec("throttled_writes", "hypercache_throttled_writes", _COUNTER, "Waits of writes for an index that lags."),
@@ -429,7 +430,11 @@ LAG: Final = Section(
 MEMORY: Final = Section(
     (
         MetricSpec("used", "hypercache_memory_used_bytes", _GAUGE, "Memory of all stores, which maxmemory limits."),
-        MetricSpec("maxmemory", "hypercache_memory_max_bytes", _GAUGE, "The current maxmemory; 0 for no limit."),
+        MetricSpec("key_limit", "hypercache_memory_max_bytes", _GAUGE, "maxmemory, or what memory.limit leaves; 0 for no limit."),
+        MetricSpec("limit", "hypercache_memory_limit_bytes", _GAUGE, "The budget of the process, memory.limit; 0 for none."),
+        MetricSpec("clients", "hypercache_memory_clients_bytes", _GAUGE, "Buffers, transactions and subscriptions of clients."),
+        MetricSpec("snapshots", "hypercache_memory_snapshots_bytes", _GAUGE, "Old versions of keys that backups and saves need."),
+        MetricSpec("replication", "hypercache_memory_replication_bytes", _GAUGE, "Queues for members and external replicas."),
         MetricSpec("cgroup_limit", "hypercache_memory_cgroup_limit_bytes", _GAUGE, "The memory limit of the cgroup; 0 for none."),
     )
 )

@@ -164,6 +164,8 @@ class MemorySettings(_Section, frozen=True):
     policy: str = "none"
     samples: Annotated[int, Spec(min=1, max=(1 << 31) - 1)] = limits.EVICTION_SAMPLES_COUNT
     expiry_budget: Annotated[float, Spec(unit="seconds", min=0.0001)] = _limits.EXPIRY_TICK_BUDGET_SECONDS
+    limit: Annotated[int, Spec(unit="bytes", min=-1)] = -1
+    maxmemory_clients: str = "0"
 
 
 class EncodingSettings(_Section, frozen=True):

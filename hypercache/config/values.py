@@ -64,7 +64,7 @@ def refuse(name: str, value: Any, reason: str, *, is_secret: bool = False) -> No
 
 def _string(name: str, spec: Spec, value: Any) -> str:
     is_number = isinstance(value, int | float) and not isinstance(value, bool)
-    if is_number and (spec.choices or name.endswith(".listen")):
+    if is_number and (spec.choices or name.endswith((".listen", ".maxmemory_clients"))):
         value = str(value)
     if not isinstance(value, str):
         raise _InvalidError("must be a quoted string")

@@ -252,10 +252,14 @@ class Snapshot:
     def table(self) -> Table: ...
     @property
     def count(self) -> int: ...
+    @property
+    def saved_bytes(self) -> int: ...
     def take(self, limit: int = 256) -> list[_Row]: ...
     def records(self) -> Iterator[tuple[bytes, Any, int]]: ...
 
 class EagerSnapshot(list[_Row]):
+    @property
+    def saved_bytes(self) -> int: ...
     @property
     def count(self) -> int: ...  # type: ignore[override]
     def take(self, limit: int = 256) -> list[_Row]: ...
@@ -436,6 +440,8 @@ class SharedState(Generic[_StoreT, _SessionT, _CommandT]):
     slow_ns: int
     request_bytes: int
     reply_bytes: int
+    replies_share: int
+    reply_max: int
     received: int
     sent: int
     def __init__(
@@ -466,6 +472,7 @@ class SharedState(Generic[_StoreT, _SessionT, _CommandT]):
 
 class Engine:
     returns_chunks: bool
+    shares_memory: bool
     def __init__(
         self,
         core: SharedState[_StoreT, _SessionT, _CommandT],
@@ -480,6 +487,8 @@ class Engine:
     def waiting(self) -> bool: ...
     @property
     def blocked(self) -> bool: ...
+    @property
+    def has_yielded(self) -> bool: ...
     @property
     def behind(self) -> bool: ...
     @property
@@ -506,6 +515,8 @@ class ScriptBatch:
     def run(self) -> bytes | None: ...
 
 class Transaction(Generic[_CommandT]):
+    @property
+    def used_bytes(self) -> int: ...
     @property
     def queued(self) -> list[tuple[_CommandT, list[bytes]]]: ...
 
@@ -604,6 +615,7 @@ class CycleClock:
     def stop(self) -> None: ...
 
 class EventLoop:
+    yield_ns: int
     is_busy: bool
     cycles: CycleClock | None
     @property

@@ -10,6 +10,17 @@ FRAME_TIMEOUT_SECONDS_PER_MIB: Final = 1.0
 
 # Client port (the same values as Redis, if Redis has the limit)
 
+# A large request or reply is in memory up to this many times on its way through a node.
+CLIENT_COPIES_COUNT: Final = 3
+# A client is paused when its unsent replies reach 1/N of the room that the process has left.
+CLIENT_PAUSE_SHARE: Final = 4
+# The memory of a watched key, a subscription or a tracked prefix, besides its name.
+CLIENT_ENTRY_BYTES: Final = 200
+# The memory of an idle connection with TLS, and the number of connections that a lack of memory never refuses.
+CONNECTION_BYTES: Final = 64 * KIB
+CLIENTS_KEPT_COUNT: Final = 128
+# A lower ``maxmemory-clients`` counts as this, as in Redis.
+CLIENTS_MEMORY_MIN_BYTES: Final = 128 * KIB
 # A client that reads as fast as the node writes gets this much at a time; other clients are served in between.
 OUTPUT_TURN_BYTES: Final = 2 * MIB
 OUTPUT_TURN_PAUSE_SECONDS: Final = 0.0005

@@ -223,8 +223,8 @@ class ProxyReads:
         if near is not None:
             flight.near = True
             flight.source = near.source_of(node)
-            return CommandTask(near_get, near_request(flight.key), flight, _FIRST)
-        return CommandTask(task.entry, task.request, flight, _FIRST)
+            return CommandTask(near_get, near_request(flight.key), flight, _FIRST, is_shared=True)
+        return CommandTask(task.entry, task.request, flight, _FIRST, is_shared=True)
 
     def _join(self, flight: InFlightRead, task: CommandTask) -> None:
         if self.joins(1):

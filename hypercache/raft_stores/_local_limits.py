@@ -6,9 +6,11 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from hypercache.cluster_state.remotes import covers
+from hypercache.cluster_state.sharding import is_numbered
 from hypercache.cluster_state.state import ControlState, Level, Role
 from hypercache.errors import ConfigurationError
 from hypercache.store import policy_named
+from hypercache.store.eviction import NO_EVICTION
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -41,6 +43,14 @@ class LocalLimits:
         if self._recovered is not None:
             self._apply(ControlState())
 
+    def recovered_policy(self, store: Store) -> EvictionPolicy:
+        """Return the eviction policy of a store that is being loaded. In doubt, it is ``none``."""
+        state = self._recovered or ControlState()
+        if _is_copy(state, store.name) or not (is_numbered(store.name) or store.name in state.stores):
+            return NO_EVICTION
+        name = state.limits_of(store.name).eviction
+        return self._policies.get(name, NO_EVICTION) if name else self._keyspace.policy
+
     def changed(self, before: ControlState, after: ControlState) -> None:
         """Apply a new cluster state, whose stores must be defined already (`ClusterMachine.on_control`)."""
         if self._recovered is not None and self._is_replayed(after):
@@ -66,5 +76,9 @@ class LocalLimits:
         with suppress(ConfigurationError):
             policy = policy_named(limits.eviction, self._policies) if limits.eviction else None
         # Only the source enforces MAXMEMORY. A copy needs a little more, or has fewer nodes.
-        is_copy = any(each.role is Role.STANDBY and covers(state, each, store.name) for each in state.remotes.values())
-        self._keyspace.set_limits(store, maxmemory=0 if is_copy else limits.maxmemory, policy=policy, ttl_ms=limits.ttl_ms)
+        maxmemory = 0 if _is_copy(state, store.name) else limits.maxmemory
+        self._keyspace.set_limits(store, maxmemory=maxmemory, policy=policy, ttl_ms=limits.ttl_ms)
+
+
+def _is_copy(state: ControlState, name: str) -> bool:
+    return any(each.role is Role.STANDBY and covers(state, each, name) for each in state.remotes.values())

@@ -19,6 +19,7 @@ from hypercache.resp.execution.tag_invalidation import expire_tagged
 from hypercache.resp.placement import key_positions
 from hypercache.resp.pubsub.keyspace_events import notify
 from hypercache.resp.replies import OK, error
+from hypercache.resp.state._reply_limits import ReplyLimits
 from hypercache.resp.stats.slowlog_monitor import CommandMonitor
 from hypercache.values.encoding_limits import Packing
 from hypercache.values.rdb_modules import NO_CONVERTERS
@@ -52,7 +53,8 @@ class _Server:
     unsupported: Mapping[str, str] = {}  # only features that change a result: the proposer of an entry has checked the others
 
     def __init__(self, table: CommandTable, value_max_bytes: int, report_failure: Callable[[str, Exception], None]) -> None:
-        self.cluster = self.config = self.local = self.process = self.stats = self
+        self.reply_limits = ReplyLimits(lambda: None)  # none: the free memory of a node must not decide what an entry does
+        self.admission = self.cluster = self.config = self.local = self.process = self.stats = self
         self.table = table
         self.value_max_bytes = value_max_bytes
         self.report_failure = report_failure

@@ -201,6 +201,7 @@ class ServerContext:
             self.core.checks_scripts = admission.script_refusal is not None
             self.core.watches_writes = admission.write_watch.is_on
             self.core.position = self.cluster.position
+            self.core.replies_share, self.core.reply_max = admission.reply_limits.replies_share, admission.reply_limits.reply_max
             self.core.lacks_features = not self.unsupported.keys() <= _PYTHON_FEATURES
             self.core.slow_ns = self.monitor.slow_ns
             self.core.request_bytes, self.core.reply_bytes = self.monitor.request_bytes, self.monitor.reply_bytes

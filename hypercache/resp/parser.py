@@ -5,11 +5,11 @@ The compiled core parses ordinary requests itself and passes unusual ones to `Re
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Final
 
 from hypercache.errors import HyperCacheError
-from hypercache.limits import ARGUMENT_MIN_BYTES, QUERY_BUFFER_MAX_BYTES, VALUE_MAX_BYTES
+from hypercache.limits import ARGUMENT_MIN_BYTES, QUERY_BUFFER_MAX_BYTES, REQUEST_UNCHECKED_BYTES, VALUE_MAX_BYTES
 from hypercache.resp._limits import (
     ARGUMENTS_MAX_COUNT,
     INLINE_MAX_BYTES,
@@ -17,6 +17,7 @@ from hypercache.resp._limits import (
     UNAUTHENTICATED_BULK_MAX_BYTES,
 )
 
+_DOES_NOT_FIT: Final = "the request does not fit into the free memory (memory.limit)"
 _BIG_BULK_BYTES: Final = 32 * 1024
 _LENGTH_MAX_BYTES: Final = len(str(-(1 << 63)))
 _SPACES: Final = b" \t\n\v\f\r\0"
@@ -39,6 +40,7 @@ class RequestParser:
         "_bulk_length",
         "_missing",
         "_position",
+        "admits",
         "authenticated",
         "buffer_max_bytes",
         "error",
@@ -51,6 +53,8 @@ class RequestParser:
         self.authenticated = authenticated  # if False, requests are limited to a few short arguments
         self.value_max_bytes = value_max_bytes  # maximum argument size (``proto-max-bulk-len``)
         self.buffer_max_bytes = buffer_max_bytes  # maximum size of an incomplete request (``client-query-buffer-limit``)
+        # Returns whether there is memory for a large request, given its size so far and the received part of that.
+        self.admits: Callable[[int, int], bool] | None = None
         # Set by `take`: the protocol error that follows the returned requests, or None.
         self.error: str | None = None
         self._buffer = b""
@@ -103,6 +107,14 @@ class RequestParser:
         """Return the error text for a request that exceeds the query buffer limit."""
         return f"Protocol error: request exceeds the query buffer limit of {self.buffer_max_bytes} bytes"
 
+    def refusal(self, size: int, received: int) -> str | None:
+        """Return the error for an incomplete request that is too large, or None. ``size`` includes its announced argument."""
+        if received > self.buffer_max_bytes:
+            return self.overflow()
+        if size > REQUEST_UNCHECKED_BYTES and self.admits is not None and not self.admits(size, received):
+            return _DOES_NOT_FIT
+        return None
+
     def feed(self, data: bytes) -> None:
         """Buffer received data. `requests` then yields the complete requests."""
         if self._bulk is not None:
@@ -135,8 +147,10 @@ class RequestParser:
         if self._position:
             self._buffer = self._buffer[self._position :]
             self._position = 0
-        if self.buffered_bytes > self.buffer_max_bytes:
-            raise RequestError(self.overflow())
+        if received := self.buffered_bytes:
+            missing = 0 if self._bulk is None else self._bulk_length - len(self._bulk)
+            if (refusal := self.refusal(received + missing, received)) is not None:
+                raise RequestError(refusal)
 
     def _request(self) -> list[bytes] | None:
         if not self._missing:

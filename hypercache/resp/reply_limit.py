@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 from hypercache.errors import CommandError
 from hypercache.limits import OUTPUT_BUFFER_MAX_BYTES, REPLY_UNCHECKED_BYTES
 from hypercache.resp.replies import error
+from hypercache.resp.state._reply_limits import REPLY_DOES_NOT_FIT
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Hashable, Iterable, Sequence
@@ -35,14 +36,14 @@ class Repeats:
     """
 
     def __init__(self, session: Session, *, writes: bool = False) -> None:
-        self._remaining = OUTPUT_BUFFER_MAX_BYTES if writes else _limit(session)
+        self._remaining, self._error = (OUTPUT_BUFFER_MAX_BYTES, _TOO_LARGE) if writes else _limit(session)
         self._seen: set[Hashable] = set()
 
     def add(self, size: int, times: int = 1) -> None:
         """Count repetitions of an element of ``size`` bytes. Raises CommandError above the limit."""
         self._remaining -= times * (size + _FRAMING_BYTES)
         if self._remaining < 0:
-            raise CommandError(_TOO_LARGE)
+            raise CommandError(self._error)
 
     def note(self, name: Hashable, size: int) -> None:
         """Count an element if its name was noted before. Raises CommandError above the limit."""
@@ -83,10 +84,12 @@ def random_reply(session: Session, items: Sequence[_Item], count: int, encode: C
 def read_refusal(session: Session, entry: Command, size: int) -> bytes | None:
     """Return the error that replaces the next command of a transaction whose replies have ``size`` bytes so far, or None.
 
-    Only reads are refused, and only when the replies exceed the limit by the size of the whole store.
+    Only reads are refused, and only when the replies exceed the limit by the size of the whole store, or the free memory.
     """
     is_read = "readonly" in entry.flags and not entry.runs_script
-    return error(_TOO_LARGE) if is_read and size > _limit(session) + session.store.used_bytes() else None
+    if is_read and size > session.server.admission.reply_limits.reply_max:
+        return error(REPLY_DOES_NOT_FIT)
+    return error(_TOO_LARGE) if is_read and size > _output_max(session) + session.store.used_bytes() else None
 
 
 def transaction_replies(
@@ -103,9 +106,16 @@ def transaction_replies(
 
 def check_reply_size(session: Session, size: int) -> None:
     """Raise CommandError if a reply that has ``size`` bytes so far exceeds the current ``resp.output_max``."""
-    if size > REPLY_UNCHECKED_BYTES and size > _limit(session):
-        raise CommandError(_TOO_LARGE)
+    if size > REPLY_UNCHECKED_BYTES:
+        limit, line = _limit(session)
+        if size > limit:
+            raise CommandError(line)
 
 
-def _limit(session: Session) -> int:
+def _limit(session: Session) -> tuple[int, str]:
+    """Return the lower of the output limit and what the free memory allows, with its error."""
+    return min((_output_max(session), _TOO_LARGE), (session.server.admission.reply_limits.reply_max, REPLY_DOES_NOT_FIT))
+
+
+def _output_max(session: Session) -> int:
     return max(session.server.config.output_max(), REPLY_UNCHECKED_BYTES)

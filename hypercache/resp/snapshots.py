@@ -37,6 +37,11 @@ class Pages:
         self._number = -1
         self._reply = b""
 
+    @property
+    def held_bytes(self) -> int:
+        """The memory that only this snapshot needs."""
+        return self._snapshot.held_bytes
+
     def covers(self, owned: Sequence[int] | None) -> bool:
         """Return whether the snapshot is unread and has exactly these slots."""
         return self._number < 0 and self._owned == bytes(owned or _ALL_SLOTS)
@@ -56,6 +61,7 @@ class Lease(msgspec.Struct):
 
     timer: Any
     stores: dict[str, Pages] = {}
+    failure: str = ""  # the error for further requests, if the node has ended the backup
 
 
 class Cursor(msgspec.Struct):
@@ -91,12 +97,18 @@ class Snapshots:
         return False
 
     def lease(self, token: bytes) -> Lease:
-        """Return a backup's lease, which is created if necessary. Raises CommandError if there are too many."""
+        """Return a backup's lease, which is created if necessary. Raises CommandError if it has failed or there are too many."""
         if token not in self.leases:
             if len(self.leases) >= BACKUPS_MAX_COUNT:
                 raise CommandError(f"ERR {BACKUPS_MAX_COUNT} backups are already running")
             self.leases[token] = Lease(self.clock.callLater(BACKUP_LEASE_SECONDS, self.leases.pop, token))
+        if self.leases[token].failure:
+            raise CommandError(self.leases[token].failure)
         return self.leases[token]
+
+    def fail(self, token: bytes, failure: str) -> None:
+        """Release the snapshots of a lease, and keep the error for its further requests."""
+        self.leases[token].stores, self.leases[token].failure = {}, failure
 
     def renew(self, token: bytes) -> None:
         """Extend a lease, if it exists."""

@@ -49,12 +49,13 @@ from hypercache.store_plugins.throttle import WriteThrottle
 from hypercache.wire import Capability
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterable, Iterator
 
     from twisted.application.service import Service
     from twisted.internet.defer import Deferred
 
     from hypercache.cluster.control._disk_monitor import DiskMonitor
+    from hypercache.replication.outbound.feed import OutboundFeed
 
 
 @dataclass
@@ -99,6 +100,7 @@ class NodeParts:
     drain: Drain
     services: OrderedServices
     remote_port: RemotePort | None = None  # None if it is off
+    feeds: Iterable[OutboundFeed] = ()
 
 
 def assemble_node(env: NodeEnvironment) -> NodeParts:
@@ -128,7 +130,7 @@ def assemble_node(env: NodeEnvironment) -> NodeParts:
     has_log_requests = cluster.consensus.gateway.is_busy
     drain = Drain(env, data.sharding, control, server.clients, data.persistence, has_log_requests, gateway.feeds, server.tier)
     services = OrderedServices("node", *_services(env, data, cluster, server, gateway, remote, maintenance, disks), drain)
-    return NodeParts(data, cluster, server, maintenance, drain, services, remote.port)
+    return NodeParts(data, cluster, server, maintenance, drain, services, remote.port, gateway.feeds)
 
 
 def _services(

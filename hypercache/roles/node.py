@@ -7,11 +7,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.admin.dashboard.events import EventLog
 from hypercache.roles._limits import READY_STALLED_SECONDS
+from hypercache.roles._memory.node import NodeMemory
 from hypercache.roles.assembly import assemble_node
 from hypercache.roles.local_connection import LocalConnection
 from hypercache.roles.node_context import NodeContext
-from hypercache.roles.process._gc_pacer import GcPacer
-from hypercache.roles.process.memory_reclaimer import MemoryReclaimer
 from hypercache.roles.role import Role
 from hypercache.roles.wiring.admin import AdminWiring
 from hypercache.roles.wiring.dashboard import slot_placement
@@ -43,12 +42,14 @@ class NodeService(Role):
         self._control = control = parts.cluster.consensus.control
         self._events = EventLog(self.identity.node_id, self.identity.boot, context.wall)
         sharding = parts.data.sharding
+        self._memory = NodeMemory(context, parts)
         self.admin_port = AdminWiring(
             context,
             self.cluster_port,
             stats=parts.server.stats.all,
             status=self._status,
             not_ready_reason=lambda: sharding.not_ready_reason(has_leader=bool(control.leader)),
+            memory=self._memory.service.stats,
             clients=self.clients,
             placement=partial(slot_placement, sharding.ring, lambda: control.state, lambda: control.leader),
             events=self._events,
@@ -64,21 +65,7 @@ class NodeService(Role):
             connect=lambda: LocalConnection(self.clients, reactor).connection,
             seconds=reactor.seconds,
         )
-        self._reclaimer = MemoryReclaimer(
-            parts.data.keyspace,
-            reactor,
-            timer=context.timer,
-            excess_bytes=parts.server.process.excess_bytes,
-            is_suspended=lambda: bool(self.clients.server.scheduler.suspended),
-            clients_count=lambda: len(self.clients),
-        )
-        parts.maintenance.tick.subscribe(self._sample, import_watchdog.tick, self._reclaimer.tick)
-        if getattr(reactor, "alone", False):
-            # The garbage collector of an embedding program is its own.
-            pacer = GcPacer(
-                timer=context.timer, used_bytes=parts.data.keyspace.used_bytes, excess_bytes=parts.server.process.excess_bytes
-            )
-            parts.maintenance.tick.subscribe(pacer.tick)
+        parts.maintenance.tick.subscribe(self._sample, import_watchdog.tick)
         parts.services.starting.subscribe(self._starting)
         parts.drain.closing.subscribe(self._begin_stop)
 
@@ -88,7 +75,8 @@ class NodeService(Role):
             self.parts.remote_port.reread()
 
     def _services(self) -> Iterator[Service]:
-        yield self._reclaimer
+        yield self._memory.reclaimer
+        yield self._memory.service
         yield self.parts.services
 
     def _starting(self, service: str) -> None:

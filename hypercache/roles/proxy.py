@@ -6,6 +6,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from hypercache.errors import ConfigurationError
+from hypercache.roles._memory.consumers import of_links
+from hypercache.roles._memory.service import MemoryService, memory_limit
 from hypercache.roles.base import RoleContext
 from hypercache.roles.proxy_assembly import assemble_proxy
 from hypercache.roles.role import PORT_SECTIONS, Role
@@ -41,19 +43,23 @@ class ProxyService(Role):
         self.observer = observer = parts.observer
         self.cluster_port = cluster_port = parts.cluster_port
         self.clients = self.client_factory = parts.clients
+        sources = [partial(of_links, cluster_port.peers)]
+        self._memory = MemoryService(context, memory_limit(context), self.keyspace, self.clients, sources)
         self.admin_port = AdminWiring(
             context,
             cluster_port,
             stats=self._stats,
             status=partial(context.status, observer, cluster_port),
             not_ready_reason=self._not_ready_reason,
+            memory=self._memory.stats,
             clients=self.clients,
             placement=partial(slot_placement, self.data_path.ring, lambda: observer.state, int),
         )
         self.admin = self.admin_port.resource
-        parts.tick.subscribe(self.clients.sample_rates, self.admin_port.history.sample)
+        parts.tick.subscribe(self.clients.sample_rates, self.admin_port.history.sample, self._memory.poll)
 
     def _services(self) -> Iterator[Service]:
+        yield self._memory
         yield self.parts.services
 
     def _make_clients(self) -> ClientFactory:

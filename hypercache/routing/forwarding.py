@@ -73,6 +73,7 @@ _BACKOFF: Final = Backoff(FORWARD_RETRY_FIRST_SECONDS, FORWARD_RETRY_MAX_SECONDS
 _NOT_RUN: Final = RETRYABLE_CODES | {ErrorCode.NOT_AUTHORIZED}
 """Errors that guarantee that no command ran. NOT_AUTHORIZED means that this node is not, or no longer, a member."""
 
+_DISCONNECTED: Final = "ERR the client has disconnected"
 MAY_HAVE_SURVIVED: Final = "the next primary cannot rule out its effects"
 
 BUSY: Final = "BUSY too many commands are waiting for other nodes; try again later"
@@ -105,6 +106,7 @@ class CommandTask(msgspec.Struct, eq=False):
         attempts: the number of delayed retries.
         waits: how often a node returned it as the first command that was waiting for memory.
         is_part: whether it is a part of a split command.
+        is_shared: whether other clients may wait for its reply too.
         lost: the request in which this write was sent to a primary that has not responded; None if it has certainly not run.
     """
 
@@ -116,6 +118,7 @@ class CommandTask(msgspec.Struct, eq=False):
     waits: int = 0
     is_part: bool = False
     lost: LostRequest | None = None
+    is_shared: bool = False
 
     def reply(self, reply: bytes | Pieces) -> None:
         """Deliver the reply to the sink."""
@@ -197,7 +200,7 @@ class Forwarding:
             flags: `hypercache.wire.codes.CommandFlag` bits.
         """
         if tasks[0].entry.is_async and session.closing:
-            refuse(tasks, "ERR the client has disconnected")
+            refuse(tasks, _DISCONNECTED)
         elif any(task.entry.may_publish for task in tasks) and session.server.channels.is_unconfirmed:
             session.server.channels.remote.after_delivery(
                 self._link_to(node), partial(self._send, node, session, list(tasks), flags)
@@ -372,6 +375,11 @@ class Forwarding:
         remaining += tasks[len(replies) :]
         if waited and self._queues is not None:
             self._queues.renew(remaining)
+        if len(replies) < len(tasks):
+            session.server.clients.collect(session, len(data))
+            if session.closing and not any(task.is_shared or not _may_repeat(task) for task in remaining):
+                refuse(remaining, _DISCONNECTED)
+                return
         if moved:
             self.schedule_retry(session, remaining)
         elif remaining:

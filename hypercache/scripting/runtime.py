@@ -134,6 +134,16 @@ class Runtime:
         used: int = self._used() - self._baseline_bytes
         return used
 
+    @property
+    def allocated_bytes(self) -> int:
+        """Like `used_bytes`, but with the garbage. It may be read while a script is suspended."""
+        allocated: int = self._used() - self._baseline_bytes
+        return allocated
+
+    def collect(self) -> None:
+        """Free all garbage. No script may be running."""
+        self._collect()
+
     def has_room(self, size: int) -> bool:
         """Return True if a string of this size can be passed to Lua. A failed allocation there would abort the process."""
         if self._used() + size > self._memory:

@@ -31,6 +31,11 @@ class OpenSnapshots:
     def __len__(self) -> int:
         return len(self._alive()) + sum(map(len, self._frozen.values()))
 
+    @property
+    def saved_bytes(self) -> int:
+        """The memory of the old records that only the snapshots still need."""
+        return sum([each.saved_bytes for each, _ in self._alive()])
+
     def add(self, snapshot: object, *, reads_versions: bool) -> None:
         """Protect the table's values for a snapshot."""
         self._copies.clear()
@@ -85,7 +90,7 @@ class OpenSnapshots:
     def _frozen_of(self, identity: int) -> list[LargeValue]:
         return [each for reference in list(self._frozen.get(identity, ())) if (each := reference()) is not None]
 
-    def _alive(self) -> list[tuple[object, bool]]:
+    def _alive(self) -> list[tuple[Any, bool]]:
         return [(each, flag) for reference, flag in self._snapshots if (each := reference()) is not None]
 
 

@@ -5,6 +5,7 @@ The allocator belongs to the process, and each node moves the blocks of its own 
 
 from __future__ import annotations
 
+import ctypes
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from hypercache.core import COMPILED
@@ -15,12 +16,15 @@ if COMPILED:
     from hypercache.core import _compiled
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Generator, Iterator
 
     from hypercache.store.table import Table
 
 _STEP_COUNT: Final = 256
 """Blocks visited per step."""
+
+_MALLOC_TRIM: Final = getattr(ctypes.CDLL(None), "malloc_trim", None)
+"""Only glibc has it."""
 
 _COUNTERS: Final = ("hits", "misses", "key_hits", "key_misses")
 
@@ -72,12 +76,28 @@ class Defragmenter:
         before = slab_usage()
         was_fragmented, self._was_fragmented = self._was_fragmented, before.is_fragmented
         if self.is_enabled and was_fragmented and before.is_fragmented and before != self._stuck_at and seconds() >= self._retry_at:
-            self.cpu_percent = min(DEFRAG_CPU_MAX_PERCENT, 100 * before.reclaimable // max(1, before.allocated))
-            yield from self._run_pass(tables(), seconds)
-            _compiled.take_idle_bytes()
-            after = slab_usage()
-            if after.drained - before.drained < before.reclaimable // 4 and after.is_fragmented and self.is_enabled:
-                self._stuck_at, self._retry_at = after, seconds() + DEFRAG_RETRY_SECONDS
+            yield from self.defragment(tables(), seconds, lambda usage: usage.is_fragmented)
+
+    def reclaimable_bytes(self) -> int:
+        """Return how much memory a pass would free, unless the last one gained little."""
+        return slab_usage().reclaimable if self.is_enabled and self._stuck_at is None else 0
+
+    def may_hurry(self, min_bytes: int, now: float) -> bool:
+        """Return whether a pass could free ``min_bytes``."""
+        return self.is_enabled and now >= self._retry_at and slab_usage().reclaimable >= min_bytes
+
+    def defragment(
+        self, tables: list[Table], seconds: Callable[[], float], is_fragmented: Callable[[SlabUsage], bool]
+    ) -> Generator[None]:
+        """Run one pass, and yield after each step. If it gains little and the result ``is_fragmented``, the next one waits."""
+        before = slab_usage()
+        self.cpu_percent = max(1, min(DEFRAG_CPU_MAX_PERCENT, 100 * before.reclaimable // max(1, before.allocated)))
+        yield from self._run_pass(tables, seconds)
+        _compiled.take_idle_bytes()
+        after = slab_usage()
+        self._stuck_at = None
+        if after.drained - before.drained < before.reclaimable // 4 and is_fragmented(after) and self.is_enabled:
+            self._stuck_at, self._retry_at = after, seconds() + DEFRAG_RETRY_SECONDS
 
     def _run_pass(self, tables: list[Table], seconds: Callable[[], float]) -> Iterator[None]:
         began = seconds()
@@ -99,12 +119,18 @@ class Defragmenter:
             self._total_seconds += seconds() - began
             self._current_seconds = self.cpu_percent = 0
 
-    def purge(self) -> None:
+    def purge_slabs(self) -> None:
         """Return all free slabs to the system at once."""
         if COMPILED:
             _compiled.take_idle_bytes()
             while _compiled.purge_units():
                 pass
+
+    def purge(self) -> None:
+        """Return all free slabs to the system at once, and the free memory of the C heap if its allocator supports that."""
+        self.purge_slabs()
+        if _MALLOC_TRIM is not None:
+            _MALLOC_TRIM(ctypes.c_size_t(0))
 
     def memory_fields(self) -> dict[str, str | int | float]:
         """Return the fields for INFO's memory section."""

@@ -89,6 +89,7 @@ class Keyspace:
         self.spares_own_keys = False  # whether other primaries evict for the node's limit, because their keys are much older
         self.has_older_members = False  # whether some primary evicts for this node only after a refusal, as before 0.7.0
         self._caps: Mapping[str, int] = {}
+        self._budget_bytes = 0  # what the memory limit of the process leaves for the stores; 0 for no limit
         self.maxmemory = maxmemory  # limit for all stores together, in bytes; 0 for none
         self.expires_actively = True  # whether keys expire in the background
         self.now_ms = 0  # the time of the current batch
@@ -275,6 +276,13 @@ class Keyspace:
             if tombstones.count <= _LOADED_TOMBSTONES_MIN_COUNT or not tombstones.drop_some():
                 return
             tombstones.lost = lost
+
+    def loaded_excess(self, budget_slack: int) -> int:
+        """Return by how much the loaded stores exceed what a replica may hold, or the budget and ``budget_slack`` bytes."""
+        limits = [self._budget_bytes + budget_slack] if self._budget_bytes else []
+        if limit := self.configured_maxmemory:
+            limits.append(limit + 2 * (limit // _SLACK_SHARE) + _ORIGIN_BYTES * sum([store.count for store in self.kept()]))
+        return self.used_bytes() - min(limits) if limits else 0
 
     def end_loading(self) -> None:
         """Finish loading and resume the stores' time, so that overdue keys expire."""
@@ -487,14 +495,21 @@ class Keyspace:
 
     @property
     def maxmemory(self) -> int:
-        """Memory limit for all stores together, in bytes; 0 for none."""
+        """Memory limit for all stores together, in bytes; 0 for none. `limit_by_budget` can lower what was set."""
         return self._maxmemory
 
     @maxmemory.setter
     def maxmemory(self, maxmemory: int) -> None:
-        self._maxmemory = maxmemory
+        self.configured_maxmemory = maxmemory
+        self._maxmemory = min(filter(None, (maxmemory, self._budget_bytes)), default=0)
         self.cap_writes(self._caps)
         self.memory_changed()
+
+    def limit_by_budget(self, size: int) -> None:
+        """Set what the memory limit of the process leaves for the stores; 0 for no limit."""
+        if size != self._budget_bytes:
+            self._budget_bytes = size
+            self.maxmemory = self.configured_maxmemory
 
     def cap_writes(self, caps: Mapping[str, int]) -> None:
         """Refuse the writes to each named store while the node uses more than some bytes, because a replica is full then."""

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     EncodeRow = Callable[[Row], bytes | Iterator[Piece]]
 
 _STEP_RECORDS_COUNT: Final = 256
+_ROW_BYTES: Final = 256  # a row's objects, without a large value
 _PREPARE_STEPS_COUNT: Final = 8
 _READ_STEPS_MAX_COUNT: Final = 1024
 _READ_SLICE_SECONDS: Final = 0.005
@@ -60,6 +61,7 @@ class RdbSnapshot:
         self._now_ms = now_ms
         self._rows: deque[Row] = deque()  # scanned, but not encoded
         self._encoded: deque[bytes] = deque()
+        self._encoded_bytes = 0
         self._pieces: Iterator[Piece] | None = None  # the rest of a large entry, which precedes `_encoded`
         self._rest = memoryview(b"")  # the bytes that did not fit into the last read
         self._count = 0  # keys encoded since the last read
@@ -68,6 +70,12 @@ class RdbSnapshot:
     def is_finished(self) -> bool:
         """Whether all entries have been read."""
         return self._frozen is None
+
+    @property
+    def held_bytes(self) -> int:
+        """The memory that only this snapshot needs: old versions of changed keys, and entries that were scanned ahead."""
+        saved: int = 0 if self._frozen is None else self._frozen.saved_bytes
+        return saved + self._encoded_bytes + _ROW_BYTES * len(self._rows)
 
     def read(self, size: int, timer: Callable[[], float] = float) -> tuple[int, bytes]:
         """Return a number of keys, and up to ``size`` further bytes. They may end within an entry, and may be none.
@@ -97,6 +105,7 @@ class RdbSnapshot:
                 return piece
             self._pieces = None
         elif self._encoded:
+            self._encoded_bytes -= len(self._encoded[0])
             return self._encoded.popleft()
         elif self._rows:
             key, value, deadline, stamp = self._rows[0]
@@ -124,6 +133,7 @@ class RdbSnapshot:
         if COMPILED and type(self._frozen) is Snapshot:
             data, count, rows, has_records = rdb_snapshot_entries(self._frozen, self._owned, self._now_ms, _STEP_RECORDS_COUNT)
             self._encoded.append(data)
+            self._encoded_bytes += len(data)
             self._count += count
         else:
             rows = self._frozen.take(_STEP_RECORDS_COUNT)

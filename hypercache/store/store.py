@@ -967,6 +967,10 @@ class Store:
             self._snapshots.add(frozen, reads_versions=reads_versions)
         return frozen
 
+    def snapshot_bytes(self) -> int:
+        """Return the memory of the old records that only snapshots still need."""
+        return self._snapshots.saved_bytes
+
     def freeze_value(self, stored: Any) -> LargeValue:
         """Return a snapshot of one large value of this store. It ends with its last reference."""
         large = frozen_value(stored)

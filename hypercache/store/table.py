@@ -118,6 +118,7 @@ class Frozen:
     def __init__(self, rows: list[Row]) -> None:
         self._rows = rows
         self.count = len(rows)
+        self.saved_bytes = 0  # unknown
 
     def take(self, limit: int = 256) -> list[Row]:
         """Remove and return about ``limit`` records as (key, value, deadline, stamp). Returns an empty list at the end."""

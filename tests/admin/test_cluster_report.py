@@ -113,7 +113,7 @@ HEALTHY = {
         ("members/0/report", None, "degraded", "n1 does not respond"),
         ("members/0/report/persistence/error", "disk full", "degraded", "n1 cannot persist its data: disk full"),
         ("members/0/report/memory/used", 99, "degraded", "n1 uses 99% of maxmemory and has no eviction policy"),
-        ("members/0/report/memory/cgroup_limit", 70, "degraded", "n1 uses 100% of its cgroup's memory limit"),
+        ("members/0/report/memory/cgroup_limit", 70, "degraded", "n1 uses 100% of its memory limit"),
         ("members/0/report/clock_ms", 12.5 * 86_400_000, "degraded", "resp_tls.ca of n1 expires within 3 d"),
     ],
 )

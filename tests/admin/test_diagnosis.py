@@ -58,7 +58,8 @@ def test_sound_cluster_has_no_findings():
     [
         ({"host": "host-1"}, "warning: the 3 copies of each key are in only 2 zones"),
         ({"settings": {"persistence.mode": "none"}}, "warning: persistence.mode differs: log on n1, n2; none on n3"),
-        ({"memory": {"cgroup_limit": 2 * GIB}}, "warning: maxmemory of n3 is 100% of its cgroup's limit"),
+        ({"memory": {"cgroup_limit": 2 * GIB}}, "warning: maxmemory of n3 is 100% of its memory limit"),
+        ({"memory": {"limit": 2900 << 20}}, "warning: maxmemory of n3 is 71% of its memory limit"),
         ({"memory": {"maxmemory": 0, "cgroup_limit": GIB}}, "warning: n3 has no maxmemory"),
         ({"memory": {"maxmemory": 0}}, "notice: n3 has no maxmemory"),
         ({"limits": {"open_files": 1024, "max_clients": 736}}, "warning: n3 accepts only 736 clients"),

@@ -44,7 +44,7 @@ class DoorClient:
 class Door:
     """Several connections to one server, acting as its client registry."""
 
-    rejected = bytes_in = bytes_out = cut = paused = 0
+    rejected = bytes_in = bytes_out = cut = evicted = paused = 0
 
     def __init__(self, count: int) -> None:
         self.first = EngineClient()
@@ -66,6 +66,9 @@ class Door:
 
     def get(self, client_id: int) -> DoorClient | None:
         return next((client for client in self if client.session.client_id == client_id), None)
+
+    def limit_memory(self) -> None:
+        pass
 
     def reset_counters(self) -> None:
         self.accepted = 0

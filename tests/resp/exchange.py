@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 class NoClients:
     """Empty client registry."""
 
-    accepted = rejected = bytes_in = bytes_out = cut = paused = 0
+    accepted = rejected = bytes_in = bytes_out = cut = evicted = paused = 0
 
     def __iter__(self) -> Iterator[Client]:
         return iter(())
@@ -30,6 +30,12 @@ class NoClients:
 
     def get(self, client_id: int) -> None:
         """Return None for every ID."""
+
+    def collect(self, session: object, size: int) -> None:
+        """There is no limit."""
+
+    def limit_memory(self) -> None:
+        """There is no limit."""
 
     def reset_counters(self) -> None:
         """Nothing is counted."""

@@ -4,6 +4,10 @@
 # engine, in pipeline order, if it is not implemented here or depends on more than the table. Throughout the core, a function that
 # returns False to fall back has changed nothing.
 
+from hypercache.limits import REPLY_ESTIMATE_FIRST_BYTES, REQUEST_UNCHECKED_BYTES
+
+cdef size_t UNCHECKED_REQUEST_BYTES = REQUEST_UNCHECKED_BYTES
+
 
 @cython.final
 cdef class Engine:
@@ -17,7 +21,7 @@ cdef class Engine:
         replies_max: bytes of replies after which the engine stops so that they can be sent.
 
     Attributes:
-        stalled, waiting, behind, returns_chunks: as in `hypercache.resp.execution.engine.Engine`.
+        stalled, waiting, has_yielded, behind, returns_chunks, shares_memory: as in `hypercache.resp.execution.engine.Engine`.
     """
 
     cdef SharedState core
@@ -72,14 +76,17 @@ cdef class Engine:
     # True while a command runs for which memory was already ensured.
     cdef bint has_memory
     cdef int64_t runs, last_ms
-    cdef size_t replies_max
+    # `own_replies_max`: the argument, which `SharedState.replies_share` may lower.
+    cdef size_t replies_max, own_replies_max
+    # The expected size of a forwarded command's reply, in batches without and with writes (`hypercache.resp.state._reply_limits`).
+    cdef size_t[2] reply_estimates
     cdef int last_op
     # The `SharedState.write_marks` of the local commands that the session does not know of yet.
     cdef uint8_t write_marks
     cdef uint64_t position
     # Whether `ClientWrites.is_pipelined` must be cleared because new input has begun, and whether that input has had a local write.
     cdef bint begins_input, input_writes
-    cdef public bint returns_chunks
+    cdef public bint returns_chunks, shares_memory
     # Large strings in the replies, as bytes or memoryviews, each with its offset in the reply buffer; or None.
     cdef list large_strings
     cdef size_t large_bytes
@@ -95,7 +102,8 @@ cdef class Engine:
     def __cinit__(self, SharedState core, session, other, parser, size_t replies_max):
         if core is None:
             return
-        self.replies_max = replies_max
+        self.replies_max = self.own_replies_max = replies_max
+        self.reply_estimates[0] = self.reply_estimates[1] = REPLY_ESTIMATE_FIRST_BYTES
         self.core = core
         self.session = session
         self.python_engine = other
@@ -118,6 +126,13 @@ cdef class Engine:
     def waiting(self):
         """Whether the stalled requests wait for deferred replies."""
         return self.waits and (self.pending is not None or self.python_engine.waiting)
+
+    @property
+    def has_yielded(self):
+        """Whether the requests wait only because the earlier replies were large."""
+        if self.waits:
+            return self.pending is None and self.python_engine.has_yielded
+        return self.large and self.buffered_size > 0
 
     @property
     def blocked(self):
@@ -248,6 +263,8 @@ cdef class Engine:
                 self.core.empty_table.now = now_ms
         self.large = False
         self.large_bytes = 0
+        if self.shares_memory:
+            self.replies_max = min(self.own_replies_max, self.core.replies_share)
         if size and not (self.waits or self.buffered_size):
             # The client may have waited for the earlier replies.
             self.end_writes()
@@ -302,8 +319,9 @@ cdef class Engine:
             self.reader.restart(0)
         if self.must_stop():
             return 0
-        if self.buffered_size + self.reader.large_args_bytes() > <size_t>self.parser.buffer_max_bytes:
-            self.refuse(self.parser.overflow(), out)
+        error = self.input_refusal() if self.buffered_size else None
+        if error is not None:
+            self.refuse(error, out)
         elif self.reader.length > INLINE_MAX_BYTES:
             self.arriving = PyBytes_FromStringAndSize(NULL, self.reader.length)
             self.receive_large_arg(self.buffered + self.reader.cursor, self.buffered_size - self.reader.cursor)
@@ -311,6 +329,14 @@ cdef class Engine:
         elif self.reader.capacity > ARGUMENTS_KEPT_COUNT and not self.buffered_size:
             self.reader.release()
         return 0
+
+    cdef object input_refusal(self):
+        """Return the protocol error for an incomplete request that is too large, or None."""
+        cdef size_t received = self.buffered_size + self.reader.large_args_bytes()
+        cdef size_t size = received + (self.reader.length if self.reader.length > INLINE_MAX_BYTES else 0)
+        if size > UNCHECKED_REQUEST_BYTES or received > <size_t>self.parser.buffer_max_bytes:
+            return self.parser.refusal(size, received)
+        return None
 
     cdef inline int follow_ring(self) except -1:
         """Reload the slots that this node serves, if they may have changed and commands may run here."""
@@ -937,13 +963,40 @@ cdef class Engine:
         cdef size_t before = out.size + self.large_bytes
         cdef bint is_exact = self.core.slow_ns < TIMED_MAX_NS
         cdef int64_t began = monotonic_ns() if is_exact else 0 if request.op == GET or request.op == SET else coarse_ns()
-        if not (dispatch_with_events(self, request, out) if self.table.event_classes else dispatch_with_ttl(self, request, out)):
+        if request.op != GET and self.core.reply_max != UNLIMITED and self.core.is_readonly[request.op]:
+            if not self.dispatch_limited(request, out):
+                return False
+        elif not self.dispatch_any(request, out):
             return False
         if is_exact:
             self.note_if_slow(request, monotonic_ns() - began)
         elif began and coarse_ns() != began:
             self.note_if_slow(request, least_ns_since(began))
         self.note_if_large(request, out.size + self.large_bytes - before)
+        return True
+
+    cdef inline bint dispatch_any(self, Request* request, OutputBuffer* out) except -1:
+        return dispatch_with_events(self, request, out) if self.table.event_classes else dispatch_with_ttl(self, request, out)
+
+    cdef bint dispatch_limited(self, Request* request, OutputBuffer* out) except -1:
+        """Run a read command, and replace its reply by an error as soon as that exceeds `SharedState.reply_max`."""
+        global limited_buffer, limited_size
+        cdef size_t size = out.size, large_bytes = self.large_bytes
+        cdef Py_ssize_t strings_count = 0 if self.large_strings is None else len(self.large_strings)
+        limited_buffer, limited_size = out, size + self.core.reply_max
+        try:
+            if not self.dispatch_any(request, out):
+                return False
+            # Only a client's own connection sends large strings without a copy.
+            if self.shares_memory or self.large_bytes - large_bytes <= self.core.reply_max:
+                return True
+        except ReplyTooLargeError:
+            pass
+        finally:
+            limited_buffer = NULL
+        out.size, self.large_bytes = size, large_bytes
+        self.large_strings = self.large_strings[:strings_count] if strings_count else None
+        self.add_reply_data(self.python_engine.reply_refusal(self.core.entries[request.op]), out)
         return True
 
     cdef int note_if_slow(self, Request* request, int64_t took) except -1:

@@ -89,6 +89,7 @@ cdef class EventLoop:
 
     Attributes:
         is_busy: whether requests arrive often enough to wait for the next one.
+        yield_ns: an iteration ends with the first round after this time. Unlike a shorter iteration, that keeps the waits long.
         batch_ns: the time from the last flush of changes to the next, while requests keep coming.
         cycles: times the work between two polls; None for no timing.
     """
@@ -113,6 +114,7 @@ cdef class EventLoop:
     cdef int64_t busy_reads
     # `end_ns`: when this iteration ends.
     cdef int64_t busy_wait_ns, longest_ns, served_ns, end_ns
+    cdef public int64_t yield_ns
     cdef public bint is_busy
     cdef public CycleClock cycles
     # The tables changed in this iteration, each with the object to notify, and the time of the last flush of changes.
@@ -132,7 +134,7 @@ cdef class EventLoop:
 
     def __cinit__(self, int epoll, double busy_wait=NEXT_REQUEST_WAIT_NS / 1e9, double longest=0):
         cdef epoll_event event
-        self.epoll, self.timer, self.batch_ns = epoll, -1, ITERATION_NS
+        self.epoll, self.timer, self.batch_ns, self.yield_ns = epoll, -1, ITERATION_NS, UNLIMITED
         if longest:
             self.timer = event.data.fd = timerfd_create(CLOCK_MONOTONIC, TFD_NONBLOCK | TFD_CLOEXEC)
             # Edge-triggered, so the timer never has to be read.
@@ -227,7 +229,7 @@ cdef class EventLoop:
                 now = monotonic_ns()
             end = min(self.end_ns, began + ITERATION_NS) if self.has_pending_call else self.end_ns
             # Return to the reactor for its timers, its socket events and deferred work.
-            if others or not self.fast_path_only or now >= end:
+            if others or not self.fast_path_only or now >= end or now - began >= self.yield_ns:
                 break
             if self.changed and self.is_busy and not self.has_pending_call:
                 self.arm_flush_timer()

@@ -11,10 +11,11 @@
 #   PendingBatch (connection B)    ForwardedBatch
 
 from hypercache.limits import FORWARD_BATCH_BYTES, FORWARD_MAX_BYTES, FORWARDS_MAX_COUNT, KEPT_VALUE_MIN_BYTES
+from hypercache.limits import REPLY_ESTIMATE_DECAY_FACTOR
 
 cdef size_t SMALL_BATCH_BYTES = FORWARD_BATCH_BYTES
 cdef size_t IN_FLIGHT_MAX_BYTES = FORWARD_MAX_BYTES, IN_FLIGHT_MAX_COUNT = FORWARDS_MAX_COUNT
-cdef size_t KEPT_BYTES = KEPT_VALUE_MIN_BYTES
+cdef size_t KEPT_BYTES = KEPT_VALUE_MIN_BYTES, ESTIMATE_DECAY_FACTOR = REPLY_ESTIMATE_DECAY_FACTOR
 
 cdef enum:
     # Flush at this size: a node can fit the replies to about this many commands in one message.
@@ -563,8 +564,13 @@ cdef inline int fill_pending_batch(
     cdef BarrierBatch gated = None
     cdef size_t begin = requests[pos].begin
     cdef int end
+    cdef size_t count_max = UNLIMITED
+    if engine.shares_memory and engine.core.replies_share != UNLIMITED:
+        count_max = 1 + engine.core.replies_share // engine.reply_estimates[pending.writes]
     while pos < found:
-        while found > pos and requests[found - 1].end - begin > PENDING_BATCH_BYTES:
+        while found > pos and (
+            requests[found - 1].end - begin > PENDING_BATCH_BYTES or <size_t>(pending.count + found - pos) > count_max
+        ):
             # The rest goes into the next pending batch.
             found -= 1
             status = PARSE_INCOMPLETE
@@ -831,7 +837,7 @@ cdef bint finish_pending_batch(Engine engine, OutputBuffer* out) except -1:
     cdef int64_t took
     cdef const char* replies
     cdef int pos, which, text = 0
-    cdef size_t begin = 0, end
+    cdef size_t begin = 0, end, before = out.size + engine.large_bytes
     if pending.missing:
         return False
     engine.pending = None
@@ -879,6 +885,10 @@ cdef bint finish_pending_batch(Engine engine, OutputBuffer* out) except -1:
                 add_slice(engine, forwarded_batch, end, out)
     # Break the reference cycle with the forwarded batches.
     pending.forwarded_batches = None
+    if core.replies_share != UNLIMITED and pending.count:
+        engine.reply_estimates[pending.writes] = 1 + max(
+            (out.size + engine.large_bytes - before) // pending.count, engine.reply_estimates[pending.writes] // ESTIMATE_DECAY_FACTOR
+        )
     if out.size + engine.large_bytes > engine.replies_max:
         engine.large = True
     return True

@@ -22,20 +22,36 @@ cdef enum:
     # As in `hypercache.limits`. A larger reply that may repeat data is left to Python (`hypercache.resp.reply_limit`).
     REPLY_UNCHECKED_BYTES = 1 << 20
 
+# While a read command runs under a memory limit: its buffer, and the size that this may not exceed.
+cdef OutputBuffer* limited_buffer = NULL
+cdef size_t limited_size = 0
+
+
+class ReplyTooLargeError(Exception):
+    """`limited_buffer` would exceed `limited_size`."""
+
 
 cdef inline char* reserve(OutputBuffer* out, size_t size) except NULL:
     """Ensure space for `size` more bytes and return a pointer to it. The caller then increases `out.size`."""
-    cdef size_t capacity
-    cdef char* ptr
     if out.size + size > out.capacity:
-        capacity = max(<size_t>OUTPUT_FIRST_BYTES, 2 * out.capacity)
-        while capacity < out.size + size:
-            capacity *= 2
-        ptr = <char*>realloc(out.ptr, capacity)
-        if ptr == NULL:
-            raise MemoryError
-        out.ptr, out.capacity = ptr, capacity
+        grow_buffer(out, out.size + size)
     return out.ptr + out.size
+
+
+cdef int grow_buffer(OutputBuffer* out, size_t needed) except -1:
+    cdef size_t capacity = max(<size_t>OUTPUT_FIRST_BYTES, 2 * out.capacity)
+    cdef char* ptr
+    while capacity < needed:
+        capacity *= 2
+    if out == limited_buffer:
+        if needed > limited_size:
+            raise ReplyTooLargeError
+        capacity = min(capacity, limited_size)
+    ptr = <char*>realloc(out.ptr, capacity)
+    if ptr == NULL:
+        raise MemoryError
+    out.ptr, out.capacity = ptr, capacity
+    return 0
 
 
 cdef inline int add(OutputBuffer* out, const char* text, size_t size) except -1:

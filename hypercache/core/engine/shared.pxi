@@ -19,6 +19,10 @@ cdef enum:
     # In `Engine.write_marks` only: there were writes, and `Engine.position` covers them.
     HAS_WRITTEN = 4
 
+from hypercache.limits import UNLIMITED_BYTES
+
+cdef size_t UNLIMITED = UNLIMITED_BYTES
+
 # The commands that concern only their connection, so that they run here whatever store is selected and wherever it is served.
 cdef frozenset CONNECTION_COMMANDS = frozenset(
     "ping echo select hello auth readonly readwrite".split()
@@ -58,6 +62,7 @@ cdef class SharedState:
         position: the node's `hypercache.changes.position.StreamPosition`; None without replication.
         slow_ns: the slow log threshold in nanoseconds.
         request_bytes, reply_bytes: the sizes from which on a command is reported to the monitor.
+        replies_share, reply_max: as in `hypercache.resp.state._reply_limits.ReplyLimits`.
         received, sent: bytes transferred on the sockets that the core serves.
         fan_out: delivers pub/sub messages.
     """
@@ -71,7 +76,7 @@ cdef class SharedState:
     # Whether Python has run a command since the event loop last checked.
     cdef bint has_called
     cdef public int64_t slow_ns
-    cdef public size_t request_bytes, reply_bytes
+    cdef public size_t request_bytes, reply_bytes, replies_share, reply_max
     cdef public int64_t received, sent
     # Placeholder for stores without a table.
     cdef Table empty_table
@@ -145,6 +150,7 @@ cdef class SharedState:
         self.keyspace = keyspace
         self.explain = explain
         self.memory = memory or Memory()
+        self.replies_share = self.reply_max = UNLIMITED
         self.empty_table = Table(0, Random(1))
         self.fan_out = FanOut(server.channels)
         self.entries = [None] * COMMANDS_MAX_COUNT

@@ -39,6 +39,11 @@ cdef class Transaction:
         free(self.requests)
 
     @property
+    def used_bytes(self):
+        """The memory of the queued commands."""
+        return self.size + self.count * sizeof(Request) + self.reader.first * sizeof(Argument)
+
+    @property
     def queued(self):
         """The commands, each with its arguments."""
         cdef int at, index

@@ -11,6 +11,11 @@
 # cost extra memory. If the table is flushed, the scan continues in the detached tree. A table has at most one such snapshot
 # attached.
 
+cdef enum:
+    # In the limit of a read, a record counts once more for each of this many bytes.
+    SNAPSHOT_RECORD_BYTES = 4096
+
+
 # no_gc_clear: `__dealloc__` needs the table even if the snapshot is collected as part of a cycle.
 @cython.final
 @cython.no_gc_clear
@@ -23,6 +28,7 @@ cdef class Snapshot:
     Attributes:
         count: number of records.
         table: the table that has its records, or had them last.
+        saved_bytes: the memory of the old versions that only this snapshot still needs.
         needs_stamps: if False, `Table.restamp` does not preserve its stamps.
     """
 
@@ -36,7 +42,7 @@ cdef class Snapshot:
     cdef size_t saved_count, saved_capacity
     # The large values that were returned. Python's reference may become the last one, and dropping that would free them at once.
     cdef list returned
-    cdef readonly Py_ssize_t count
+    cdef readonly Py_ssize_t count, saved_bytes
     cdef public bint needs_stamps
     cdef object __weakref__
 
@@ -76,9 +82,10 @@ cdef class Snapshot:
         cdef bint later
         self.release_unused()
         while self.saved_count and limit > 0 and not (frames != NULL and is_full(frames)):
-            limit -= 1
             self.saved_count -= 1
             record = self.saved[self.saved_count]
+            limit -= 1 + <int>(size_of(record) // SNAPSHOT_RECORD_BYTES)
+            self.saved_bytes -= record_memory(record)
             try:
                 self.emit(record, frames, page, rows)
             finally:
@@ -99,7 +106,7 @@ cdef class Snapshot:
                     if later or record.key_size & AFTER_SNAPSHOT:
                         record.key_size &= ~<uint32_t>AFTER_SNAPSHOT
                     else:
-                        limit -= 1
+                        limit -= 1 + <int>(size_of(record) // SNAPSHOT_RECORD_BYTES)
                         self.emit(record, frames, page, rows)
             if not advance_cursor(&self.position):
                 self.detach(True)
@@ -158,6 +165,7 @@ cdef class Snapshot:
             self.saved_capacity = 2 * (self.saved_capacity + 32)
         self.saved[self.saved_count] = record
         self.saved_count += 1
+        self.saved_bytes += record_memory(record)
 
     cdef void move_to(self, DetachedTree tree):
         """Continue in a tree that the table has detached."""
@@ -221,6 +229,7 @@ class EagerSnapshot(list):
     """Eager alternative to `Snapshot`: a list of (key, value, deadline, stamp)."""
 
     count = property(len)
+    saved_bytes = property(lambda self: 0)
     __hash__ = object.__hash__
 
     def take(self, limit=256):

@@ -383,7 +383,12 @@ class WriteQueue:
         self._move_to_backlog()
         self._reported_full = True
         self._on_writable()
-        if self.waiting_bytes > PEER_OUTPUT_MAX_BYTES and self._open:
+        if self.waiting_bytes > PEER_OUTPUT_MAX_BYTES:
+            self.cut()
+
+    def cut(self) -> None:
+        """Abort the link because of its backlog."""
+        if self._open:
             _log.warn(
                 "aborting the link to {address}: the peer does not read, and {count} bytes are pending",
                 address=self._address,

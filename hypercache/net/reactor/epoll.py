@@ -157,6 +157,9 @@ class EpollReactor:
         self._urgent: dict[DirectSend, Callable[[], bool]] = {}
         self._serving = False
         self._timers_due_at = math.inf
+        # The function of `call_while_busy`, and when it is due.
+        self._busy_call: Callable[[], object] = tuple
+        self._busy_call_at = math.inf
         # Zero-delay calls to run at the end of this iteration.
         self._soon_calls: list[DelayedCall] = []
         # Calls from other threads. A thread that finds `_woken` unset wakes the loop.
@@ -254,6 +257,20 @@ class EpollReactor:
         """Like a zero-delay call, but it runs when each ready socket has been read once, and the compiled loop then goes on."""
         if self.event_loop is None or not self.event_loop.call_after_round(function):
             self.callLater(0, function)
+
+    def call_while_busy(self, delay: float, function: Callable[[], None]) -> None:
+        """Call a function after the first iteration that ends after a delay, in place of any earlier such call.
+
+        Unlike a timer, this neither wakes an idle process nor shortens the waits of a busy one.
+        """
+        self._busy_call, self._busy_call_at = function, self.seconds() + delay
+        if self.event_loop is not None:
+            self.event_loop.yield_ns = int(delay * 1e9)
+
+    def _run_busy_call(self) -> None:
+        if self.seconds() >= self._busy_call_at:
+            self._busy_call_at = math.inf
+            self._busy_call()
 
     def callFromThread(self, callable: Callable[..., Any], *args: object, **kw: object) -> None:  # noqa: A002
         """Schedule a call from another thread."""
@@ -363,6 +380,7 @@ class EpollReactor:
         self._cycles.begin()
         try:
             self._run_timers()
+            self._run_busy_call()
         finally:
             timeout = self._reactor.timeout()  # type: ignore[attr-defined]
             self._timers_due_at = math.inf if timeout is None else self.seconds() + timeout
@@ -411,6 +429,7 @@ class EpollReactor:
             self._reschedule_soon_calls()
         if self.rest.is_on:
             self.rest.poll()
+        self._run_busy_call()
 
     def _run_soon_calls(self) -> None:
         end = self.seconds() + NESTED_CALLS_SECONDS

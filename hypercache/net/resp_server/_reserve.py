@@ -75,8 +75,8 @@ class Reserve:
 
     @property
     def is_needed(self) -> bool:
-        """Whether ``max_clients`` is reached."""
-        return self.ordinary_count >= self._factory.limits.max_clients
+        """Whether ``max_clients`` is reached, or the connections take more memory than the process has."""
+        return self.ordinary_count >= min(self._factory.limits.max_clients, self._factory.memory.clients_max)
 
     def add(self, client: ClientProtocol) -> None:
         """Give a place to a listed connection.
@@ -127,9 +127,10 @@ class Reserve:
         if now < self._quiet_until:
             return
         self._quiet_until = now + FULL_REPORTS_SECONDS
+        limit = self._factory.limits.max_clients
         _log.warn(
-            "max number of clients reached (resp.max_clients = {limit}), so only administrators can connect: {holders}",
-            limit=self._factory.limits.max_clients,
+            "max number of clients reached ({limit}), so only administrators can connect: {holders}",
+            limit=f"resp.max_clients = {limit}" if self.ordinary_count >= limit else "memory.limit",
             holders="; ".join(
                 f"{each.host} has {each.connections} ({each.idle} idle, mostly user={each.user} name={each.name:.64})"
                 for each in self.holders()

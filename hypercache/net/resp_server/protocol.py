@@ -28,6 +28,7 @@ from hypercache.net.log_limiter import LogLimiter
 from hypercache.net.reactor.close import hang_up
 from hypercache.net.reactor.direct_send import event_loop_of, socket_under
 from hypercache.net.reactor.periodic import PeriodicTask
+from hypercache.net.resp_server._client_memory import ClientMemory, session_bytes
 from hypercache.net.resp_server._reserve import Reserve
 from hypercache.net.resp_server.output_buffer import Hold, OutputBuffer
 from hypercache.net.resp_server.sockets import is_closed_by_peer, set_keepalive
@@ -61,6 +62,7 @@ class ClientLimits(msgspec.Struct):
         output_max: the unsent reply bytes above which the client is disconnected. A single reply may exceed it.
         output_stall: seconds after which a client that reads none of its pending replies is disconnected.
         tcp_keepalive: seconds of silence before TCP keep-alive probes, applied to new connections; 0 disables them.
+        memory_max: the memory of all clients together, in bytes or, if negative, in percent of ``maxmemory``; 0 for no limit.
     """
 
     max_clients: int = CLIENTS_MAX_COUNT
@@ -71,6 +73,7 @@ class ClientLimits(msgspec.Struct):
     output_max: int = OUTPUT_BUFFER_MAX_BYTES
     output_stall: float = OUTPUT_STALL_SECONDS
     tcp_keepalive: int = TCP_KEEPALIVE_SECONDS
+    memory_max: int = 0
 
 
 class OutputProducer:
@@ -93,9 +96,11 @@ class ClientProtocol(Protocol):
         self.factory = factory
         self.session = Session(number, factory.server.keyspace, factory.server, int(factory.wall() * 1000))
         limits = factory.limits
-        parser = RequestParser(value_max_bytes=limits.value_max, buffer_max_bytes=limits.query_buffer)
-        self._engine = engine_for(self.session, factory.table, parser, self._ready)
+        self._parser = RequestParser(value_max_bytes=limits.value_max, buffer_max_bytes=limits.query_buffer)
+        self._engine = engine_for(self.session, factory.table, self._parser, self._ready, shares_memory=True)
         self._engine.returns_chunks = True
+        # The replies from other nodes that wait for the rest of their batch.
+        self._collected_bytes = 0
         self._reading = True
         # Keep reading from a blocked or paused client, because its EOF arrives after its data. That input waits in `_backlog`.
         self._reads_ahead = False
@@ -136,6 +141,8 @@ class ClientProtocol(Protocol):
             transport, clock=factory.clock, limits=factory.limits, on_writable=self._on_writable, on_cut=self._disconnect
         )
         factory.clients[self.session.client_id] = self
+        factory.memory.divide()
+        self._parser.admits = partial(factory.memory.admits, self)
         self.session.push = self.push
         self.session.hold_output = self._hold_output
         self._served = True
@@ -170,7 +177,7 @@ class ClientProtocol(Protocol):
             self._backlog.clear()
             # Break the reference cycles.
             self.session.push = _discard_push
-            self.session.hold_output = None
+            self.session.hold_output = self._parser.admits = None
             self._replies.end()
             if self._abort_timer is not None and self._abort_timer.active():
                 self._abort_timer.cancel()
@@ -200,6 +207,8 @@ class ClientProtocol(Protocol):
         self._backlog += data
         if len(self._backlog) > self.factory.limits.query_buffer:
             self._disconnect(f"it sent over {self.factory.limits.query_buffer} bytes while blocked or paused (resp.query_buffer)")
+        elif not self._engine.blocked and self._is_backlogged:
+            self._pause()
 
     def _feed(self, data: bytes) -> None:
         factory = self.factory
@@ -241,6 +250,8 @@ class ClientProtocol(Protocol):
     def served(self, replies: bytes | list[bytes]) -> None:
         """Write the replies of executed commands, then close, wait, pause or continue as the new state requires."""
         self._reads_ahead = False
+        if replies:
+            self._collected_bytes = 0
         if self._waiting_since_ms and not self._engine.stalled:
             self._waiting_since_ms = 0
         if replies:
@@ -256,12 +267,46 @@ class ClientProtocol(Protocol):
             self._close()
         elif self.session.is_finishing and not self._engine.waiting:
             self._close()
-        elif self._engine.stalled:
+        elif self._engine.stalled and not self._engine.has_yielded:
             self._wait()
-        elif self._replies.waiting_bytes and self._replies.is_backlogged:
-            self._stop_reading()
+        elif self._replies.waiting_bytes and self._is_backlogged:
+            self._pause()
+        elif self._engine.stalled:
+            self._continue_soon()
         else:
             self._enter_fast_path()
+
+    @property
+    def _is_backlogged(self) -> bool:
+        return self._replies.is_backlogged or self._replies.waiting_bytes > self.factory.memory.pause_bytes
+
+    def _pause(self) -> None:
+        """Run no further commands until the client has read more replies.
+
+        Many clients send a whole pipeline before they read. So a pause for lack of memory takes some more input, which is smaller.
+        """
+        self._reads_ahead = not self._replies.is_backlogged and len(self._backlog) < self.factory.memory.pause_bytes
+        if self._reads_ahead:
+            self._start_reading()
+        else:
+            self._stop_reading()
+
+    def _continue_soon(self) -> None:
+        """Resume in a later iteration, so that other clients are served in between."""
+        self._stop_reading()
+        if self._next_chunk is None or not self._next_chunk.active():
+            self._next_chunk = self.factory.clock.callLater(0, self._continue)
+
+    def _continue(self) -> None:
+        if self._served and not self.session.closing and self._engine.has_yielded and not self._is_backlogged:
+            self._feed(b"")
+        self.go_on()
+
+    def collect(self, size: int) -> None:
+        """Count replies from other nodes that wait for the rest of their batch. Close the client if they are too large."""
+        self._collected_bytes += size
+        if not self.factory.memory.admits(self, self._collected_bytes, self._collected_bytes) and not self._is_aborted:
+            self.factory.memory.evict(self, "memory.limit")
 
     def _enter_fast_path(self) -> None:
         """Let the compiled event loop serve the next reads, if possible."""
@@ -340,8 +385,11 @@ class ClientProtocol(Protocol):
             return
         if self.session.is_finishing:
             self._feed(b"")
-        else:
-            self._resume()
+            return
+        if self._replies.blocked and self._engine.stalled and not self._is_backlogged:
+            # As with local commands, a client need not read until it has sent its whole pipeline.
+            self._feed(b"")
+        self._resume()
 
     def _close(self) -> None:
         """Close the connection once all replies are sent."""
@@ -374,13 +422,14 @@ class ClientProtocol(Protocol):
             self._feed(b"")
         if self._backlog and self._may_run():
             self._run_backlog()
-        if not (self._reading or self._backlog) and self._may_run():
+        if not self._backlog and self._may_run():
+            self._reads_ahead = False
             self._start_reading()
         if not self._engine.stalled:
             self._enter_fast_path()
 
     def _may_run(self) -> bool:
-        return not (self._engine.stalled or self.session.closing or self._replies.is_backlogged)
+        return not (self._engine.stalled or self.session.closing or self._is_backlogged)
 
     def _run_backlog(self) -> None:
         """Run one read's worth of the backlog. The rest runs in later iterations, so that other clients are served in between."""
@@ -388,9 +437,7 @@ class ClientProtocol(Protocol):
         del self._backlog[:READ_CHUNK_BYTES]
         self._feed(chunk)
         if self._backlog and self._may_run():
-            self._stop_reading()
-            if self._next_chunk is None or not self._next_chunk.active():
-                self._next_chunk = self.factory.clock.callLater(0, self.go_on)
+            self._continue_soon()
 
     def _disconnect(self, reason: str) -> None:
         self.factory.cut += 1
@@ -420,7 +467,7 @@ class ClientProtocol(Protocol):
             "qbuf": self.buffers[0],
             "oll": len(self._replies),
             "omem": self._replies.waiting_bytes,
-            "tot-mem": sum(self.buffers),
+            "tot-mem": self.used_bytes,
             "events": "r" if self._reading else "",
         }
 
@@ -428,6 +475,14 @@ class ClientProtocol(Protocol):
     def buffers(self) -> tuple[int, int]:
         """The sizes of the input buffer and the output buffer, in bytes."""
         return self._engine.buffered_bytes + len(self._backlog), self._replies.waiting_bytes
+
+    @property
+    def used_bytes(self) -> int:
+        """The memory that counts towards ``maxmemory-clients``."""
+        if not self._engine.stalled:
+            self._collected_bytes = 0
+        buffered: int = self._engine.buffered_bytes + len(self._backlog) + self._replies.waiting_bytes + self._collected_bytes
+        return buffered + session_bytes(self.session)
 
     @property
     def is_stalled(self) -> bool:
@@ -536,6 +591,7 @@ class ClientFactory(Factory):
         after_feed: called after the commands of each read have run.
         reserve: those of the `clients` that are beyond ``max_clients``.
         next_id: returns the id of a new connection.
+        memory: the memory of all clients together.
         accepted, rejected, cut: counts of accepted, rejected and forcibly closed connections.
         python_received_bytes, python_sent_bytes: bytes received and sent, excluding those that the compiled event loop handled.
     """
@@ -574,14 +630,35 @@ class ClientFactory(Factory):
         self._quiet_until = 0.0
         self.failover_log = LogLimiter(_log, clock, "clients closed by a failover")
         self.accepted = self.rejected = self.cut = self.python_received_bytes = self.python_sent_bytes = 0
+        self.memory = ClientMemory(self)
         self._sweep = PeriodicTask(self._close_idle, clock)
 
     def reset_counters(self) -> None:
         """Set the counters to zero."""
         self.accepted = self.rejected = self.cut = self.python_received_bytes = self.python_sent_bytes = 0
+        self.memory.evicted = 0
         core = self.server.core
         if core is not None:
             core.received = core.sent = 0
+
+    @property
+    def evicted(self) -> int:
+        """The number of clients that were closed for their memory."""
+        return self.memory.evicted
+
+    def limit_memory(self) -> None:
+        """Apply ``maxmemory-clients`` now."""
+        self.memory.enforce(self.memory.sizes())
+        self.memory.divide()
+
+    def collect(self, session: Session, size: int) -> None:
+        """Count replies that wait for the rest of a client's batch (`ClientProtocol.collect`)."""
+        if (client := self.clients.get(session.client_id)) is not None and client.session is session:
+            client.collect(size)
+
+    def connections(self) -> list[ClientProtocol]:
+        """Return the clients, including those that are closing."""
+        return [*self.clients.values(), *self._unlisted]
 
     @property
     def bytes_in(self) -> int:

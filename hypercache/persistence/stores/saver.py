@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
+from math import inf
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -32,6 +33,7 @@ if TYPE_CHECKING:
 
 _log = Logger()
 _RETRY_SECONDS: Final = 5.0
+_BACKUP_GROWTH_FACTOR: Final = 2
 
 
 class SavePoint(msgspec.Struct, frozen=True):
@@ -99,6 +101,7 @@ class Saver(Sink):
         self._callbacks: list[Saved] = []
         self._next_callbacks: list[Saved] = []
         self._hurried = False
+        self._cancelled = ""  # the reason given to `cancel`
         self._file: SnapshotFile | None = None
         self._chunks: Iterator[bytes | None] = iter(())
         self._changes_before = self._drops_before = 0
@@ -109,6 +112,7 @@ class Saver(Sink):
         self.drops = 0  # slots dropped since then, whose keys are still on disk
         self.running = self.scheduled = False  # `scheduled`: whether another snapshot follows the running one
         self.saves = 0
+        self.lacked_bytes = 0  # what the cancelled snapshots since the last complete one have held together
         self.saved_ms = 0  # start of the last snapshot, in Unix milliseconds
         self.size = 0  # size of the last snapshot in bytes; 0 for none
         self.last_error: str | None = None  # why the last snapshot failed, or None
@@ -163,11 +167,21 @@ class Saver(Sink):
                 self._next_callbacks.append(done)
             return
         self.running = True
-        self._hurried = hurried
+        self._hurried = hurried or self.lacked_bytes > 0
         if done is not None:
             self._callbacks.append(done)
         self._began_at = self._timer()
         self._settle()
+
+    @property
+    def held_bytes(self) -> int:
+        """The memory of the old records that only the running snapshot needs."""
+        return 0 if self._file is None else sum([store.snapshot_bytes() for store in self._stores()])
+
+    def cancel(self, reason: str) -> None:
+        """Free those records at once, and let the snapshot fail at its next step. The next one makes no pauses."""
+        self.lacked_bytes += self.held_bytes
+        self._chunks, self._cancelled = iter(()), reason
 
     def hurry(self) -> None:
         """Finish the running snapshot without pauses."""
@@ -176,22 +190,31 @@ class Saver(Sink):
     def is_due(self, points: Iterable[SavePoint], last_ms: int) -> bool:
         """Return whether a save point has been reached."""
         since = self._wall() - max(self.saved_ms, last_ms) / 1000
-        return self._may_try and any(self.changes >= point.changes and since >= point.seconds for point in points)
+        return (
+            self._may_try
+            and not self._has_backups
+            and any(self.changes >= point.changes and since >= point.seconds for point in points)
+        )
 
     def has_outgrown(self, min_bytes: int, growth_percent: int) -> bool:
         """Return whether the log needs compaction: it has reached both a minimum size and a percentage of the snapshot size.
 
-        So does a log with keys of dropped slots, because it will not get their deletions.
+        So does a log with keys of dropped slots, because it will not get their deletions. During a backup, only a log of twice
+        the size does.
         """
         log_bytes = self._segments.size if self._segments is not None else 0
-        is_large = min_bytes and log_bytes >= max(min_bytes, self.size * growth_percent // 100)
-        return bool(self._may_try and (is_large or self.drops))
+        threshold = max(min_bytes, self.size * growth_percent // 100) if min_bytes else inf
+        if self._has_backups:
+            return self._may_try and log_bytes >= _BACKUP_GROWTH_FACTOR * threshold
+        return self._may_try and (log_bytes >= threshold or self.drops > 0)
+
+    @property
+    def _has_backups(self) -> bool:
+        """Whether a snapshot would move the rest of a backup into memory."""
+        return any(store.open_snapshots() for store in self._stores())
 
     @property
     def _may_try(self) -> bool:
-        if any(store.open_snapshots() for store in self._stores()):
-            # Saving now would move the rest of a backup into memory.
-            return False
         return not self.running and (self.last_error is None or self._timer() >= self._ended_at + _RETRY_SECONDS)
 
     # Writing
@@ -226,6 +249,7 @@ class Saver(Sink):
             return
         self._started_ms = int(self._wall() * 1000)
         self._changes_before, self._drops_before = self.changes, self.drops
+        self._cancelled = ""
         self._chunks = frozen_chunks(self._stores(), self._levels.all(), self.copies)
         if self._log is not None:
             self._log.note_snapshot()
@@ -244,6 +268,9 @@ class Saver(Sink):
         """Encode for one time slice, or until there is data to write."""
         file = self._file
         assert file is not None, "a snapshot is under way"
+        if self._cancelled:
+            self._abort(MemoryError(self._cancelled))
+            return
         end = self._timer() + PERSIST_SLICE_SECONDS
         for chunk in self._chunks:
             if chunk is not None:
@@ -260,6 +287,7 @@ class Saver(Sink):
             self._abort(error)
             return
         self.saves += 1
+        self.lacked_bytes = 0
         self.saved_ms = self._started_ms
         self.position = self._boot, self._number, self._started_hlc
         self.size = file.size

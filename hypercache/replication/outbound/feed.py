@@ -117,6 +117,11 @@ class OutboundFeed:
         has_unsent = self._queue or self._snapshots is not None or any(each.has_work for each in self._stores.values())
         return bool(self.error) or (not has_unsent and self._is_acknowledged)
 
+    @property
+    def held_bytes(self) -> int:
+        """The memory that `end` would free."""
+        return 0 if self.error else self._queued_bytes + sum([each.held_bytes for _, each in self._snapshots or ()])
+
     def _open(self, subscription: Subscription) -> None:
         stores = self._stores.values()
         if not subscription.ring_version:

@@ -19,7 +19,7 @@ from hypercache.wire import ErrorCode
 from hypercache.wire.messages import FeedRequest, FeedResponse, GenericError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
     from twisted.internet.interfaces import IReactorTime
 
@@ -69,6 +69,9 @@ class OutboundFeeds:
         placement.ring.committed_changed.subscribe(self._ring_changed)
         placement.groups.changed.subscribe(self._check_soon)
         placement.quorum.opened.subscribe(self._check_soon)
+
+    def __iter__(self) -> Iterator[OutboundFeed]:
+        return iter(list(self._feeds.values()))
 
     def handler(self) -> SyncHandler:
         """Return the handler of FeedRequest."""

@@ -6,7 +6,7 @@ from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
-from hypercache.limits import OUTPUT_PIECE_BYTES
+from hypercache.limits import OUTPUT_PIECE_BYTES, REPLIES_SHARE_MIN_BYTES, UNLIMITED_BYTES
 from hypercache.resp.client_writes import OTHERS
 from hypercache.resp.execution._limits import FORWARD_REPLIES_SLICE_BYTES, REPLIES_PER_READ_MAX_BYTES
 from hypercache.resp.execution.call import note_if_large, note_suspended
@@ -22,6 +22,7 @@ from hypercache.resp.parser import RequestError, RequestParser
 from hypercache.resp.replies import Pieces, error
 from hypercache.resp.reply_limit import read_refusal
 from hypercache.resp.session import REPLY_ON, REPLY_SKIP, REPLY_SKIP_NEXT, Session
+from hypercache.resp.state._reply_limits import REPLY_DOES_NOT_FIT, ReplyEstimates
 from hypercache.resp.table import Command, CommandTable
 
 if TYPE_CHECKING:
@@ -43,6 +44,7 @@ class Engine(Executor):
     __slots__ = (
         "_audit",
         "_awaited",
+        "_estimates",
         "_get",
         "_has_large_reply",
         "_on_ready",
@@ -53,7 +55,9 @@ class Engine(Executor):
         "_set",
         "_shown",
         "_unread",
+        "has_yielded",
         "returns_chunks",
+        "shares_memory",
         "stalled_requests",
     )
 
@@ -81,6 +85,9 @@ class Engine(Executor):
         self._replies_max = FORWARD_REPLIES_SLICE_BYTES if session.forwarded else REPLIES_PER_READ_MAX_BYTES
         # Whether `feed` and `run` may return large replies as a list of chunks, which avoids a copy.
         self.returns_chunks = False
+        self.has_yielded = False  # whether the stalled requests wait only because the earlier replies were large
+        self.shares_memory = False  # whether `ReplyLimits.replies_share` applies, as it does to a client's connection
+        self._estimates: ReplyEstimates | None = None  # None until a batch is sent under that limit
         # Whether the current replies include a large one.
         self._has_large_reply = False
         parser.authenticated = session.authenticated
@@ -251,6 +258,16 @@ class Engine(Executor):
         """Apply the output limit to a transaction that the compiled engine runs (`hypercache.resp.reply_limit.read_refusal`)."""
         return read_refusal(self._session, entry, size)
 
+    def reply_refusal(self, entry: Command) -> bytes:
+        """Return the error in place of a reply of the compiled engine that exceeds `ReplyLimits.reply_max`."""
+        reply = error(REPLY_DOES_NOT_FIT)
+        self._session.server.stats.count_error(entry, reply)
+        return reply
+
+    @property
+    def _replies_share(self) -> int:
+        return self._session.server.admission.reply_limits.replies_share if self.shares_memory else UNLIMITED_BYTES
+
     def closes_connection(self, reply: bytes) -> bool:
         """Check an error among the compiled engine's deferred replies (`hypercache.resp.execution.failover.closes_connection`)."""
         return closes_connection(self._session, reply)
@@ -287,7 +304,7 @@ class Engine(Executor):
         """Run requests. If a deferred reply arrives synchronously, return the remaining requests."""
         session = self._session
         session.writes.may_have_written()
-        self._rebind = True
+        self._rebind, self.has_yielded = True, False
         count = large = 0
         remaining: list[list[bytes]] = []
         pending = iter(requests)
@@ -312,8 +329,9 @@ class Engine(Executor):
             if session.closing:
                 break
             large += len(reply)
-            if large > self._replies_max:
+            if large > REPLIES_SHARE_MIN_BYTES and large > min(self._replies_max, self._replies_share):
                 self.stalled_requests = list(pending)
+                self.has_yielded = bool(self.stalled_requests)
                 break
         self._replies = []
         if large > OUTPUT_PIECE_BYTES:
@@ -434,7 +452,9 @@ class Engine(Executor):
         is_alone = len(self.stalled_requests) == 1 or head.everywhere or head.is_async
         if not (is_alone or self._due or marked or session.server.halts) and session.trace is None:
             get, set_, plain = self._get, self._set, self._is_unchecked
-            for request in islice(self.stalled_requests, 1, together(self.stalled_requests, self._read_bytes)):
+            for request in islice(
+                self.stalled_requests, 1, min(together(self.stalled_requests, self._read_bytes), self._batch_max(head))
+            ):
                 if plain and len(request) == 2 and request[0] in _GETS:
                     entries.append(get)
                 elif plain and len(request) == 3 and request[0] in _SETS:
@@ -448,6 +468,13 @@ class Engine(Executor):
         for entry in entries:
             entry.calls += 1
         return self._send(entries)
+
+    def _batch_max(self, head: Command) -> int:
+        """Return how many commands may be routed together, so that their replies probably fit into this client's share."""
+        if (share := self._replies_share) == UNLIMITED_BYTES:
+            return len(self.stalled_requests)
+        self._estimates = self._estimates or ReplyEstimates()
+        return self._estimates.count_for(share, writes=head.may_write)
 
     def _observe_batched(self, count: int) -> None:
         """Show the commands of a batch to MONITOR, the sampler and the audit log, which have seen only its first."""
@@ -524,6 +551,8 @@ class Engine(Executor):
             # Every member runs these writes, so the client's node records them.
             for request, reply in zip(self.stalled_requests, outcome, strict=False):
                 note_if_large(session, request, reply)
+        if self._estimates is not None and not isinstance(outcome, bytes):
+            self._estimates.record(sum(map(len, outcome)), count, writes=run.entries[0].may_write)
         if isinstance(outcome, bytes):
             replies.append(outcome)
             outcome = ()

@@ -21,9 +21,17 @@ if TYPE_CHECKING:
     from hypercache.resp.table import CommandFunction, CommandTable
 
 
-def engine_for(session: Session, table: CommandTable, parser: RequestParser, on_ready: Callable[[], None] = lambda: None) -> Any:
+def engine_for(
+    session: Session,
+    table: CommandTable,
+    parser: RequestParser,
+    on_ready: Callable[[], None] = lambda: None,
+    *,
+    shares_memory: bool = False,
+) -> Any:
     """Return the engine for a connection. It has the interface of `Engine`, which documents the parameters."""
     engine = Engine(session, table, parser, on_ready)
+    engine.shares_memory = shares_memory
     if not COMPILED:
         return engine
     from hypercache.core._compiled import Engine as CompiledEngine
@@ -33,7 +41,9 @@ def engine_for(session: Session, table: CommandTable, parser: RequestParser, on_
         server.core = _core_for(server)
         server.choose_engine()
     replies_max = FORWARD_REPLIES_SLICE_BYTES if session.forwarded else REPLIES_PER_READ_MAX_BYTES
-    return CompiledEngine(server.core, session, engine, parser, replies_max)
+    compiled = CompiledEngine(server.core, session, engine, parser, replies_max)
+    compiled.shares_memory = shares_memory
+    return compiled
 
 
 @cache

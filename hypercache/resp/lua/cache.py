@@ -76,6 +76,11 @@ class ScriptCache:
         """Memory used by scripts, excluding the runtime's baseline."""
         return 0 if self._runtime is None else self._runtime.used_bytes
 
+    def collect(self) -> None:
+        """Free the garbage of the runtime. No script may be running."""
+        if self._runtime is not None:
+            self._runtime.collect()
+
     def get(self, digest: bytes) -> Script | None:
         """Look up a script by digest, ignoring case. Returns None if it is not cached."""
         script = self._by_digest.get(digest) or self._by_digest.get(digest.lower())
@@ -167,6 +172,11 @@ class FunctionCache:
     def used_bytes(self) -> int:
         """Memory used by functions, excluding the runtime's baseline."""
         return 0 if self._runtime is None else self._runtime.used_bytes
+
+    def collect(self) -> None:
+        """Free the garbage of the runtime. No function may be running."""
+        if self._runtime is not None:
+            self._runtime.collect()
 
     def load(self, name: str, code: bytes) -> tuple[LibraryFunction, ...]:
         """Run a library's code and return the functions that it registers. Raises CommandError if it fails."""

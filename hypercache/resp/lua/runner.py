@@ -51,6 +51,7 @@ _BUSY: Final = "BUSY Redis is busy running a script. You can only call {} KILL o
 _KILLED: Final = b"ERR Script killed by user with SCRIPT KILL..."
 _STOPPED: Final = b"ERR this node is stopping; the script was aborted and its writes were discarded"
 _ABORTED: Final = b"ERR Script aborted by HYPERCACHE.SCRIPT ABORT; its writes so far are kept"
+_NO_MEMORY: Final = b"ERR the script takes too much memory (memory.limit)"
 _DISCARDED: Final = b"ERR Script aborted by HYPERCACHE.SCRIPT ABORT; its writes were discarded"
 _STALE: Final = b"ERR the script's keys have changed; it runs again"
 _TOO_LONG: Final = b"the reply is too long for the memory that the script has left"
@@ -316,6 +317,20 @@ class Scripting:
             run.abort_error = _ABORTED
         else:
             run.abort_error = run.draft.abort_error = _DISCARDED
+
+    def end_for_memory(self) -> None:
+        """End the suspended script as its own memory limit would. Its writes stay, except in a raft store."""
+        run = self.running
+        if run is not None and run.abort_error is None:
+            run.abort_error = _NO_MEMORY
+            if run.draft is not None:
+                run.draft.abort_error = _NO_MEMORY
+
+    def collect(self) -> None:
+        """Free the garbage of scripts and functions, unless one is running."""
+        if self.running is None and not self._server.scheduler.suspended:
+            self.scripts.collect()
+            self.functions.collect()
 
     def stop(self) -> bool:
         """Abort the running script if that leaves no partial writes. Return True if it will end.

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from hypercache.resp.lua.busy_primaries import BusyPrimaries
+from hypercache.resp.state._reply_limits import ReplyLimits
 from hypercache.resp.state._write_watch import WriteWatch
 from hypercache.resp.state.read_only import ReadOnlyStores
 
@@ -37,6 +38,7 @@ class CommandAdmission:
         self.read_only = ReadOnlyStores(server, clock)
         self.write_watch = WriteWatch(server, clock)
         self.busy_primaries = BusyPrimaries(server)
+        self.reply_limits = ReplyLimits(server.choose_engine)
         self.throttle: Throttle | None = None  # None while no write has to wait
         self.throttled_count = 0  # the connections and forwarded messages that wait for it
 

@@ -67,11 +67,7 @@ class MemoryReclaimer(Service):
     def stopService(self) -> None:
         """Abandon the work in progress."""
         super().stopService()
-        if self._next_step is not None:
-            self._next_step.cancel()
-        if self._steps is not None:
-            self._steps.close()
-        self._steps = self._next_step = None
+        self._abandon()
 
     def tick(self) -> None:
         """Start or resume the work that is due. The node's maintenance calls this, so an idle node needs no further timer."""
@@ -82,6 +78,29 @@ class MemoryReclaimer(Service):
                 return
             self._steps = self._work()
         self._run_some()
+
+    def hurry(self, seconds: float, min_bytes: int) -> None:
+        """Defragment for some time without a pause, if that can free ``min_bytes``. Then return the free slabs."""
+        defragmenter = self._keyspace.defragmenter
+        if not COMPILED or not self.running or self._is_suspended():
+            return
+        if not defragmenter.cpu_percent and defragmenter.may_hurry(min_bytes, self._clock.seconds()):
+            self._abandon()
+            tables = self._keyspace.tables()
+            self._steps = defragmenter.defragment(tables, self._clock.seconds, lambda usage: usage.reclaimable >= min_bytes)
+        elif not defragmenter.cpu_percent:
+            seconds = 0
+        end = self._timer() + seconds
+        if self._steps is not None and seconds and all(self._timer() < end for _ in self._steps):
+            self._abandon()
+        defragmenter.purge_slabs()
+
+    def _abandon(self) -> None:
+        if self._next_step is not None:
+            self._next_step.cancel()
+        if self._steps is not None:
+            self._steps.close()
+        self._steps = self._next_step = None
 
     def _run_some(self) -> None:
         self._next_step = None

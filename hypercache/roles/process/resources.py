@@ -1,4 +1,4 @@
-"""The limits that the operating system sets for this process."""
+"""The resources of this process, and the limits that the operating system sets for them."""
 
 from __future__ import annotations
 
@@ -29,6 +29,25 @@ def cgroup_memory_limit(root: Path = Path("/")) -> int:
                 with suppress(OSError, ValueError):
                     limits.append(int((root / "sys/fs/cgroup" / controllers / each / name).read_text()))
     return min((limit for limit in limits if limit < system_memory()), default=0)
+
+
+def resident_bytes() -> int:
+    """Return the resident set size, or 0 if it is unavailable."""
+    return _statm_bytes(1)
+
+
+def shared_bytes() -> int:
+    """Return the part of the resident set that is backed by files, or 0 if it is unavailable."""
+    return _statm_bytes(2)
+
+
+def _statm_bytes(field: int) -> int:
+    try:
+        # Unbuffered and binary: a buffer and a decoder take four times as long as the read.
+        with open("/proc/self/statm", "rb", buffering=0) as file:  # noqa: PTH123
+            return int(file.read(256).split()[field]) * os.sysconf("SC_PAGE_SIZE")
+    except (OSError, ValueError):
+        return 0
 
 
 def open_files_limit() -> int:

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 
 _INT_MAX = (1 << 31) - 1
 _LONG_MAX = (1 << 63) - 1
+_WHOLE_PERCENT = 100
 _CLASSES = ("normal", "pubsub")
 
 
@@ -99,11 +100,24 @@ def _of_memory(keyspace: Keyspace, policies: Mapping[str, EvictionPolicy]) -> li
             raise ValueError(f"argument(s) must be one of the following: {', '.join(names)}") from None
 
     return [
-        Parameter("maxmemory", lambda: str(keyspace.maxmemory), set_maxmemory),
+        Parameter("maxmemory", lambda: str(keyspace.configured_maxmemory), set_maxmemory),
         Parameter("maxmemory-policy", lambda: redis_names.get(keyspace.policy.name, keyspace.policy.name), set_policy),
         _number("maxmemory-samples", keyspace, "samples", 1, 64),
         _switch("activedefrag", keyspace.defragmenter, "is_enabled"),
     ]
+
+
+def parse_clients_memory(value: str) -> int:
+    """Return ``maxmemory-clients`` as `ClientLimits.memory_max`. Raises ValueError if it is invalid."""
+    share = value.removesuffix("%").strip()
+    if "%" not in value or not share.isdecimal():
+        try:
+            return parse_memory(value.replace(" ", ""))
+        except ValueError:
+            raise ValueError("argument must be a memory or percent value") from None
+    if int(share) > _WHOLE_PERCENT:
+        raise ValueError(f"percentage argument must be less or equal to {_WHOLE_PERCENT}")
+    return -int(share)
 
 
 def _of_clients(server: ServerContext, limits: ClientLimits, settings: Settings) -> list[Parameter]:
@@ -120,6 +134,13 @@ def _of_clients(server: ServerContext, limits: ClientLimits, settings: Settings)
 
     def set_query_buffer(value: str) -> None:
         limits.query_buffer = max(1024 * 1024, parse_memory(value))
+
+    def memory_max() -> str:
+        return f"{-limits.memory_max}%" if limits.memory_max < 0 else str(limits.memory_max)
+
+    def set_memory_max(value: str) -> None:
+        limits.memory_max = parse_clients_memory(value)
+        server.clients.limit_memory()
 
     def output_limits() -> str:
         return " ".join(f"{kind} {limits.output_max if kind in _CLASSES else 0} 0 0" for kind in ("normal", "slave", "pubsub"))
@@ -139,6 +160,7 @@ def _of_clients(server: ServerContext, limits: ClientLimits, settings: Settings)
 
     return [
         Parameter("maxclients", lambda: str(limits.max_clients), set_max_clients),
+        Parameter("maxmemory-clients", memory_max, set_memory_max),
         _number("timeout", limits, "idle_timeout"),
         _number("tcp-keepalive", limits, "tcp_keepalive"),
         Parameter("proto-max-bulk-len", lambda: str(limits.value_max), set_value_max),

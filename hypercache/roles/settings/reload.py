@@ -32,6 +32,7 @@ CLUSTER_WIDE: Final = {
 PARAMETERS: Final = {
     **CLUSTER_WIDE,
     "memory.maxmemory": "maxmemory",
+    "memory.maxmemory_clients": "maxmemory-clients",
     "resp.max_clients": "maxclients",
     "resp.idle_timeout": "timeout",
     "resp.tcp_keepalive": "tcp-keepalive",

@@ -13,7 +13,6 @@ from hypercache.resp.parameters import Parameter, parse_integer, parse_memory
 
 _INT_MAX: Final = (1 << 31) - 1
 _LONG_MAX: Final = (1 << 63) - 1
-_WHOLE_PERCENT: Final = 100
 
 _SWITCHES: Final = {
     **dict.fromkeys(
@@ -85,14 +84,4 @@ def unused_parameters() -> list[Parameter]:
     return [
         *(parameter(name, alias) for alias, name in names.items()),
         *(Parameter(name, partial(str, value)) for name, value in immutable.items()),
-        Parameter("maxmemory-clients", lambda: "0", _bound_clients),
     ]
-
-
-def _bound_clients(value: str) -> None:
-    """Validate ``maxmemory-clients``. Only 0, meaning no limit, is accepted."""
-    share = value.removesuffix("%")
-    if share != value and share.isdecimal() and int(share) > _WHOLE_PERCENT:
-        raise ValueError(f"percentage argument must be less or equal to {_WHOLE_PERCENT}")
-    if parse_memory(share):
-        raise ValueError("each client is bounded by itself, by client-output-buffer-limit and client-query-buffer-limit")

@@ -27,11 +27,11 @@ from hypercache.limits import HEALTH_CLIENTS_SHARE
 from hypercache.net.exposure import unprotected_ports
 from hypercache.resp.commands.cluster.continuity import has_importer
 from hypercache.resp.execution.import_source import importer_count
-from hypercache.roles.process.resources import cgroup_memory_limit, disk_space, open_files_limit, system_memory
+from hypercache.roles.process.resources import cgroup_memory_limit, disk_space, open_files_limit, resident_bytes, system_memory
 from hypercache.roles.process.tuning import report_failure
 from hypercache.roles.wiring.dashboard import access_policy, data_queries
 from hypercache.roles.wiring.imports import import_reports
-from hypercache.roles.wiring.stats import longest_pause, loop_stats, resident_bytes, traffic_counters
+from hypercache.roles.wiring.stats import longest_pause, loop_stats, traffic_counters
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -47,6 +47,7 @@ _REPORTED_SECTIONS = (
     *("clients", "stores", "raft", "quorum", "persistence", "lag", "slots", "memory", "expiry"),
     *("external_replicas", "remotes", "losses"),
 )
+_BUDGET_METRICS = ("key_limit", "limit", "clients", "snapshots", "replication")
 
 
 class ProcessGroup(Protocol):
@@ -66,7 +67,8 @@ class AdminWiring:
 
     ``stats`` returns the role's own sections of `/stats`, and ``status`` the data of `/status`. ``clients`` and ``placement``
     (`slot_placement`) are None for a role without clients. ``events`` is None for one without an event log, and ``serving``
-    (`serving_report`) for one without stores. ``remote_port`` is None if there is none.
+    (`serving_report`) for one without stores. ``remote_port`` is None if there is none. ``memory`` returns the
+    statistics of the memory budget.
     """
 
     def __init__(
@@ -77,6 +79,7 @@ class AdminWiring:
         stats: Callable[[], dict[str, Any]],
         status: Callable[[], dict[str, Any] | None],
         not_ready_reason: Callable[[], str],
+        memory: Callable[[], dict[str, int]] = dict,
         clients: ClientFactory | None = None,
         placement: Callable[[str, int], tuple[int, tuple[int, ...]]] | None = None,
         events: EventLog | None = None,
@@ -88,6 +91,7 @@ class AdminWiring:
         self._remote_port = remote_port
         self._role_stats = stats
         self._status = status
+        self._memory = memory
         self._serving = serving
         self._server = server = None if clients is None else clients.server
         self._started = context.reactor.seconds()
@@ -172,11 +176,13 @@ class AdminWiring:
         keyspace: Any = self._server and self._server.keyspace
         return {
             "used": keyspace.used_bytes() if self._server else 0,
-            "maxmemory": keyspace.maxmemory if self._server else 0,
+            "maxmemory": keyspace.configured_maxmemory if self._server else 0,
             "policy": keyspace.policy.name if self._server else "none",
             "rss": resident_bytes(),
             "system": system_memory(),
             "cgroup_limit": cgroup_memory_limit(),
+            **dict.fromkeys(_BUDGET_METRICS, 0),
+            **self._memory(),
         }
 
     def _report(self) -> dict[str, Any]:

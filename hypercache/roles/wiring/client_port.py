@@ -34,7 +34,7 @@ from hypercache.resp.snapshots import Snapshots
 from hypercache.resp.state._write_watch import IMPORT_WATCH, WriteWatch
 from hypercache.roles._limits import DRAIN_WORKERS_SECONDS
 from hypercache.roles.process.tuning import log_script_message, log_shutdown_timeout
-from hypercache.roles.settings.parameters import node_parameters
+from hypercache.roles.settings.parameters import node_parameters, parse_clients_memory
 from hypercache.roles.settings.reload import CLUSTER_WIDE, configured_text
 from hypercache.roles.wiring.stats import ProcessStats, client_info, cpu_info
 from hypercache.store.changed_keys import watch_key
@@ -65,9 +65,12 @@ def make_client_factory(context: Environment, after_feed: Callable[[], None] | N
     settings = context.settings.resp
     table = built_in_commands([*debugging(settings, context.block), *map(checked_command, context.plugins.commands)])
     user_of = None if settings.certificate_user == "none" else partial(user_in, by=settings.certificate_user)
-    return ClientFactory(
-        table, client_limits(settings), clock=context.reactor, wall=context.wall, user_of=user_of, after_feed=after_feed
-    )
+    limits, memory_max = client_limits(settings), context.settings.memory.maxmemory_clients
+    try:
+        limits.memory_max = parse_clients_memory(memory_max)
+    except ValueError as error:
+        raise ConfigurationError(f"memory.maxmemory_clients = {memory_max!r}: {error}") from None
+    return ClientFactory(table, limits, clock=context.reactor, wall=context.wall, user_of=user_of, after_feed=after_feed)
 
 
 def make_server(

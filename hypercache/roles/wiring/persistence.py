@@ -32,6 +32,7 @@ from hypercache.raft_stores.stores import RefusingLog
 from hypercache.resp.commands.server.save import LOADING
 from hypercache.roles._limits import PERSIST_CHECK_SECONDS, PERSIST_LOAD_SLICE_SECONDS
 from hypercache.roles.process.tuning import report_failure
+from hypercache.store.replica import MS_SHIFT
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
@@ -131,8 +132,19 @@ class LocalPersistence:
         self._save_at_stop: bool | None = None
         self._steps: Iterator[None] = iter(())
         self._is_stopped = False
+        self._make_room: Callable[[int], int] = lambda _: 0
+        self._evicted = 0  # keys evicted while loading
 
     # Start
+
+    def limit_loading(self, make_room: Callable[[int], int]) -> None:
+        """Call a function after each step of loading, with the time of the latest record. It returns its number of evictions."""
+        self._make_room = make_room
+
+    @property
+    def saver(self) -> Saver | None:
+        """What writes the snapshots; None without persistence, or while loading."""
+        return self._saver
 
     def begin_loading(self) -> None:
         """Reply `LOADING` to clients until `start` has loaded the stores. An earlier write would never reach the disk."""
@@ -196,18 +208,27 @@ class LocalPersistence:
         except Exception:  # noqa: BLE001 - passed to the caller of `start`
             loaded.errback()
         else:
-            loaded.callback(None)
+            self._save_evictions(lambda *_: loaded.callback(None))
+
+    def _save_evictions(self, done: Callable[..., None]) -> None:
+        """Replace the files if they have keys that were evicted while loading. The log would not get a deletion of such a key."""
+        if not self._evicted or self._saver is None:
+            done()
+            return
+        _log.warn("evicted {count} keys while loading, because they exceed the memory limits", count=self._evicted)
+        self._saver.drops += 1
+        self._saver.save(done, hurried=True)
 
     def _load_slice(self) -> bool:
         """Load for one time slice. Return False when loading is complete."""
-        end = self._timer() + PERSIST_LOAD_SLICE_SECONDS
+        end, recovery = self._timer() + PERSIST_LOAD_SLICE_SECONDS, self._recovery
+        assert recovery is not None, "it is being read"
         for _ in self._steps:
             self._keyspace.limit_loaded_tombstones()
+            self._evicted += self._make_room(recovery.stamp >> MS_SHIFT)
             now = self._timer()
             if now >= self._load_logged_at + _PROGRESS_SECONDS:
                 self._load_logged_at = now
-                recovery = self._recovery
-                assert recovery is not None, "it is being read"
                 _log.info(
                     "reading the stores: {percent:.0f} %, {records} records",
                     percent=100 * recovery.bytes_read / max(1, recovery.bytes_total),

@@ -22,7 +22,7 @@ from hypercache.replication.lag import LagMonitor
 from hypercache.resp.commands.server.info import human
 from hypercache.resp.stats.histogram import Durations
 from hypercache.ring import NO_NODE
-from hypercache.roles.process.resources import system_memory
+from hypercache.roles.process.resources import resident_bytes, system_memory
 from hypercache.version import __version__
 
 if TYPE_CHECKING:
@@ -185,6 +185,7 @@ def client_stats(clients: ClientFactory) -> Mapping[str, int | float]:
         "accepted": clients.accepted,
         "rejected": clients.rejected,
         "cut": clients.cut,
+        "evicted": clients.evicted,
         "throttled": clients.server.admission.throttled_count,
         "throttled_writes": clients.server.stats.throttled_writes,
         "received_bytes": clients.bytes_in,
@@ -299,16 +300,6 @@ class ProcessStats:
                 "mem_fragmentation_bytes": resident - needed,
             }
         return stats
-
-
-def resident_bytes() -> int:
-    """Return the resident set size, or 0 if it is unavailable."""
-    try:
-        # Unbuffered and binary: a buffer and a decoder take four times as long as the read.
-        with open("/proc/self/statm", "rb", buffering=0) as file:  # noqa: PTH123
-            return int(file.read(256).split()[1]) * os.sysconf("SC_PAGE_SIZE")
-    except (OSError, ValueError):
-        return 0
 
 
 def cpu_info() -> Mapping[str, str | int | float]:

@@ -8,11 +8,13 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred, gatherResults
 
 from hypercache.cluster_state.worker_ids import worker_id
 from hypercache.errors import ConfigurationError
 from hypercache.roles.ordered_services import Step
+from hypercache.roles.process.resources import resident_bytes, shared_bytes
 from hypercache.roles.proxy import ProxyService
 from hypercache.roles.settings.reload import reloaded
 from hypercache.roles.workers.assignment import DIRECTORY_NAME, Assignment, as_text, check_workers
@@ -30,6 +32,11 @@ if TYPE_CHECKING:
     from hypercache.net.reactor.interfaces import IReactor
 
 
+def _worker_limit(limit: int, count: int) -> int:
+    """Return a worker's ``memory.limit``: an equal part of what the supervisor leaves. All share the pages of the program."""
+    return limit and max(1, (limit - resident_bytes()) // count + shared_bytes())
+
+
 class SupervisorService(ProxyService):
     """A proxy that passes its clients to ``proxy.workers`` processes. Raises ConfigurationError for bad settings."""
 
@@ -38,6 +45,7 @@ class SupervisorService(ProxyService):
         super().__init__(settings, reactor)
         self.former_workers.count = count = settings.proxy.workers
         self._worker_settings = self.settings  # what a new worker gets
+        self._worker_limit = _worker_limit(self._memory.budget.limit, count)
         self._dispatcher: Dispatcher | None = None
         self._workers_started: Deferred[None] = Deferred()
         self._was_ready = False
@@ -93,7 +101,7 @@ class SupervisorService(ProxyService):
         process = self.clients.server.process
         return Assignment(
             number,
-            self._worker_settings,
+            replace(self._worker_settings, memory=replace(self._worker_settings.memory, limit=self._worker_limit)),
             self._relay.changed_parameters(),
             self.identity.node_id,
             self._context.name,

@@ -79,7 +79,10 @@ class WorkerTotals:
             name: min((report["paths"].get(name, state) for report in reports), key=lambda each: each["compiled"], default=state)
             for name, state in own["paths"].items()
         }
-        memory = own["memory"] | {"rss": own["memory"]["rss"] + sum(report["rss"] for report in reports)}
+        memory = own["memory"] | {
+            "rss": own["memory"]["rss"] + sum(report["rss"] for report in reports),
+            "clients": sum(report["clients_bytes"] for report in reports),
+        }
         return (
             own | total | {"paths": paths, "memory": memory, "workers": {str(each.number): _about(each) for each in self._workers}}
         )

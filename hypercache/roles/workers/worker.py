@@ -15,8 +15,9 @@ from hypercache.resp.commands.server.across_workers import extend_to_workers
 from hypercache.resp.replies import error
 from hypercache.resp.session import internal_session
 from hypercache.roles.ordered_services import Step
+from hypercache.roles.process.resources import resident_bytes
 from hypercache.roles.proxy import ProxyService
-from hypercache.roles.wiring.stats import loop_stats, resident_bytes
+from hypercache.roles.wiring.stats import loop_stats
 from hypercache.roles.workers.assignment import Assignment, from_text, worker_settings
 from hypercache.roles.workers.channel import Channel
 from hypercache.roles.workers.connections import ReceivingPort, address_of, serve_socket
@@ -56,6 +57,7 @@ class WorkerService(ProxyService):
         super().__init__(worker_settings(assignment), reactor)
         port = ReceivingPort(handover, address_of(*assignment.client_port), self._reactor)
         self.ports.use_endpoint("resp", port)
+        self.clients.memory.sharers_count = self.settings.proxy.workers
         self.clients.next_id = lambda: port.client_id
         self.clients.server.trackers.remote = Redirects(
             assignment.number, self.settings.proxy.workers, self._channel, self._reactor
@@ -91,6 +93,7 @@ class WorkerService(ProxyService):
             "linked": [link.node_id for link in self.cluster_port.links()],
             "cpu_seconds": round(time.process_time(), 3),
             "rss": resident_bytes(),
+            "clients_bytes": self._memory.stats()["clients"],
             "paths": stats["paths"],
             "stats": {name: stats[name] for name in SUMMED_SECTIONS} | {"messages": self.cluster_port.metrics.as_numbers()},
         }

@@ -7,6 +7,7 @@ from unittest.mock import patch
 
 import pytest
 
+from hypercache.core import COMPILED
 from hypercache.errors import ConfigurationError
 from hypercache.persistence.stores._limits import PERSIST_REST_SECONDS
 from hypercache.persistence.stores.saver import SavePoint, save_points
@@ -327,3 +328,34 @@ def test_changes_are_unsaved_since_the_last_snapshot() -> None:
     node.pass_time(2)
     assert node.kept.unsaved_since() == pytest.approx(saved_ms, abs=1)
     assert node.again(*SNAPSHOT).kept.unsaved_since() == pytest.approx(saved_ms, abs=1)
+
+
+def test_a_backup_delays_a_rewrite_only_until_the_log_has_twice_the_size() -> None:
+    node = StoreNode(SimulatedDisk(), *LOG)
+    node.store.put(b"k", bytes(15_000))
+    node.settle()
+    backup = node.store.open_snapshot(b"\1" * SLOTS, node.now_ms)
+    assert [node.kept.saver.has_outgrown(size, 100) for size in (7000, 10_000)] == [True, False]
+    del backup
+    assert node.kept.saver.has_outgrown(10_000, 100)
+
+
+def test_a_cancelled_snapshot_frees_the_old_records_and_keeps_the_log() -> None:
+    node = StoreNode(SimulatedDisk(), *LOG)
+    for number in range(100):
+        node.store.put(b"%d" % number, bytes(1000))
+    node.settle()
+    node.kept.save()
+    while node.kept.saver._file is None:
+        node.journal.work()
+        node.turn()
+    for number in range(100):
+        node.store.put(b"%d" % number, b"new")
+    assert node.kept.saver.held_bytes >= 100_000 * COMPILED
+    node.kept.saver.cancel("no memory")
+    assert node.kept.saver.held_bytes == 0
+    node.settle()
+    assert node.kept.saver.last_error == "no memory"
+    assert node.kept.saver.lacked_bytes >= 100_000 * COMPILED
+    assert (node.save(), node.kept.saver.lacked_bytes) == (None, 0)
+    assert node.again(*LOG).held() == node.held()

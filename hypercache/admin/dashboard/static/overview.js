@@ -4,12 +4,13 @@ import { mainMembers, nameById, nameOf, reportsOf, storesOf, sum } from "./clust
 import { html, svg, update } from "./dom.js";
 import { eventTable } from "./events.js";
 import { bytes, capitalized, count, duration, latency, percent } from "./format.js";
+import { memoryCard, sizeOfLimit } from "./memory.js";
 import { externalReplicasCard, importsCard } from "./migration.js";
 import { remotesCard } from "./remotes.js";
 import { rebalancingCard, ringCard } from "./ring.js";
 import { numberColumn, table, textColumn } from "./table.js";
 import { trafficCharts } from "./traffic.js";
-import { badge, bar, card, muted, stateBadge, terms, toneOf } from "./widgets.js";
+import { badge, card, muted, stateBadge, terms, toneOf } from "./widgets.js";
 
 const ICONS = { healthy: "M7.5 12.5l3 3 6-6.5", degraded: "M12 7v6m0 4v0", unavailable: "M8.5 8.5l7 7m0-7l-7 7" };
 const EVENTS_COUNT = 4;
@@ -41,10 +42,7 @@ function headlineFigures(cluster, traffic) {
   ]);
 }
 
-function memoryCell(used, { report }) {
-  const limit = report?.memory.maxmemory;
-  return limit ? [bytes(used), muted(` of ${bytes(limit)}`), bar(used / limit, "below")] : bytes(used);
-}
+const memoryCell = (used, { report }) => sizeOfLimit(used, report?.memory.key_limit ?? report?.memory.maxmemory);
 
 function pauseText({ members }) {
   const paused = members.filter((member) => member.report?.longest_pause);
@@ -97,6 +95,7 @@ export function overviewPage() {
   const [traffic, members, ring, events] = [trafficCharts(), memberTable(), ringCard(), eventTable()];
   const [level, pause, heldBack] = [html("span", { class: "muted" }), html("p", { class: "note" }), html("p", { class: "note" })];
   const occasional = [rebalancingCard(), importsCard(), externalReplicasCard(), remotesCard()];
+  const memory = memoryCard();
   let latest = {};
   return {
     content: [
@@ -104,6 +103,7 @@ export function overviewPage() {
       ...occasional.map((each) => each.element),
       traffic.element,
       card("Members", level, members.element, pause, heldBack),
+      memory.element,
       html("div", { class: "split" }, ring.element, card("Recent events", html("a", { href: "#events" }, "All events"), events.element)),
     ],
     async refresh(cluster) {
@@ -113,6 +113,7 @@ export function overviewPage() {
       update(pause, pauseText(cluster));
       update(heldBack, heldBackText(cluster));
       members.show(mainMembers(cluster).map((member) => ({ ...member, shownRole: roleOf(cluster, member) })));
+      memory.show(cluster);
       ring.show(cluster);
       occasional.forEach((each) => each.show(cluster));
       const [point, { rows }] = await Promise.all([traffic.refresh(), call("events")]);

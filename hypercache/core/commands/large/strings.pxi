@@ -15,7 +15,7 @@ cdef bint edit_large_string(Engine engine, Request* request, Argument* a, Record
     string.found = KeyLookup(&a[1], request.slot, request.hashed, record, 0)
     if not view_string(&string) or string.size < DELTA_VALUE_BYTES:
         return False
-    maximum = min(maximum, <size_t>engine.core.server.value_max_bytes)
+    maximum = min(maximum, <size_t>engine.core.server.value_max_bytes, string.size + engine.core.reply_max)
     if table.guarded:
         # Python knows how large the values of a quorum store may grow.
         maximum = min(maximum, max(string.size, <size_t>QUORUM_UNCHECKED_VALUE_BYTES))

@@ -185,7 +185,7 @@ def share_page(session: Session, args: list[bytes]) -> bytes:
     """The arguments are ``token number size``. The node need not serve the slots any more."""
     lease = snapshots_of(session).leases.get(args[2])
     if lease is None or session.store.name not in lease.stores:
-        raise CommandError(NO_SNAPSHOT)
+        raise CommandError((lease and lease.failure) or NO_SNAPSHOT)
     return lease.stores[session.store.name].reply(parse_int(args[3]), max(1, parse_int(args[4])))
 
 

@@ -94,13 +94,14 @@ def describe(client: Client, asked: Sequence[bytes] = ()) -> str:
     now = session.keyspace.now_ms
     conn = client.describe()
     subs = session.listens
+    queued_bytes = 0 if session.transaction is None else session.transaction.used_bytes
     return (
         f"id={session.client_id} addr={conn['addr']} laddr={conn['laddr']} fd={conn['fd']} name={session.name.decode()} "
         f"age={(now - session.connected_ms) // 1000} idle={max(0, now - session.last_ms) // 1000} flags={flags_of(session)} "
         f"db={session.keyspace.index_of(session.store)} sub={subs[CHANNEL]} psub={subs[PATTERN]} ssub={subs[SHARD]} "
         f"multi={-1 if session.transaction is None else len(session.transaction.queued)} "
         f"watch={len(session.watched)} qbuf={sum(map(len, request_parts(asked))) if asked else conn['qbuf']} "
-        "qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 "
+        f"qbuf-free=0 argv-mem=0 multi-mem={queued_bytes} rbs=0 rbp=0 obl=0 "
         f"oll={conn['oll']} omem={conn['omem']} tot-mem={conn['tot-mem']} events={conn['events']} cmd={session.last_command} "
         f"user={session.account.name} redir={redirect_of(session)} resp={session.resp} "
         f"lib-name={session.library_name.decode()} lib-ver={session.library_version.decode()} "

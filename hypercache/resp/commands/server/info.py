@@ -78,7 +78,7 @@ def _clients(server: ServerContext) -> Mapping[str, str | int | float]:
 def _memory(server: ServerContext) -> Mapping[str, str | int | float]:
     used = server.keyspace.used_bytes()
     peak = server.keyspace.peak_bytes
-    limit = server.keyspace.maxmemory
+    limit = server.keyspace.configured_maxmemory
     libraries = [] if server.cluster.libraries is None else server.cluster.libraries.all().values()
     scripts_bytes, functions_bytes = server.scripting.scripts.used_bytes, server.scripting.functions.used_bytes
     tags = [store.tag_stats() for store in server.keyspace.all_stores()]
@@ -137,7 +137,7 @@ def _stats(server: ServerContext) -> Mapping[str, str | int | float]:
         "expired_subkeys": sum(store.expired_fields for store in stores),
         "expired_keys": sum(store.expired for store in stores),
         "evicted_keys": sum(store.evicted for store in stores),
-        "evicted_clients": 0,
+        "evicted_clients": clients.evicted,
         "evicted_scripts": server.scripting.scripts.evicted,
         "keyspace_hits": sum(store.hits for store in stores),
         "keyspace_misses": sum(store.misses for store in stores),

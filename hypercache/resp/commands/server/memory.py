@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ctypes
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -163,8 +162,6 @@ def memory_malloc_stats(session: Session, args: list[bytes]) -> bytes:
 def memory_purge(session: Session, args: list[bytes]) -> bytes:
     """Return the free slabs to the operating system, and the free heap memory if the C library supports that (glibc)."""
     session.keyspace.defragmenter.purge()
-    if (trim := getattr(ctypes.CDLL(None), "malloc_trim", None)) is not None:
-        trim(ctypes.c_size_t(0))
     return OK
 
 

@@ -37,6 +37,7 @@ if TYPE_CHECKING:
 
 _GROUP: Final = "transactions"
 _FLAGS: Final = "noscript loading stale fast allow_busy"
+_COMMAND_BYTES: Final = 256  # the objects of a short queued command
 _NOT_ALLOWED: Final = "ERR '{name}' cannot be part of a transaction on this store"
 
 
@@ -61,6 +62,11 @@ class Transaction(msgspec.Struct, eq=False):
             return error(f"ERR a transaction has at most {TRANSACTION_MAX_BYTES} bytes")
         self.queued.append((entry, request))
         return QUEUED
+
+    @property
+    def used_bytes(self) -> int:
+        """The memory of the queued commands."""
+        return self.size + _COMMAND_BYTES * len(self.queued) if self.queued else 0
 
     def has(self, flag: str) -> bool:
         """Return True if any queued command has the flag."""

@@ -9,7 +9,7 @@ import msgspec
 
 from hypercache.errors import CommandError
 from hypercache.resp.arguments import SYNTAX_ERROR, parse_int
-from hypercache.resp.commands.types.strings import missing_string
+from hypercache.resp.commands.types.strings import check_padding, missing_string
 from hypercache.resp.metadata.traits import USES_STRING_RANGE
 from hypercache.resp.pubsub.keyspace_events import notify
 from hypercache.resp.replies import array, integer, nil
@@ -143,6 +143,7 @@ def _run(session: Session, args: list[bytes], *, read_only: bool) -> bytes:
         found = missing_string(found)
     if not writes:
         return array([integer(operation.field.read(found)) for operation in operations])
+    check_padding(session, len(found), max(writes))
     # Copy only the affected range of the string.
     first = min(operation.field.offset for operation in operations) >> 3
     end = max(operation.field.end_byte for operation in operations)

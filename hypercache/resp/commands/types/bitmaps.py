@@ -9,7 +9,7 @@ from hypercache.errors import CommandError
 from hypercache.limits import WORK_AT_ONCE_BYTES
 from hypercache.resp.arguments import SYNTAX_ERROR, parse_int, slice_bounds
 from hypercache.resp.commands.types.bit_kernels import OPERATIONS, combined, count_ones, first_mismatch
-from hypercache.resp.commands.types.strings import missing_string
+from hypercache.resp.commands.types.strings import check_padding, missing_string
 from hypercache.resp.execution.incremental import run_incrementally, run_to_completion
 from hypercache.resp.metadata.traits import USES_STRING_RANGE
 from hypercache.resp.pubsub.keyspace_events import notify
@@ -61,6 +61,7 @@ def setbit(session: Session, args: list[bytes]) -> bytes:
     if type(value) is not bytes:
         value = missing_string(value)
     length = len(value)
+    check_padding(session, length, index)
     byte = value[index] if index < length else 0
     changed = byte | mask if args[3] == b"1" else byte & ~mask
     if changed == byte and index < length:

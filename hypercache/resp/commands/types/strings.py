@@ -86,6 +86,12 @@ def check_length(session: Session, length: int) -> None:
         raise CommandError(_TOO_LONG)
 
 
+def check_padding(session: Session, length: int, end: int) -> None:
+    """Raise CommandError if there is no memory to pad a string with zeros up to ``end``."""
+    if end - length > session.server.admission.reply_limits.reply_max:
+        raise CommandError("OOM the value would not fit into the free memory (memory.limit)")
+
+
 _command = partial(command, group=_GROUP, keys=_KEY)
 
 
@@ -710,6 +716,7 @@ def setrange(session: Session, args: list[bytes]) -> bytes:
     if not patch:
         return integer(length)
     check_length(session, offset + len(patch))
+    check_padding(session, length, offset)
     length = session.store.patch(args[1], offset, patch, args)
     notify(session, "$", "setrange", args[1])
     return integer(length)

@@ -1,0 +1,85 @@
+"""What holds memory besides the keys, and can be ended to free it."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from twisted.logger import Logger
+
+from hypercache.limits import PEER_OUTPUT_PAUSE_BYTES
+from hypercache.net._limits import CLIENT_COPIES_COUNT
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator, Mapping
+
+    from hypercache.net.peers.factory import PeerFactory
+    from hypercache.net.resp_server._client_memory import ClientMemory
+    from hypercache.net.resp_server.protocol import ClientProtocol
+    from hypercache.replication.outbound.feed import OutboundFeed
+    from hypercache.resp import ServerContext
+    from hypercache.resp.snapshots import Snapshots
+    from hypercache.roles.wiring.persistence import LocalPersistence
+
+_log = Logger()
+
+CLIENTS: Final = "clients"
+SNAPSHOTS: Final = "snapshots"
+REPLICATION: Final = "replication"
+SCRIPTS: Final = "scripts"
+_REASON: Final = "a node is near its memory.limit"
+
+
+class Consumer(NamedTuple):
+    """One holder of memory."""
+
+    kind: str  # the group in which it is reported
+    size: int
+    end: Callable[[], None] | None  # None if it is within its normal size, and ending it would do more harm
+    expected: int = 0  # the memory that it will need in addition
+    is_spared: bool = False  # whether it is ended only after all others
+
+
+def of_clients(memory: ClientMemory, sizes: Mapping[ClientProtocol, int]) -> Iterator[Consumer]:
+    """Yield the clients. EXEC copies a transaction at once."""
+    for client, size in sizes.items():
+        session = client.session
+        expected = 0 if session.transaction is None else (CLIENT_COPIES_COUNT - 1) * session.transaction.used_bytes
+        yield Consumer(CLIENTS, size, partial(memory.evict, client, "memory.limit"), expected, session.no_evict)
+
+
+def of_links(peers: PeerFactory) -> Iterator[Consumer]:
+    """Yield the write queues of the links."""
+    for link in peers.links:
+        if size := link.outgoing.waiting_bytes:
+            yield Consumer(REPLICATION, size, link.outgoing.cut if size > PEER_OUTPUT_PAUSE_BYTES else None)
+
+
+def of_backups(snapshots: Snapshots) -> Iterator[Consumer]:
+    """Yield the backups, which hold the old versions of changed keys."""
+
+    def end(token: bytes, size: int) -> None:
+        _log.warn("ending a backup, which holds {size} bytes of changed keys (memory.limit)", size=size)
+        snapshots.fail(token, f"OOM the backup was ended, because {_REASON}")
+
+    for token, lease in snapshots.leases.items():
+        size = sum([each.held_bytes for each in lease.stores.values()])
+        yield Consumer(SNAPSHOTS, size, partial(end, token, size))
+
+
+def of_feeds(feeds: Iterable[OutboundFeed]) -> Iterator[Consumer]:
+    """Yield the feeds for external replicas."""
+    for feed in feeds:
+        yield Consumer(REPLICATION, feed.held_bytes, partial(feed.end, _REASON))
+
+
+def of_script(server: ServerContext) -> Iterator[Consumer]:
+    """Yield the script that is suspended between two time slices."""
+    if server.scheduler.suspended and (run := server.scripting.running) is not None:
+        yield Consumer(SCRIPTS, run.script.runtime.allocated_bytes, server.scripting.end_for_memory, is_spared=run.wrote)
+
+
+def of_save(persistence: LocalPersistence) -> Iterator[Consumer]:
+    """Yield the snapshot that the node is writing to its disk. It is written again later."""
+    if (saver := persistence.saver) is not None and (size := saver.held_bytes):
+        yield Consumer(SNAPSHOTS, size, partial(saver.cancel, "the node is near its memory.limit"))

@@ -1,0 +1,144 @@
+"""The service that runs the checks of a process's `MemoryBudget`, and reports where the memory is."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from twisted.application.service import Service
+from twisted.logger import Logger
+
+from hypercache.limits import MIB
+from hypercache.net.reactor.epoll import EpollReactor
+from hypercache.resp.commands.server.info import human
+from hypercache.roles._memory.budget import MemoryBudget
+from hypercache.roles._memory.consumers import CLIENTS, REPLICATION, SNAPSHOTS
+from hypercache.roles.process.resources import cgroup_memory_limit, resident_bytes
+from hypercache.store.defragmenter import slab_usage
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Sequence
+
+    from hypercache.net.resp_server.protocol import ClientFactory
+    from hypercache.roles._memory.consumers import Consumer
+    from hypercache.roles.base import RoleContext
+    from hypercache.roles.process.memory_reclaimer import MemoryReclaimer
+    from hypercache.store import Keyspace
+
+_log = Logger()
+
+
+def memory_limit(context: RoleContext) -> int:
+    """Return the budget of a process in bytes; 0 for none. The cgroup of an embedding program is that program's concern."""
+    limit = context.settings.memory.limit
+    if limit == -1:
+        return cgroup_memory_limit() if getattr(context.reactor, "alone", False) else 0
+    return limit
+
+
+class _Allocators:
+    """`hypercache.roles._memory.budget.Allocators`. Only a node has a reclaimer."""
+
+    def __init__(self, keyspace: Keyspace, clients: ClientFactory | None, reclaimer: MemoryReclaimer | None) -> None:
+        self._defragmenter = keyspace.defragmenter
+        self._clients = clients
+        self._reclaimer = reclaimer
+        self.resident_bytes = resident_bytes
+        self.fragmented_bytes = keyspace.defragmenter.reclaimable_bytes
+
+    def purge(self) -> None:
+        if self._clients is not None:
+            self._clients.server.scripting.collect()
+        self._defragmenter.purge()
+
+    def defragment(self, seconds: float, min_bytes: int) -> None:
+        if self._reclaimer is not None:
+            self._reclaimer.hurry(seconds, min_bytes)
+
+
+class MemoryService(Service):
+    """Checks the budget between the iterations of a busy event loop, and periodically. The arguments are as in `MemoryBudget`."""
+
+    name = "memory budget"
+
+    def __init__(
+        self,
+        context: RoleContext,
+        limit: int,
+        keyspace: Keyspace,
+        clients: ClientFactory | None,
+        sources: Sequence[Callable[[], Iterable[Consumer]]],
+        reclaimer: MemoryReclaimer | None = None,
+        reserved_bytes: Callable[[], int] = int,
+    ) -> None:
+        self._reactor = context.reactor
+        self._keyspace = keyspace
+        memory = None if clients is None else clients.memory
+        allocators = _Allocators(keyspace, clients, reclaimer)
+        self.budget = MemoryBudget(
+            limit, keyspace, memory, sources, allocators=allocators, timer=context.timer, reserved_bytes=reserved_bytes
+        )
+        self._due_at = 0.0
+        self._has_warned = False
+        if clients is not None:
+            clients.memory.process = self.budget
+            sections, other_fields = clients.server.stats.sections, clients.server.stats.sections["memory"]
+            sections["memory"] = lambda: {**other_fields(), **self._info()}
+
+    def startService(self) -> None:
+        """Make the first check."""
+        super().startService()
+        if self.budget.limit:
+            _log.info("the memory limit of the process is {size:,} MiB", size=self.budget.limit // MIB)
+        self._check()
+
+    def poll(self) -> None:
+        """Check the budget if that is due. The role's periodic task calls this, and so does long work within an iteration."""
+        if self._reactor.seconds() >= self._due_at:
+            self._check()
+
+    def _check(self) -> None:
+        if not self.running:
+            return
+        self.budget.check()
+        self._due_at = self._reactor.seconds() + self.budget.interval
+        if isinstance(self._reactor, EpollReactor):
+            self._reactor.call_while_busy(self.budget.interval, self._check)
+        is_limited = self.is_limiting
+        if is_limited and not self._has_warned:
+            _log.warn("memory.limit leaves only {size:,} MiB for keys", size=self._keyspace.maxmemory // MIB)
+        self._has_warned = is_limited or (self._has_warned and self._keyspace.maxmemory != self._keyspace.configured_maxmemory)
+
+    @property
+    def is_limiting(self) -> bool:
+        """Whether the stores have about reached the limit that the budget sets, and ``maxmemory`` would allow more."""
+        limit = self._keyspace.maxmemory
+        return limit != self._keyspace.configured_maxmemory and self._keyspace.used_bytes() > limit - self.budget.levels.margin // 8
+
+    def stats(self) -> dict[str, int]:
+        """Return the budget's part of the memory section of /stats."""
+        budget = self.budget
+        budget.measure()
+        slabs = slab_usage()
+        parts = {
+            "process": budget.empty_bytes,
+            CLIENTS: budget.held[CLIENTS],
+            SNAPSHOTS: budget.held[SNAPSHOTS],
+            REPLICATION: budget.held[REPLICATION] + self._keyspace.operation_log_bytes(),
+            "free": slabs.resident - slabs.allocated,
+        }
+        return parts | {
+            "other": max(0, resident_bytes() - self._keyspace.used_bytes() - sum(parts.values())),
+            "limit": budget.limit,
+            "key_limit": self._keyspace.maxmemory,
+            "is_limiting": int(self.is_limiting),
+        }
+
+    def _info(self) -> dict[str, str | int]:
+        stats = self.stats()
+        return {
+            "memory_limit": stats["limit"],
+            "memory_limit_human": human(stats["limit"]),
+            "maxmemory_effective": stats["key_limit"],
+            "mem_clients_normal": stats[CLIENTS],
+            **{f"mem_{name}": stats[name] for name in (SNAPSHOTS, REPLICATION, "process", "free", "other")},
+        }

@@ -1,0 +1,159 @@
+"""``maxmemory-clients``, and clients in a process with little free memory."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import TYPE_CHECKING
+
+import pytest
+from twisted.internet.task import Clock
+
+from hypercache.core import COMPILED, REASON
+from hypercache.limits import KIB, MIB
+from tests.net.client_port import bulk, client_factory, request
+from tests.net.resp_server.test_protocol import connected, store_of
+
+if TYPE_CHECKING:
+    from hypercache.net.resp_server.protocol import ClientFactory
+
+VALUE = bytes(100 * KIB)
+GET = request(b"GET", b"k")
+
+
+def factory_with(**limits: int) -> ClientFactory:
+    factory = client_factory(Clock(), **limits)
+    store_of(factory).put(b"k", VALUE)
+    return factory
+
+
+def names(prefix: bytes) -> list[bytes]:
+    return [prefix + b"%d" % number + bytes(50 * KIB) for number in range(12)]
+
+
+HOLDINGS = {
+    "replies": GET * 10,
+    "input": request(b"MSET", *names(b""))[:-10],
+    "transaction": request(b"MULTI") + b"".join(request(b"SET", b"k", VALUE) for _ in range(6)),
+    "watched keys": request(b"WATCH", *names(b"")),
+    "subscriptions": request(b"CLIENT", b"REPLY", b"OFF") + request(b"SUBSCRIBE", *names(b"")),
+    "prefixes": request(b"HELLO", b"3")
+    + request(b"CLIENT", b"TRACKING", b"ON", b"BCAST", *(word for each in names(b"")[:10] for word in (b"PREFIX", each + VALUE))),
+}
+
+
+@pytest.mark.parametrize("holding", HOLDINGS)
+@pytest.mark.parametrize("is_exempt", [False, True])
+def test_each_kind_of_memory_counts_towards_maxmemory_clients(holding: str, is_exempt: bool) -> None:
+    factory = factory_with()
+    client, wire = connected(factory)
+    wire.full = holding == "replies"
+    client.dataReceived(request(b"CLIENT", b"NO-EVICT", b"ON" if is_exempt else b"OFF") + HOLDINGS[holding])
+    assert client.describe()["tot-mem"] > 512 * KIB
+    factory.limits.memory_max = 512 * KIB
+    factory.limit_memory()
+    assert (wire.aborted, factory.evicted) == (not is_exempt, not is_exempt)
+
+
+def test_the_largest_clients_are_evicted_until_the_rest_fits() -> None:
+    factory, wires = factory_with(), []
+    for count in (2, 9, 4, 7):
+        client, wire = connected(factory)
+        client.dataReceived(request(b"MULTI") + request(b"SET", b"k", VALUE) * count)
+        wires.append(wire)
+    factory.limits.memory_max = 700 * KIB
+    factory.limit_memory()
+    assert [wire.aborted for wire in wires] == [False, True, False, True]
+
+
+@pytest.mark.parametrize(
+    ("memory_max", "maxmemory", "workers", "expected"),
+    [(-10, 100 * MIB, 1, 10 * MIB), (-10, 0, 1, 0), (1, 0, 1, 128 * KIB), (8 * MIB, 0, 4, 2 * MIB), (0, MIB, 1, 0)],
+)
+def test_the_limit_is_a_size_or_a_share_of_maxmemory(memory_max: int, maxmemory: int, workers: int, expected: int) -> None:
+    factory = factory_with(memory_max=memory_max)
+    factory.server.keyspace.maxmemory, factory.memory.sharers_count = maxmemory, workers
+    assert factory.memory.limit == expected
+
+
+def test_a_request_above_maxmemory_clients_evicts_its_client_before_it_has_arrived() -> None:
+    client, wire = connected(factory_with(memory_max=2 * MIB))
+    client.dataReceived(request(b"SET", b"k", bytes(3 * MIB))[:100])
+    assert wire.aborted
+
+
+@pytest.mark.parametrize(("size", "is_refused"), [(MIB // 2, False), (3 * MIB, False), (4 * MIB, True)])
+def test_a_request_whose_copies_do_not_fit_is_refused_before_it_has_arrived(size: int, is_refused: bool) -> None:
+    factory = factory_with()
+    factory.memory.process = SimpleNamespace(limit=1 << 30, fits=lambda needed: needed < 10 * MIB)
+    client, wire = connected(factory)
+    client.dataReceived(request(b"SET", b"k", bytes(size))[:100])
+    assert wire.value() == b"-ERR the request does not fit into the free memory (memory.limit)\r\n" * is_refused
+
+
+def test_a_slow_reader_is_paused_within_its_share_and_gets_every_reply() -> None:
+    factory = factory_with()
+    client, wire = connected(factory)
+    factory.memory.share(4 * MIB, 8 * MIB)
+    wire.full = True
+    for _ in range(3):
+        # It sends its whole pipeline before it reads.
+        assert wire.producerState == "producing"
+        client.dataReceived(GET * 40)
+        factory.clock.pump([0] * 10)
+    assert MIB < client.buffers[1] < 2 * MIB
+    while len(wire.value()) < 120 * len(VALUE):
+        wire.drain()
+        factory.clock.advance(0)
+        assert client.buffers[1] < 2 * MIB
+    wire.full = False
+    wire.drain()
+    client.dataReceived(request(b"PING"))
+    assert wire.value() == bulk(VALUE) * 120 + b"+PONG\r\n"
+
+
+@pytest.mark.parametrize("command", [GET, request(b"GETRANGE", b"k", b"0", b"-1") + request(b"LOLWUT")])
+def test_a_pipeline_that_has_used_its_share_continues_without_a_delay(command: bytes) -> None:
+    factory = factory_with()
+    client, wire = connected(factory)
+    factory.memory.share(0, 0)
+    client.dataReceived(command * 10)
+    assert wire.value().count(bulk(VALUE)) == 1
+    factory.clock.advance(0)
+    assert wire.value().count(bulk(VALUE)) == 10
+
+
+@pytest.mark.parametrize("command", [(b"SETRANGE", b"%d" % (6 * MIB), b"x"), (b"SETBIT", b"%d" % (48 * MIB), b"1")])
+@pytest.mark.parametrize("key", [b"k", b"new"])
+def test_a_string_is_not_padded_beyond_the_free_memory(command: tuple[bytes, ...], key: bytes) -> None:
+    factory = factory_with()
+    client, wire = connected(factory)
+    factory.memory.share(15 * MIB, 15 * MIB)
+    client.dataReceived(request(command[0], key, *command[1:]) + request(b"BITFIELD", key, b"SET", b"u8", b"#7000000", b"1"))
+    assert wire.value() == b"-OOM the value would not fit into the free memory (memory.limit)\r\n" * 2
+
+
+def test_a_paused_client_may_send_only_as_much_as_its_share() -> None:
+    factory = factory_with()
+    client, wire = connected(factory)
+    factory.memory.share(0, 0)
+    wire.full = True
+    client.dataReceived(GET * 40)
+    factory.clock.pump([0] * 10)
+    client.dataReceived(GET * 20_000)
+    assert wire.producerState == "paused"
+
+
+@pytest.mark.skipif(not COMPILED, reason=REASON)
+@pytest.mark.parametrize(
+    "command", [(b"LRANGE", b"list", b"0", b"-1"), (b"MGET", *(b"%d" % each for each in range(60))), (b"MGET", *[b"k"] * 60)]
+)
+def test_a_reply_that_does_not_fit_is_an_error_for_that_command_alone(command: tuple[bytes, ...]) -> None:
+    factory = factory_with()
+    client, wire = connected(factory)
+    for number in range(60):
+        client.dataReceived(request(b"SET", b"%d" % number, VALUE) + request(b"RPUSH", b"list", *[bytes(1000)] * 100))
+    wire.clear()
+    factory.memory.share(15 * MIB, 15 * MIB)
+    client.dataReceived(request(b"PING") + request(*command) + request(b"LLEN", b"list"))
+    error = b"-OOM the reply does not fit into the free memory (memory.limit); read the data in parts\r\n"
+    assert wire.value() == b"+PONG\r\n" + error + b":6000\r\n"

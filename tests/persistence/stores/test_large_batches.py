@@ -1,0 +1,93 @@
+"""A batch of any size takes little memory when it is written and read, and is still recovered whole or not at all."""
+
+from __future__ import annotations
+
+import random
+import tracemalloc
+from typing import TYPE_CHECKING
+
+import pytest
+
+from hypercache.limits import MIB
+from hypercache.persistence.disk import DirectoryDisk
+from hypercache.persistence.stores import log, records
+from hypercache.testing.sim.disk import SimulatedDisk
+from tests.persistence.stores.nodes import StoreNode, copied
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+MODES = [("mode=log", f"fsync={fsync}", "segment=4096") for fsync in ("everysec", "always")]
+
+
+@pytest.fixture
+def small_parts(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(records, "PERSIST_HELD_MAX_BYTES", 4000)
+    monkeypatch.setattr(records, "PERSIST_READ_BYTES", 1000)
+    monkeypatch.setattr(log, "batch_of_journals", lambda *_: None)
+    for module in (records, log):
+        monkeypatch.setattr(module, "PERSIST_BATCH_BYTES", 2000)
+    monkeypatch.setattr("hypercache.persistence.stores.recovery.COMPILED", False)
+
+
+@pytest.mark.medium
+def test_a_large_batch_is_never_in_memory_at_once(tmp_path: Path) -> None:
+    node = StoreNode(DirectoryDisk(tmp_path), "mode=log")
+    for number in range(400):
+        node.store.put(b"%d" % number, bytes(100_000))
+    tracemalloc.start()
+    try:
+        node.settle()
+        node.stop()
+        written_peak = tracemalloc.get_traced_memory()[1]
+        again, loading = StoreNode(node.disk, "mode=log", boot=2, start=False), []
+        again.kept.limit_loading(lambda _: loading.append(tracemalloc.get_traced_memory()[0]) or 0)
+        again.start()
+        data = tracemalloc.get_traced_memory()[0]
+    finally:
+        tracemalloc.stop()
+    assert again.store.count == 400
+    again.stop()
+    assert max(written_peak, max(loading) - data) < 16 * MIB
+
+
+@pytest.mark.usefixtures("small_parts")
+@pytest.mark.parametrize("settings", MODES)
+@pytest.mark.parametrize("room", range(500, 24_000, 1500))
+def test_a_disk_that_fills_up_within_a_batch_has_all_of_it_or_nothing(settings: tuple[str, ...], room: int) -> None:
+    disk = SimulatedDisk()
+    node = StoreNode(disk, *settings)
+    node.store.put(b"before", b"1")
+    node.settle()
+    node.pass_time(1.5)
+    before = node.held()
+    disk.capacity = sum(map(disk.size, disk.names())) + room
+    for number in range(20):
+        node.store.put(b"%d" % number, bytes(1000))
+    node.settle()
+    whole = node.held()
+    node.store.put(b"later", b"1")
+    node.settle()
+    for seed in range(3):
+        survivor = copied(disk).crash(random.Random(seed))
+        survivor.capacity = None
+        assert node.again(*settings, disk=survivor).held() in (before, whole, node.held())
+    disk.capacity = None
+    node.pass_time(2.5)
+    assert node.again(*settings, disk=copied(disk)).held() == node.held()
+
+
+@pytest.mark.usefixtures("small_parts")
+def test_a_stop_on_a_full_disk_within_a_batch_leaves_a_log_that_opens() -> None:
+    disk = SimulatedDisk()
+    node = StoreNode(disk, *MODES[0])
+    node.store.put(b"before", b"1")
+    node.settle()
+    before = node.held()
+    disk.capacity = sum(map(disk.size, disk.names())) + 10_000
+    for number in range(20):
+        node.store.put(b"%d" % number, bytes(1000))
+    node.settle()
+    node.stop()
+    disk.capacity = None
+    assert node.again(*MODES[0]).held() == before
