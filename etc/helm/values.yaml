@@ -19,7 +19,7 @@ tls:
 
 # Any settings of etc/node.toml. Quote large numbers.
 settings:
-  # At most 75 % of the memory limit.
+  # At most 75 % of the memory limit, less 128 MiB. With a log, storage.size must be 4 times this, plus 256 MiB.
   memory.maxmemory: 1gb
   persistence.mode: log
   log.format: json

@@ -6,6 +6,7 @@ import shutil
 import pytest
 import yaml
 
+from hypercache.admin._memory import maxmemory_for
 from hypercache.config import Settings, load_settings
 from hypercache.config.sections import setting_names
 from hypercache.version import __version__
@@ -214,3 +215,36 @@ def test_the_chart_works_as_a_subchart(tmp_path):
     assert "--set=persistence.fsync=no" in node_of(found)["args"]
     assert len(objects(values, "--set=store.enabled=false", chart=tmp_path)) == 1
     assert "nope" in render(values, "--set=store.nope=1", chart=tmp_path).stderr
+
+
+def memory_values(limit, maxmemory, more=""):
+    resources = f"resources: {{requests: {{memory: {limit}}}, limits: {{memory: {limit}}}}}"
+    return f"{resources}\nsettings: {{memory: {{maxmemory: {maxmemory}}}, {more}}}"
+
+
+@pytest.mark.parametrize(
+    ("values", "expected"),
+    [
+        ("{}", ""),
+        (memory_values("400Mi", maxmemory_for(400 << 20)), ""),
+        (
+            memory_values("400Mi", maxmemory_for(400 << 20) + 1),
+            "a memory limit of 400 MiB holds a memory.maxmemory of at most 172mb",
+        ),
+        (memory_values("1G", "0.75GB"), "at most 587mb, not 768mb"),
+        (memory_values("2Gi", "1gb", "memory.limit: 1gb"), "at most 640mb"),
+        (memory_values("256Mi", 0), ""),
+        (memory_values("256Mi", "$(SIZE)"), ""),
+        (memory_values("8Gi", "2gb"), "storage.size is 5Gi, but a memory.maxmemory of 2048mb needs up to 8448Mi"),
+        (memory_values("8Gi", "2gb", "persistence.mode: snapshot"), ""),
+        (memory_values("16Gi", "8gb", "persistence.mode: none"), ""),
+        ("resources: null", ""),
+    ],
+)
+def test_the_chart_warns_of_a_maxmemory_that_its_memory_or_volume_cannot_hold(values, expected):
+    rendered = render(values)
+    installed = run("helm", "install", "cache", CHART, "--dry-run=client", "--values=-", given=values)
+    assert (rendered.returncode, installed.returncode) == (0, 0), rendered.stderr + installed.stderr
+    for text in (rendered.stdout, installed.stdout.partition("NOTES:")[2]):
+        assert text.count("WARNING") == bool(expected)
+        assert expected in text

@@ -8,6 +8,7 @@ from contextlib import closing
 
 import pytest
 
+from hypercache.admin._memory import maxmemory_for
 from tests.conftest import program, wait_until
 from tests.deployment.test_chart import output
 from tests.pods.conftest import new_credentials
@@ -19,7 +20,7 @@ from tools.kubernetes_manifest import CHART, MANIFEST
 
 pytestmark = pytest.mark.pods
 
-MAXMEMORY_MIB = 128
+MAXMEMORY_MIB = maxmemory_for(400 << 20) >> 20
 RESOURCES = {"requests": {"memory": "400Mi"}, "limits": {"memory": "400Mi"}}
 VALUES = {
     "tls": {"existingSecret": "certificate"},

@@ -11,6 +11,10 @@
 {{- if and .Values.zones.enabled (semverCompare "<1.35.0-0" .Capabilities.KubeVersion.Version) }}
 {{- fail "zones.enabled requires Kubernetes 1.35, which labels each pod with its zone" }}
 {{- end }}
+{{- /* helm template does not show NOTES.txt. */}}
+{{- range include "hypercache.sizingWarnings" . | splitList "\n" | compact }}
+# {{ . }}
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
