@@ -36,6 +36,7 @@ NAMES = (
     "filters",
     "eviction",
     "fragmentation",
+    "budget",
     "persistence",
     "restart",
     "storage",

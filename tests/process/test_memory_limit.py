@@ -104,15 +104,6 @@ def test_full_nodes_stay_within_their_limit(full: ProcessCluster, load: Callable
         reset_peak(node)
     with well_behaved_client(full.node(2), reader=full.node(1)):
         load(full)
-    for node in full.nodes:
-        with node.client() as client:
-            print(
-                {
-                    k: v // MIB
-                    for k, v in client.info("memory").items()
-                    if k.startswith(("mem_", "maxmemory_eff", "used_memory_rss", "used_memory_data")) and isinstance(v, int)
-                }
-            )
     assert_within_limit(full.nodes)
     assert min(info(node, "used_memory") for node in full.nodes) > 150 * MIB
 
