@@ -60,8 +60,6 @@ TCP_KEEPALIVE_SECONDS: Final = 300
 
 # Admin port
 
-# From this share of `resp.max_clients` on, the cluster's health is degraded.
-HEALTH_CLIENTS_SHARE: Final = 0.9
 # File descriptors reserved for the admin port.
 OPERATORS_MAX_COUNT: Final = 32
 # One interval of a member's traffic history.

@@ -33,7 +33,8 @@ def memory_warnings(name: str, memory: dict[str, Any]) -> Iterator[tuple[str, st
     """Yield the text and the advice of each health warning."""
     limit = limit_of(memory)
     if memory.get("is_limiting"):
-        yield f"the memory limit of {name} leaves only {memory['key_limit'] // MIB:,} MiB for keys", sizing_advice(limit)
+        advice = "see INFO memory, or add memory" if 0 < memory["maxmemory"] <= maxmemory_for(limit) else sizing_advice(limit)
+        yield f"the memory limit of {name} leaves only {memory['key_limit'] // MIB:,} MiB for keys", advice
     elif memory["policy"] in ("none", "noeviction") and 0 < HEALTH_MEMORY_SHARE * memory["maxmemory"] <= memory["used"]:
         share = memory["used"] / memory["maxmemory"]
         yield f"{name} uses {share:.0%} of maxmemory and has no eviction policy", "raise memory.maxmemory or set memory.policy"

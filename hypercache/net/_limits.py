@@ -12,6 +12,12 @@ FRAME_TIMEOUT_SECONDS_PER_MIB: Final = 1.0
 
 # A large request or reply is in memory up to this many times on its way through a node.
 CLIENT_COPIES_COUNT: Final = 3
+# Concurrent large requests take at most 1/N of the free memory, because the other nodes forward and replicate theirs too. A request
+# counts for this long while it arrives, and is refused if it cannot run alone within the second time.
+LARGE_REQUESTS_SHARE: Final = 3
+LARGE_REQUEST_TURN_SECONDS: Final = 1.0
+LARGE_REQUEST_WAIT_SECONDS: Final = 20.0
+LARGE_REQUEST_POLL_SECONDS: Final = 0.002
 # A client is paused when its unsent replies reach 1/N of the room that the process has left.
 CLIENT_PAUSE_SHARE: Final = 4
 # The memory of a watched key, a subscription or a tracked prefix, besides its name.

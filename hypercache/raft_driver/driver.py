@@ -154,6 +154,11 @@ class Consensus:
 
     # Public interface
 
+    def shrink_log(self, max_bytes: int) -> None:
+        """Compact the log early if it takes more memory than a size."""
+        if not self.stopped:
+            self._snapshots.shrink(max_bytes)
+
     def propose(self, data: bytes, admit: Callable[[], Verdict] | None = None) -> Deferred[bytes]:
         """Propose data, forwarding it to the leader if necessary. It is retried, and applied at most once.
 

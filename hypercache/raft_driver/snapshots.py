@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from twisted.logger import Logger
 
 from hypercache.errors import DiskFullError
+from hypercache.limits import UNLIMITED_BYTES
 from hypercache.raft import Raft, SnapshotMeta
 
 if TYPE_CHECKING:
@@ -45,15 +46,23 @@ class Snapshots:
         self._frozen: tuple[SnapshotMeta, Iterable[bytes]] | None = None  # a snapshot that waits for its last entry to be durable
         # Log growth that triggers the next snapshot. It is raised after an attempt fails on a full disk.
         self._wanted_bytes = limits.snapshot_after
+        self._kept_max_bytes = UNLIMITED_BYTES
 
-    def make_if_due(self) -> None:
+    def shrink(self, max_bytes: int) -> None:
+        """Start a snapshot if the applied entries take more memory than a size, and from now on keep fewer than that."""
+        self._kept_max_bytes = max_bytes // 4
+        log = self._raft.log
+        if self._wanted_bytes == self._limits.snapshot_after and log.bytes_between(0, log.last_index) > max_bytes:
+            self.make_if_due(1)
+
+    def make_if_due(self, wanted_bytes: int = 0) -> None:
         """Start a snapshot if enough log bytes have been applied and none is in progress."""
         if self._busy:
             return
         log = self._raft.log
         applied = self._applying.applied
         # While the leader's snapshot is being installed, the applied index precedes the log.
-        if applied <= log.snapshot.index or log.bytes_between(log.snapshot.index, applied) < self._wanted_bytes:
+        if applied <= log.snapshot.index or log.bytes_between(log.snapshot.index, applied) < (wanted_bytes or self._wanted_bytes):
             return
         meta = SnapshotMeta(applied, log.term_of(applied), log.configuration_at(applied))
         if not meta.configuration.voters:
@@ -84,7 +93,10 @@ class Snapshots:
         log = self._raft.log
         if meta.index <= log.snapshot.index:
             return
-        self._raft.compact(meta.index, self._limits.keep)
+        keep = self._limits.keep
+        while keep and log.bytes_between(meta.index - keep, meta.index) > self._kept_max_bytes:
+            keep //= 2
+        self._raft.compact(meta.index, keep)
         compact_index = log.first_index - 1
         self._journal.run(lambda: self._storage.compact(compact_index), self._compacted)
 

@@ -17,7 +17,7 @@ from hypercache.resp._limits import (
     UNAUTHENTICATED_BULK_MAX_BYTES,
 )
 
-_DOES_NOT_FIT: Final = "the request does not fit into the free memory (memory.limit)"
+DOES_NOT_FIT: Final = "the request does not fit into the free memory (memory.limit)"
 _BIG_BULK_BYTES: Final = 32 * 1024
 _LENGTH_MAX_BYTES: Final = len(str(-(1 << 63)))
 _SPACES: Final = b" \t\n\v\f\r\0"
@@ -112,7 +112,7 @@ class RequestParser:
         if received > self.buffer_max_bytes:
             return self.overflow()
         if size > REQUEST_UNCHECKED_BYTES and self.admits is not None and not self.admits(size, received):
-            return _DOES_NOT_FIT
+            return DOES_NOT_FIT
         return None
 
     def feed(self, data: bytes) -> None:

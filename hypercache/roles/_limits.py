@@ -58,3 +58,6 @@ IMPORT_PROGRESS_MAX_COUNT: Final = 32
 
 # Backfill and warm-up load a database that cannot yield to its other users. This applies without `replication.rebalance_rate`.
 STORAGE_SYNC_BYTES_PER_SECOND: Final = 32 << 20
+
+# From this share of `resp.max_clients` on, the cluster's health is degraded.
+HEALTH_CLIENTS_SHARE: Final = 0.9

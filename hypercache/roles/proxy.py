@@ -45,6 +45,7 @@ class ProxyService(Role):
         self.clients = self.client_factory = parts.clients
         sources = [partial(of_links, cluster_port.peers)]
         self._memory = MemoryService(context, memory_limit(context), self.keyspace, self.clients, sources)
+        cluster_port.peers.parts.fits = self._memory.budget.fits
         self.admin_port = AdminWiring(
             context,
             cluster_port,

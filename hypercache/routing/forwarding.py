@@ -30,6 +30,7 @@ from hypercache.limits import (
     KEPT_VALUE_MIN_BYTES,
 )
 from hypercache.net.peers.retry import RETRYABLE_CODES
+from hypercache.net.streams.fragments import NO_MEMORY_FOR_REPLY
 from hypercache.resp.execution.call import INTERNAL_ERROR
 from hypercache.resp.execution.failover import STALE_READS
 from hypercache.resp.execution.local_run import NOT_YET
@@ -394,7 +395,10 @@ class Forwarding:
             if not _may_repeat(task):
                 self.unknown += 1
                 task.refuse(_unknown_outcome(node if task.lost is None else task.lost.node_id, response))
-        if reads:
+        if reads and reads[0].attempts and isinstance(response, RefusedError) and NO_MEMORY_FOR_REPLY in str(response):
+            # The first attempt may have shared its message with the commands of other clients.
+            refuse(reads, f"OOM {NO_MEMORY_FOR_REPLY}")
+        elif reads:
             self.schedule_retry(session, reads)
 
     def schedule_retry(self, session: Session, tasks: list[CommandTask]) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING
 
@@ -197,6 +198,49 @@ def test_a_member_that_does_not_read_cannot_fill_the_others(tmp_path: Path) -> N
         assert_within_limit(nodes[:2], 200)
 
 
+def test_bursts_of_large_values_wait_their_turn_and_leave_most_keys(tmp_path: Path) -> None:
+    with ProcessCluster(tmp_path, *LIMITED, "memory.maxmemory=172mb", tls=True) as cluster, ThreadPoolExecutor(12) as threads:
+        nodes, value = cluster.form(), bytes(16 * MIB)
+        write(nodes[0], "old:", 90, 1000)
+
+        def overwrite(number: int) -> None:
+            with nodes[number % 3].client() as client:
+                assert all(client.set(f"large:{(number + step) % 3}", value) for step in range(4))
+
+        list(threads.map(overwrite, range(12)))
+        assert_within_limit(nodes)
+        with nodes[0].client() as client:
+            print("keys:", client.dbsize())
+            assert client.dbsize() > 70_000
+
+
+def test_a_proxy_refuses_a_reply_that_it_cannot_hold(tmp_path: Path) -> None:
+    with ProcessCluster(tmp_path) as cluster, ThreadPoolExecutor(20) as threads:
+        node, proxy = cluster.add(), cluster.add("memory.limit=200mb", role="proxy")
+        with node.client() as client:
+            client.mset({"huge": bytes(100 * MIB), "large": bytes(10 * MIB)})
+
+        def read(key: str) -> int:
+            with proxy.client() as client:
+                return len(client.get(key))
+
+        with pytest.raises(redis.ResponseError, match="does not fit into the free memory"):
+            read("huge")
+        with suppress(redis.ConnectionError):
+            list(threads.map(read, ["large"] * 20))
+        assert_within_limit([proxy], 200)
+
+
+def test_the_raft_log_gives_way_to_the_keys(tmp_path: Path) -> None:
+    with ProcessCluster(tmp_path, "memory.limit=320mb", "memory.maxmemory=112mb", "resp.stores=0=logged") as cluster:
+        nodes = cluster.form()
+        with nodes[0].client(db=1) as client:
+            client.execute_command("HYPERCACHE.STORE", "CREATE", "logged", "LEVEL", "raft")
+        write(nodes[0], "", 100, 10_000)
+        write(nodes[1], "", 100, 10_000)
+        assert_within_limit(nodes, 320)
+
+
 HUGE = {
     "value": lambda: [[b"SET", b"k", bytes(300 * MIB)]],
     "arguments": lambda: [[b"RPUSH", b"k", *[bytes(1000)] * 300_000]],
@@ -206,6 +250,7 @@ HUGE = {
     "script reply": lambda: [[b"EVAL", b"return redis.call('LRANGE', KEYS[1], 0, -1)", b"1", b"list"]],
     "sparse string": lambda: [[b"SETRANGE", b"k", b"400000000", b"x"]],
     "bitmap": lambda: [[b"SETBIT", b"k", b"4000000000", b"1"]],
+    "writing script": lambda: [[b"EVAL", b"for i = 1, 1e5 do redis.call('set', i, string.rep('x', 1e4)) end", b"0"]],
     "script": lambda: [[b"EVAL", b"local t = {} for i = 1, 1e9 do t[i] = string.rep('x', 1000) .. i end", b"0"]],
 }
 
@@ -222,4 +267,5 @@ def test_one_request_that_cannot_fit_fails_alone(tmp_path: Path, request_name: s
                 assert isinstance(connection.run(commands)[-1], Exception)
         assert_within_limit([node], 300)
         with node.client() as client:
+            assert client.flushall()
             assert client.set("after", 1)

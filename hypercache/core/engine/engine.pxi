@@ -219,13 +219,14 @@ cdef class Engine:
             self.core.release_buffer(&out)
 
     cdef list reply_chunks(self, OutputBuffer* out):
-        """Return the replies as a list in which each large string is a separate item."""
+        """Return the replies as a list in which each large string is a separate item: bytes, or a view of a very large one."""
         cdef list chunks = []
         cdef size_t pos = 0, end
         for end, text in self.large_strings:
             if end > pos:
                 chunks.append(PyBytes_FromStringAndSize(out.ptr + pos, end - pos))
-            chunks.append(text if type(text) is bytes else bytes(text))
+            # A view keeps its whole response in memory, but a copy for each of many clients would take more.
+            chunks.append(text if type(text) is bytes or len(text) > REPLY_UNCHECKED_BYTES else bytes(text))
             pos = end
         if out.size > pos:
             chunks.append(PyBytes_FromStringAndSize(out.ptr + pos, out.size - pos))

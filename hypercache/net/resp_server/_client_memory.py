@@ -16,6 +16,7 @@ from hypercache.net._limits import (
     CONNECTION_BYTES,
 )
 from hypercache.net.log_limiter import LogLimiter
+from hypercache.net.resp_server._large_requests import LargeRequests
 
 if TYPE_CHECKING:
     from hypercache.net.resp_server.protocol import ClientFactory, ClientProtocol
@@ -34,12 +35,17 @@ class ProcessMemory(Protocol):
     def fits(self, size: int) -> bool:
         """Return whether the process may allocate ``size`` more bytes."""
 
+    def may_fit(self, size: int) -> bool:
+        """Return whether it could, if only its keys took memory."""
+
 
 class _Unlimited:
     limit = 0
 
     def fits(self, size: int) -> bool:
         return True
+
+    may_fit = fits
 
 
 def session_bytes(session: Session) -> int:
@@ -59,6 +65,7 @@ class ClientMemory:
 
     Attributes:
         process: that budget.
+        requests: the large requests in progress.
         pause_bytes: the unsent replies above which a client's commands wait, if that is less than ``resp.output_pause``.
         clients_max: the number of connections from which on there is no memory for another.
         sharers_count: the number of processes among which ``maxmemory-clients`` is divided.
@@ -70,6 +77,7 @@ class ClientMemory:
         self._log = LogLimiter(_log, factory.clock, "evicted clients")
         self._room = self._free = UNLIMITED_BYTES
         self.process: ProcessMemory = _Unlimited()
+        self.requests = LargeRequests(factory.clock, lambda size: self.process.fits(size), lambda size: self.process.may_fit(size))
         self.pause_bytes = self.clients_max = UNLIMITED_BYTES
         self.sharers_count = 1
         self.evicted = 0
@@ -114,14 +122,20 @@ class ClientMemory:
         client.abort()
 
     def admits(self, client: ClientProtocol, size: int, received: int) -> bool:
-        """Return whether a client may have a request or replies of ``size`` bytes, of which ``received`` are in memory.
+        """Return whether a client may send a request of ``size`` bytes, of which ``received`` have arrived. It may have to wait."""
+        return self._is_within_limit(client, size) and (not self.process.limit or self.requests.admit(client, size, received))
 
-        A client that ``maxmemory-clients`` cannot hold is evicted.
-        """
+    def check_collected(self, client: ClientProtocol, size: int) -> None:
+        """Evict a client if ``size`` bytes of its replies from other nodes are too many to be joined and sent."""
+        if self._is_within_limit(client, size) and not self.process.fits((CLIENT_COPIES_COUNT - 1) * size):
+            self.evict(client, "memory.limit")
+
+    def _is_within_limit(self, client: ClientProtocol, size: int) -> bool:
+        """Return False, and evict the client, if ``maxmemory-clients`` cannot hold a size."""
         if 0 < self.limit < size and not _is_exempt(client.session):
             self.evict(client, "maxmemory-clients", size)
             return False
-        return self.process.fits(CLIENT_COPIES_COUNT * size - received)
+        return True
 
     def share(self, room: int, free: int) -> None:
         """Divide the ``room`` that the process has for unsent replies. One reply and its copies may take all that is ``free``."""

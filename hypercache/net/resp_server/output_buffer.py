@@ -222,7 +222,8 @@ class OutputBuffer:
                 self._offset = offset + free_bytes
                 parts.append(first[offset : self._offset])
             free_bytes -= len(parts[-1])
-        return parts[0] if len(parts) == 1 else b"".join(parts)
+        # This also copies a part that is a memoryview, and does not copy a single one that is bytes.
+        return b"".join(parts)
 
     # IPushProducer, called by the transport
 

@@ -102,6 +102,7 @@ class ClientProtocol(Protocol):
         # The replies from other nodes that wait for the rest of their batch.
         self._collected_bytes = 0
         self._reading = True
+        self._awaits_memory = False
         # Keep reading from a blocked or paused client, because its EOF arrives after its data. That input waits in `_backlog`.
         self._reads_ahead = False
         self._backlog = bytearray()
@@ -250,11 +251,10 @@ class ClientProtocol(Protocol):
     def served(self, replies: bytes | list[bytes]) -> None:
         """Write the replies of executed commands, then close, wait, pause or continue as the new state requires."""
         self._reads_ahead = False
-        if replies:
-            self._collected_bytes = 0
         if self._waiting_since_ms and not self._engine.stalled:
             self._waiting_since_ms = 0
         if replies:
+            self._collected_bytes = 0
             self._replies.write(replies)
         self.factory.after_feed()
         if self.session.closing:
@@ -305,8 +305,26 @@ class ClientProtocol(Protocol):
     def collect(self, size: int) -> None:
         """Count replies from other nodes that wait for the rest of their batch. Close the client if they are too large."""
         self._collected_bytes += size
-        if not self.factory.memory.admits(self, self._collected_bytes, self._collected_bytes) and not self._is_aborted:
-            self.factory.memory.evict(self, "memory.limit")
+        self.factory.memory.check_collected(self, self._collected_bytes)
+
+    def has_request(self, *, or_input: bool) -> bool:
+        """Return whether a request waits for its reply without being blocked, or, optionally, is incomplete."""
+        return bool((self._engine.waiting and not self._engine.blocked) or (or_input and self._engine.buffered_bytes))
+
+    def wait_for_memory(self, *, waits: bool) -> None:
+        """Stop reading the rest of a large request, or continue."""
+        self._awaits_memory = waits
+        if waits:
+            self._stop_reading()
+        elif self._served:
+            self._resume()
+
+    def close_with(self, line: str) -> None:
+        """Send an error, and close the connection."""
+        if not self.session.closing:
+            self.refresh_session()
+            self._replies.write(error(line))
+            self._close()
 
     def _enter_fast_path(self) -> None:
         """Let the compiled event loop serve the next reads, if possible."""
@@ -451,7 +469,7 @@ class ClientProtocol(Protocol):
             self.transport.pauseProducing()
 
     def _start_reading(self) -> None:
-        if not self._reading:
+        if not self._reading and (self.session.closing or not self._awaits_memory):
             self._reading = True
             self.transport.resumeProducing()
 
@@ -516,10 +534,7 @@ class ClientProtocol(Protocol):
     def reject(self) -> None:
         """Close a reserved connection with the error of a full server."""
         self.factory.refused(self)
-        if not self.session.closing:
-            self.refresh_session()
-            self._replies.write(error(TOO_MANY_CLIENTS))
-            self._close()
+        self.close_with(TOO_MANY_CLIENTS)
 
     def abort(self) -> None:
         """Close the connection immediately, and discard its unsent replies."""
@@ -775,6 +790,7 @@ class ClientFactory(Factory):
         self.clients.pop(client.session.client_id, None)
         self.reserve.remove(client)
         self._throttled.pop(client, None)
+        self.memory.requests.forget(client)
         self._check_drained()
 
     def report_foreign(self, address: str) -> None:

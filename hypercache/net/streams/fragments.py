@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import deque
 from math import inf
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from twisted.internet.interfaces import IPushProducer
 from twisted.logger import Logger
@@ -23,11 +23,11 @@ from hypercache.wire import ErrorCode
 from hypercache.wire.decoder import decoded
 from hypercache.wire.extension import exchange_of, reply_exchange_of, reply_head
 from hypercache.wire.header import CUSTOM_TYPES, LONG_TYPES
-from hypercache.wire.messages import GenericError
+from hypercache.wire.messages import CommandReply, GenericError
 from hypercache.wire.parts import PART_HEAD_MAX_BYTES, Assembly, Payload, Pieces, cut
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.net.peers.sender import SendingLink
@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from hypercache.wire.events import Extended, PartArrived, Undecodable
 
 _log = Logger()
+NO_MEMORY_FOR_REPLY: Final = "the reply does not fit into the free memory (memory.limit)"
 
 
 def transfer_seconds(size: int) -> float:
@@ -153,13 +154,15 @@ class ReassemblyBudget:
 
     Attributes:
         held: the reserved bytes, counting each message at its full size.
+        fits: returns whether the process may allocate some bytes. Otherwise a second message is refused, and any reply to a client.
     """
 
-    __slots__ = ("held", "limit")
+    __slots__ = ("fits", "held", "limit")
 
     def __init__(self, limit: int = TRANSFERS_HELD_MAX_BYTES) -> None:
         self.limit = limit
         self.held = 0
+        self.fits: Callable[[int], bool] = lambda size: True
 
 
 class Reassembler:
@@ -178,7 +181,7 @@ class Reassembler:
         Raises:
             MalformedMessageError: the fragment is not valid here.
             BusyError: the message exceeds the budget. The caller must notify the peer.
-            MessageTooLargeError: the message exceeds the limit for non-members. The caller must notify the peer.
+            MessageTooLargeError: the message exceeds the limit for non-members or the free memory. The caller must notify the peer.
         """
         extension = event.extension
         more = extension.more
@@ -199,6 +202,8 @@ class Reassembler:
         if refused and self._is_too_large(assembly):
             limit = self._link.factory.non_member_message_bytes
             raise MessageTooLargeError(f"a message of {assembly.total} bytes exceeds the limit of {limit} bytes of its receiver")
+        if refused and self._lacks_memory(assembly):
+            raise MessageTooLargeError(NO_MEMORY_FOR_REPLY)
         if refused:
             raise BusyError("too many fragmented messages are in progress")
         if body is None or not assembly.wanted:
@@ -231,11 +236,15 @@ class Reassembler:
         # A message of a stream may wait for credit for any time, and is dropped when the stream ends.
         deadline = inf if assembly.is_item else now + link.factory.settings.frame_timeout + transfer_seconds(assembly.total)
         self._assemblies[stream_id] = assembly, deadline
-        if not self._has_room(assembly) or self._is_too_large(assembly):
+        if not self._has_room(assembly) or self._is_too_large(assembly) or self._lacks_memory(assembly):
             assembly.wanted = False
         else:
             budget.held += assembly.total
         return assembly.wanted
+
+    def _lacks_memory(self, assembly: Assembly) -> bool:
+        """Return whether the replies to forwarded commands do not fit. They are copied once when they are complete."""
+        return assembly.message_type == CommandReply.TYPE and not self._link.factory.parts.fits(2 * assembly.total)
 
     def _has_room(self, assembly: Assembly) -> bool:
         """Return whether a new message is within the limits. Plug-ins leave the count and half of the budget to the cluster."""
@@ -246,7 +255,8 @@ class Reassembler:
                 return False
         elif self._link.member:
             limit //= 2
-        return not budget.held or budget.held + assembly.total <= limit
+        needed = budget.held + assembly.total
+        return not budget.held or (needed <= limit and budget.fits(2 * needed))
 
     def _is_too_large(self, assembly: Assembly) -> bool:
         return not self._link.member and assembly.total > self._link.factory.non_member_message_bytes

@@ -4,6 +4,8 @@ from typing import Final
 
 from hypercache.limits import KIB, MIB
 
+LIMIT_MIN_BYTES: Final = 32 * MIB
+
 # The margin is 1/N of the space above the empty process. It is raised to the minimum, as far as the larger share allows.
 MARGIN_SHARE: Final = 32
 MARGIN_MIN_BYTES: Final = 24 * MIB
@@ -25,6 +27,8 @@ DEFRAG_CRITICAL_SECONDS: Final = 0.2
 KEY_LIMIT_WINDOW_SECONDS: Final = 5.0
 KEY_LIMIT_STEP_BYTES: Final = 256 * KIB
 KEY_LIMIT_MIN_BYTES: Final = MIB
+# It falls only for growth that lasts this long. A burst of large values is over before evictions could help.
+KEY_LIMIT_DELAY_SECONDS: Final = 0.5
 
 # Keys that loading evicts at a time.
 LOAD_EVICTIONS_COUNT: Final = 32

@@ -6,6 +6,7 @@ from collections import Counter
 from typing import TYPE_CHECKING, Protocol
 
 from hypercache.limits import UNLIMITED_BYTES
+from hypercache.listeners import Listeners
 from hypercache.roles._memory._limits import (
     CHECK_MAX_SECONDS,
     CHECK_MIN_SECONDS,
@@ -57,6 +58,7 @@ class MemoryBudget:
 
     Attributes:
         held: by `Consumer.kind`, the bytes at the last measurement.
+        checked_near: called after each check above `Levels.near`.
         interval: the seconds after which the next check is due.
     """
 
@@ -76,6 +78,7 @@ class MemoryBudget:
         self.levels = levels_for(limit or UNLIMITED_BYTES, self.empty_bytes)
         self.held: Counter[str] = Counter()
         self.interval = CHECK_MAX_SECONDS
+        self.checked_near: Listeners[[]] = Listeners()
         self._keyspace = keyspace
         self._clients = clients
         self._sources = sources
@@ -97,9 +100,8 @@ class MemoryBudget:
             self._share(0)
             return
         resident, used = self._allocators.resident_bytes(), self._keyspace.used_bytes()
-        self._key_limit.relax(
-            self._timer(), resident - (self._allocators.fragmented_bytes() if resident > levels.near else 0), used
-        )
+        fragmented, reserved = self._allocators.fragmented_bytes() if resident > levels.near else 0, self._reserved_bytes()
+        self._key_limit.relax(self._timer(), resident - fragmented + reserved, used + reserved)
         if self._has_ended or resident > levels.high:
             resident = self._reclaim(resident)
         if self._is_measuring_due(resident, used, is_wanted=has_client_limit or resident > levels.near):
@@ -108,8 +110,9 @@ class MemoryBudget:
         # An ended consumer may free its memory only in the next iteration.
         if resident > levels.near and not self._has_ended:
             self._lower_key_limit(resident, used)
+            self.checked_near()
         key_limit = self._key_limit.bytes
-        self._keyspace.limit_by_budget(key_limit and max(KEY_LIMIT_MIN_BYTES, key_limit - self._reserved_bytes()))
+        self._keyspace.limit_by_budget(key_limit and max(KEY_LIMIT_MIN_BYTES, key_limit - reserved))
         self._share(resident)
         room = min(levels.top - resident, self._clients_room if has_client_limit else UNLIMITED_BYTES)
         self.interval = min(max(room / 2 / GROWTH_BYTES_PER_SECOND, CHECK_MIN_SECONDS), CHECK_MAX_SECONDS)
@@ -119,6 +122,10 @@ class MemoryBudget:
         if not self.limit or self._allocators.resident_bytes() + size <= self.levels.top:
             return True
         return self._purge() and self._allocators.resident_bytes() + size <= self.levels.top
+
+    def may_fit(self, size: int) -> bool:
+        """Return whether it could, if only its keys took memory."""
+        return not self.limit or self.empty_bytes + self._keyspace.used_bytes() + size <= self.levels.top
 
     def measure(self) -> list[Consumer]:
         """Enforce ``maxmemory-clients``, update `held`, and return the consumers."""
@@ -179,8 +186,9 @@ class MemoryBudget:
                 left -= each.size + each.expected
 
     def _lower_key_limit(self, resident: int, used: int) -> None:
-        if self._key_limit.would_fall(self._lasting(resident)) and (self._purge() or resident > self.levels.ceiling):
-            self._key_limit.lower(self._lasting(self._allocators.resident_bytes()), used)
+        now = self._timer()
+        if self._key_limit.would_fall(now, self._lasting(resident)) and (self._purge() or resident > self.levels.ceiling):
+            self._key_limit.lower(now, self._lasting(self._allocators.resident_bytes()), used)
 
     def _lasting(self, resident: int) -> int:
         return resident - self._allocators.fragmented_bytes() - self.held.total()

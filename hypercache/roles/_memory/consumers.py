@@ -41,7 +41,8 @@ class Consumer(NamedTuple):
 
 
 def of_clients(memory: ClientMemory, sizes: Mapping[ClientProtocol, int]) -> Iterator[Consumer]:
-    """Yield the clients. EXEC copies a transaction at once."""
+    """Yield the copies of large requests on their way to other nodes, and the clients. EXEC copies a transaction at once."""
+    yield Consumer(REPLICATION, (CLIENT_COPIES_COUNT - 1) * memory.requests.running_bytes(), None)
     for client, size in sizes.items():
         session = client.session
         expected = 0 if session.transaction is None else (CLIENT_COPIES_COUNT - 1) * session.transaction.used_bytes
@@ -49,7 +50,8 @@ def of_clients(memory: ClientMemory, sizes: Mapping[ClientProtocol, int]) -> Ite
 
 
 def of_links(peers: PeerFactory) -> Iterator[Consumer]:
-    """Yield the write queues of the links."""
+    """Yield the write queues of the links, and the messages that are arriving, each of which is copied once."""
+    yield Consumer(REPLICATION, 2 * (peers.budget.held + peers.parts.held), None)
     for link in peers.links:
         if size := link.outgoing.waiting_bytes:
             yield Consumer(REPLICATION, size, link.outgoing.cut if size > PEER_OUTPUT_PAUSE_BYTES else None)
@@ -73,10 +75,23 @@ def of_feeds(feeds: Iterable[OutboundFeed]) -> Iterator[Consumer]:
         yield Consumer(REPLICATION, feed.held_bytes, partial(feed.end, _REASON))
 
 
-def of_script(server: ServerContext) -> Iterator[Consumer]:
-    """Yield the script that is suspended between two time slices."""
-    if server.scheduler.suspended and (run := server.scripting.running) is not None:
-        yield Consumer(SCRIPTS, run.script.runtime.allocated_bytes, server.scripting.end_for_memory, is_spared=run.wrote)
+class RunningScript:
+    """Yields the script that is suspended between two time slices. Nothing is evicted for its writes until it has ended."""
+
+    def __init__(self, server: ServerContext) -> None:
+        self._server = server
+        self._first_seen = (0.0, 0)  # the script's start time, and the size of the keys when it was first measured
+
+    def __call__(self) -> Iterator[Consumer]:
+        server = self._server
+        if not server.scheduler.suspended or (run := server.scripting.running) is None:
+            return
+        used = server.keyspace.used_bytes()
+        if self._first_seen[0] != run.since:
+            self._first_seen = run.since, used
+        # The replicas need its writes twice, because they apply them at once.
+        written = max(0, used - self._first_seen[1])
+        yield Consumer(SCRIPTS, run.script.runtime.allocated_bytes, server.scripting.end_for_memory, written, is_spared=run.wrote)
 
 
 def of_save(persistence: LocalPersistence) -> Iterator[Consumer]:

@@ -12,6 +12,8 @@ from hypercache.roles.process._gc_pacer import GcPacer
 from hypercache.roles.process.memory_reclaimer import MemoryReclaimer
 
 if TYPE_CHECKING:
+    from hypercache.cluster.control.control_plane import ControlPlane
+    from hypercache.roles._memory.levels import Levels
     from hypercache.roles.assembly import NodeParts
     from hypercache.roles.node_context import NodeContext
     from hypercache.roles.wiring.persistence import LocalPersistence
@@ -36,7 +38,7 @@ class NodeMemory:
             partial(consumers.of_links, parts.cluster.port.peers),
             partial(consumers.of_backups, snapshots),
             partial(consumers.of_feeds, parts.feeds),
-            partial(consumers.of_script, clients.server),
+            consumers.RunningScript(clients.server),
             partial(consumers.of_save, persistence),
         )
 
@@ -44,9 +46,18 @@ class NodeMemory:
             return 0 if persistence.saver is None else persistence.saver.lacked_bytes
 
         self.service = MemoryService(context, memory_limit(context), keyspace, clients, sources, self.reclaimer, reserved_bytes)
+        parts.cluster.port.peers.parts.fits = self.service.budget.fits
+        self.service.budget.checked_near.subscribe(
+            partial(_shrink_raft_log, parts.cluster.consensus.control, self.service.budget.levels)
+        )
         tick.subscribe(self.reclaimer.tick, self.service.poll)
         if getattr(context.reactor, "alone", False):
             # The garbage collector of an embedding program is its own.
             pacer = GcPacer(timer=context.timer, used_bytes=keyspace.used_bytes, excess_bytes=parts.server.process.excess_bytes)
             tick.subscribe(pacer.tick)
         persistence.limit_loading(LoadLimiter(keyspace, parts.cluster.consensus.limits.recovered_policy, self.service).make_room)
+
+
+def _shrink_raft_log(control: ControlPlane, levels: Levels) -> None:
+    if control.consensus is not None:
+        control.consensus.shrink_log(levels.margin // 2)

@@ -7,9 +7,12 @@ from typing import TYPE_CHECKING
 from twisted.application.service import Service
 from twisted.logger import Logger
 
+from hypercache.admin._memory import maxmemory_for, sizing_advice
+from hypercache.errors import ConfigurationError
 from hypercache.limits import MIB
 from hypercache.net.reactor.epoll import EpollReactor
 from hypercache.resp.commands.server.info import human
+from hypercache.roles._memory._limits import LIMIT_MIN_BYTES
 from hypercache.roles._memory.budget import MemoryBudget
 from hypercache.roles._memory.consumers import CLIENTS, REPLICATION, SNAPSHOTS
 from hypercache.roles.process.resources import cgroup_memory_limit, resident_bytes
@@ -18,6 +21,7 @@ from hypercache.store.defragmenter import slab_usage
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
+    from hypercache.config import MemorySettings
     from hypercache.net.resp_server.protocol import ClientFactory
     from hypercache.roles._memory.consumers import Consumer
     from hypercache.roles.base import RoleContext
@@ -32,7 +36,21 @@ def memory_limit(context: RoleContext) -> int:
     limit = context.settings.memory.limit
     if limit == -1:
         return cgroup_memory_limit() if getattr(context.reactor, "alone", False) else 0
+    check_limit(context.settings.memory)
     return limit
+
+
+def check_limit(settings: MemorySettings) -> None:
+    """Raise ConfigurationError for a ``memory.limit`` that no process can keep, such as megabytes without their unit."""
+    if 0 < settings.limit < LIMIT_MIN_BYTES:
+        raise ConfigurationError(f'memory.limit = {settings.limit} bytes is less than an empty process needs; write it as "400mb"')
+
+
+def sizing_warnings(limit: int, maxmemory: int) -> list[str]:
+    """Return a warning if a limit does not hold a ``maxmemory``."""
+    if limit <= 0 or maxmemory <= maxmemory_for(limit):
+        return []
+    return [f"memory.maxmemory is too high for a memory limit of {limit // MIB:,} MiB: {sizing_advice(limit)}"]
 
 
 class _Allocators:
@@ -89,6 +107,8 @@ class MemoryService(Service):
         super().startService()
         if self.budget.limit:
             _log.info("the memory limit of the process is {size:,} MiB", size=self.budget.limit // MIB)
+        for warning in sizing_warnings(self.budget.limit, self._keyspace.configured_maxmemory):
+            _log.warn("{warning}", warning=warning)
         self._check()
 
     def poll(self) -> None:

@@ -35,8 +35,9 @@ from hypercache.proxy.replica_choice import ReadPolicies
 from hypercache.raft_driver.settings import raft_options
 from hypercache.resp import built_in_commands
 from hypercache.resp.acl.catalogue import Catalogue
+from hypercache.roles._memory.service import check_limit, sizing_warnings
 from hypercache.roles.settings.remote_port import has_remote_port, remote_link_settings
-from hypercache.roles.wiring.client_port import event_classes, stores_by_number
+from hypercache.roles.wiring.client_port import clients_memory, event_classes, stores_by_number
 from hypercache.roles.wiring.ports import CLUSTER_CLIENTS
 from hypercache.roles.workers.assignment import check_workers
 from hypercache.storage_tier.backends.registry import backend_named
@@ -75,6 +76,8 @@ def validation_warnings(reading: Reading, role: str) -> list[str]:
     """Return the warnings that a role with valid settings logs at start-up."""
     sections = (*PORTS[role], *([CLUSTER_CLIENTS, "remote"] if role == "node" else []))
     warnings = check_exposure(reading.settings, sections, uses_users_file=role == "node")
+    if role == "node":
+        warnings += sizing_warnings(reading.settings.memory.limit, reading.settings.memory.maxmemory)
     if reading.settings.plugins.sections:
         warnings += check_plugin_settings(load_plugins(reading.settings.plugins), reading.settings.plugins)
     return [reading.placed(each) for each in (*warnings, *(authenticator_warnings(reading.settings) if role != "storage" else ()))]
@@ -90,6 +93,8 @@ def _checks(settings: Settings, role: str, plugins: Plugins, reactor: IReactor) 
     if role != "storage":
         yield partial(stores_by_number, settings.resp)
         yield partial(event_classes, settings.resp)
+        yield partial(clients_memory, settings.memory)
+        yield partial(check_limit, settings.memory)
         yield partial(check_authenticators, settings, plugins.authenticators)
         if settings.audit.file:
             yield partial(RotatedFile(settings.audit).check, settings.node.data_dir)

@@ -23,10 +23,10 @@ from hypercache.admin.inspection import Inspector
 from hypercache.admin.prometheus import Exposition
 from hypercache.admin.traffic import Traffic, TrafficHistory, summarize
 from hypercache.core import COMPILED
-from hypercache.limits import HEALTH_CLIENTS_SHARE
 from hypercache.net.exposure import unprotected_ports
 from hypercache.resp.commands.cluster.continuity import has_importer
 from hypercache.resp.execution.import_source import importer_count
+from hypercache.roles._limits import HEALTH_CLIENTS_SHARE
 from hypercache.roles.process.resources import cgroup_memory_limit, disk_space, open_files_limit, resident_bytes, system_memory
 from hypercache.roles.process.tuning import report_failure
 from hypercache.roles.wiring.dashboard import access_policy, data_queries

@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime
 
     from hypercache.changes.dispatcher import Changes
-    from hypercache.config import RespSettings, Settings
+    from hypercache.config import MemorySettings, RespSettings, Settings
     from hypercache.persistence.identity import Identity
     from hypercache.resp.context import Services
     from hypercache.resp.table import Command
@@ -65,11 +65,8 @@ def make_client_factory(context: Environment, after_feed: Callable[[], None] | N
     settings = context.settings.resp
     table = built_in_commands([*debugging(settings, context.block), *map(checked_command, context.plugins.commands)])
     user_of = None if settings.certificate_user == "none" else partial(user_in, by=settings.certificate_user)
-    limits, memory_max = client_limits(settings), context.settings.memory.maxmemory_clients
-    try:
-        limits.memory_max = parse_clients_memory(memory_max)
-    except ValueError as error:
-        raise ConfigurationError(f"memory.maxmemory_clients = {memory_max!r}: {error}") from None
+    limits = client_limits(settings)
+    limits.memory_max = clients_memory(context.settings.memory)
     return ClientFactory(table, limits, clock=context.reactor, wall=context.wall, user_of=user_of, after_feed=after_feed)
 
 
@@ -222,6 +219,14 @@ def event_classes(settings: RespSettings) -> str:
     except ValueError as error:
         raise ConfigurationError(f"resp.notify_keyspace_events = {classes!r}: {error}") from None
     return classes
+
+
+def clients_memory(settings: MemorySettings) -> int:
+    """Return `ClientLimits.memory_max`. Raises ConfigurationError if the setting is no size or percentage."""
+    try:
+        return parse_clients_memory(settings.maxmemory_clients)
+    except ValueError as error:
+        raise ConfigurationError(f"memory.maxmemory_clients = {settings.maxmemory_clients!r}: {error}") from None
 
 
 def stores_by_number(settings: RespSettings) -> dict[int, str]:

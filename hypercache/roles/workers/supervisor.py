@@ -13,6 +13,7 @@ from twisted.internet.defer import Deferred, gatherResults
 
 from hypercache.cluster_state.worker_ids import worker_id
 from hypercache.errors import ConfigurationError
+from hypercache.roles._memory._limits import LIMIT_MIN_BYTES
 from hypercache.roles.ordered_services import Step
 from hypercache.roles.process.resources import resident_bytes, shared_bytes
 from hypercache.roles.proxy import ProxyService
@@ -34,7 +35,7 @@ if TYPE_CHECKING:
 
 def _worker_limit(limit: int, count: int) -> int:
     """Return a worker's ``memory.limit``: an equal part of what the supervisor leaves. All share the pages of the program."""
-    return limit and max(1, (limit - resident_bytes()) // count + shared_bytes())
+    return limit and max(LIMIT_MIN_BYTES, (limit - resident_bytes()) // count + shared_bytes())
 
 
 class SupervisorService(ProxyService):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from types import SimpleNamespace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import pytest
 from twisted.internet.task import Clock
@@ -11,19 +11,24 @@ from twisted.internet.task import Clock
 from hypercache.core import COMPILED, REASON
 from hypercache.limits import KIB, MIB
 from tests.net.client_port import bulk, client_factory, request
-from tests.net.resp_server.test_protocol import connected, store_of
+from tests.net.resp_server.test_protocol import Wire, connected, store_of
 
 if TYPE_CHECKING:
     from hypercache.net.resp_server.protocol import ClientFactory
 
 VALUE = bytes(100 * KIB)
 GET = request(b"GET", b"k")
+LARGE_SET = request(b"SET", b"large", bytes(2 * MIB))
 
 
 def factory_with(**limits: int) -> ClientFactory:
     factory = client_factory(Clock(), **limits)
     store_of(factory).put(b"k", VALUE)
     return factory
+
+
+def process_with(free: int, free_if_idle: int) -> SimpleNamespace:
+    return SimpleNamespace(limit=1 << 30, fits=lambda size: size < free, may_fit=lambda size: size < free_if_idle)
 
 
 def names(prefix: bytes) -> list[bytes]:
@@ -84,10 +89,46 @@ def test_a_request_above_maxmemory_clients_evicts_its_client_before_it_has_arriv
 @pytest.mark.parametrize(("size", "is_refused"), [(MIB // 2, False), (3 * MIB, False), (4 * MIB, True)])
 def test_a_request_whose_copies_do_not_fit_is_refused_before_it_has_arrived(size: int, is_refused: bool) -> None:
     factory = factory_with()
-    factory.memory.process = SimpleNamespace(limit=1 << 30, fits=lambda needed: needed < 10 * MIB)
+    factory.memory.process = process_with(10 * MIB, 10 * MIB)
     client, wire = connected(factory)
     client.dataReceived(request(b"SET", b"k", bytes(size))[:100])
     assert wire.value() == b"-ERR the request does not fit into the free memory (memory.limit)\r\n" * is_refused
+
+
+def begin_large_requests(factory: ClientFactory, count: int) -> list[tuple[Any, Wire]]:
+    clients = [connected(factory) for _ in range(count)]
+    for client, _ in clients:
+        client.dataReceived(LARGE_SET[:100])
+    return clients
+
+
+def reading(clients: list[tuple[Any, Wire]]) -> list[bool]:
+    return [wire.producerState == "producing" for _, wire in clients]
+
+
+def test_large_requests_take_turns_in_their_order() -> None:
+    factory = factory_with()
+    factory.memory.process = process_with(40 * MIB, 40 * MIB)
+    clients = begin_large_requests(factory, 5)
+    assert reading(clients) == [True, True, False, False, False]
+    clients[0][0].dataReceived(LARGE_SET[100:])
+    clients[2][0].connectionLost(None)
+    factory.clock.advance(0.01)
+    assert clients[0][1].value() == b"+OK\r\n"
+    assert reading(clients[3:]) == [True, False]
+    # The two that are being read have stalled.
+    factory.clock.advance(1)
+    assert reading(clients[3:]) == [True, True]
+
+
+def test_a_large_request_waits_for_memory_until_its_time_is_over() -> None:
+    factory = factory_with()
+    factory.memory.process = process_with(MIB, 40 * MIB)
+    ((_, wire),) = begin_large_requests(factory, 1)
+    factory.clock.pump([1] * 19)
+    assert (wire.producerState, wire.value()) == ("paused", b"")
+    factory.clock.pump([1] * 2)
+    assert wire.value().startswith(b"-ERR the request does not fit")
 
 
 def test_a_slow_reader_is_paused_within_its_share_and_gets_every_reply() -> None:

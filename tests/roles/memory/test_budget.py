@@ -115,8 +115,21 @@ def test_the_limit_on_keys_reaches_its_minimum_before_the_process_reaches_its_li
     process = Process(is_movable=False).fill()
     while process.resident_bytes() < LIMIT:
         process.other += MIB
+        process.now += 1
         process.write(0)
+    process.now += 1
+    process.check()
     assert process.key_limit == MIB
+
+
+def test_a_short_burst_evicts_nothing() -> None:
+    process = Process().fill()
+    before = process.key_limit
+    process.other = 55 * MIB
+    for _ in range(50):
+        process.check()
+    process.other = 0
+    assert process.key_limit == before
 
 
 def test_the_limit_on_keys_rises_again_and_ends_after_a_flush() -> None:

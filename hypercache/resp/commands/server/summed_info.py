@@ -12,7 +12,12 @@ if TYPE_CHECKING:
 
 _SUMMED_SECTIONS: Final = frozenset(("Clients", "Stats", "CPU", "Commandstats", "Errorstats", "Proxy"))
 _MEMORY: Final = "Memory"
-_SUMMED_MEMORY: Final = frozenset(("used_memory_rss", "used_memory_startup", "mem_clients_normal", "mem_fragmentation_bytes"))
+_SUMMED_MEMORY: Final = frozenset(
+    (
+        *("used_memory_rss", "used_memory_startup", "memory_limit", "mem_clients_normal", "mem_fragmentation_bytes"),
+        *("mem_replication", "mem_process", "mem_other"),
+    )
+)
 _MAXIMA: Final = frozenset(
     (
         *("maxclients", "client_recent_max_input_buffer", "client_recent_max_output_buffer", "paused_timeout_milliseconds"),
@@ -38,8 +43,9 @@ def summed_info(own: str, others: Sequence[str]) -> str:
             if (name in _SUMMED_SECTIONS and field != _OWN) or (name == _MEMORY and field in _SUMMED_MEMORY):
                 known = sections[name].get(field)
                 sections[name][field] = value if known is None else _combined(field, known, value)
-    if "used_memory_rss" in (memory := sections.get(_MEMORY, {})):
-        memory["used_memory_rss_human"] = human(int(memory["used_memory_rss"]))
+    memory = sections.get(_MEMORY, {})
+    for field in memory.keys() & {"used_memory_rss", "memory_limit"}:
+        memory[f"{field}_human"] = human(int(memory[field]))
     return "\r\n".join(
         f"# {name}\r\n" + "".join(f"{field}:{value}\r\n" for field, value in fields.items()) for name, fields in sections.items()
     )
