@@ -25,7 +25,7 @@ METRICS_STEP_BYTES: Final = 8 * KIB
 
 DOCTOR_DISK_FREE_SHARE: Final = 0.1
 # The sizing rule: ``maxmemory`` is at most this share of the memory limit, less the size of the empty process.
-SIZING_KEYS_PERCENT: Final = 75
+DOCTOR_MAXMEMORY_SHARE: Final = 0.75
 SIZING_PROCESS_BYTES: Final = 128 * MIB
 DOCTOR_EXPIRY_SECONDS: Final = 60 * 86_400.0
 DOCTOR_PAUSE_MS: Final = 100

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from hypercache.admin._limits import HEALTH_MEMORY_SHARE, SIZING_KEYS_PERCENT, SIZING_PROCESS_BYTES
+from hypercache.admin._limits import DOCTOR_MAXMEMORY_SHARE, HEALTH_MEMORY_SHARE, SIZING_PROCESS_BYTES
 from hypercache.limits import MIB
 
 if TYPE_CHECKING:
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 def maxmemory_for(limit: int) -> int:
     """Return the highest ``maxmemory`` that a memory limit holds. The chart has the same rule."""
-    return max(0, limit * SIZING_KEYS_PERCENT // 100 - SIZING_PROCESS_BYTES)
+    return max(0, int(limit * DOCTOR_MAXMEMORY_SHARE) - SIZING_PROCESS_BYTES)
 
 
 def limit_of(memory: dict[str, Any]) -> int:

@@ -37,6 +37,10 @@ class OperationLogLike:
     def since(self, key: bytes, follows: int, stamp: int) -> Any: ...
 
 
+class ParserLike:
+    def overflow(self) -> Any: ...
+
+
 class ResponderLike:
     def internal_error(self, message_type: int, failure: Any = None, extension: Any = None) -> Any: ...
 
@@ -59,7 +63,7 @@ class WaitQueuesLike:
 
 _CORE_CONTRACTS: Final = (
     *(ChannelsLike, CommandRunnerLike, GrantsLike, InboundStreamLike, LinkLike, OperationLogLike),
-    *(ResponderLike, ServerLike, TombstonesLike, WaitQueuesLike),
+    *(ParserLike, ResponderLike, ServerLike, TombstonesLike, WaitQueuesLike),
 )
 
 
