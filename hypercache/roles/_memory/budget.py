@@ -125,7 +125,8 @@ class MemoryBudget:
 
     def may_fit(self, size: int) -> bool:
         """Return whether it could, if only its keys took memory."""
-        return not self.limit or self.empty_bytes + self._keyspace.used_bytes() + size <= self.levels.top
+        # The keys can count for more than is resident, as with the empty pages of a filter.
+        return self.empty_bytes + self._keyspace.used_bytes() + size <= self.levels.top or self.fits(size)
 
     def measure(self) -> list[Consumer]:
         """Enforce ``maxmemory-clients``, update `held`, and return the consumers."""

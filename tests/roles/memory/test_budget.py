@@ -197,6 +197,8 @@ def test_free_memory_is_returned_before_a_request_is_refused() -> None:
     process.free = 200 * MIB
     assert process.budget.fits(250 * MIB)
     assert not process.budget.fits(300 * MIB)
+    process.other = 200 * MIB
+    assert [process.budget.may_fit(size * MIB) for size in (250, 300)] == [True, False]
     assert Process(limit=0).budget.fits(1 << 50)
 
 
