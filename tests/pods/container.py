@@ -83,7 +83,8 @@ class Container:
         default_arguments = () if definition.entry_point else image.config["Cmd"]
         command = [*(definition.entry_point or image.config["Entrypoint"]), *(definition.arguments or default_arguments)]
         with (folder / "log").open("wb") as log:
-            command = [*sandbox.enter, "bwrap", *options, *self._as_user, *command]
+            # As under a real runtime, no signal is ignored. A shell's background job would pass on an ignored SIGINT.
+            command = ["env", "--default-signal", *sandbox.enter, "bwrap", *options, *self._as_user, *command]
             self._process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True)
         threading.Thread(target=self._sample_memory, daemon=True).start()
 
