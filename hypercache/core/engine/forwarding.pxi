@@ -887,7 +887,8 @@ cdef bint finish_pending_batch(Engine engine, OutputBuffer* out) except -1:
     pending.forwarded_batches = None
     if core.replies_share != UNLIMITED and pending.count:
         engine.reply_estimates[pending.writes] = 1 + max(
-            (out.size + engine.large_bytes - before) // pending.count, engine.reply_estimates[pending.writes] // ESTIMATE_DECAY_FACTOR
+            (out.size + engine.large_bytes - before) // pending.count,
+            engine.reply_estimates[pending.writes] // ESTIMATE_DECAY_FACTOR,
         )
     if out.size + engine.large_bytes > engine.replies_max:
         engine.large = True
