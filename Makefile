@@ -1,5 +1,5 @@
 # On a fresh Debian-like machine, `make run` and `make test` install everything that they need.
-.PHONY: run test build core lint types pytest trial deterministic repeats seeds processes ecosystem pods watched sanitize sanitized-core fmt pages bench lock clean
+.PHONY: run test build core lint types pytest trial deterministic repeats seeds processes ecosystem pods watched sanitize sanitized-core fmt pages docs bench lock clean
 .PHONY: servers allocators newer-servers pythons fuzzer prometheus kubernetes manifest frameworks browser suites suite-sources ecosystem-tools downloads arm64 containers
 # Concurrent installations would corrupt the virtual environment. `test` enables parallelism where it is safe.
 ifndef TOGETHER
@@ -127,6 +127,24 @@ pages: $(VENV)/.installed-dev
 	$(BIN)/python tools/marked_tables.py
 	$(BIN)/python tools/copy_version.py
 	$(BIN)/python tools/public_api.py
+
+# Builds the manual's site in build/site, and fails on a broken link or anchor. Its tools have their own environment.
+SITE := $(VENV)/site
+docs: $(SITE)/.installed $(SITE)/node/.installed
+	$(SITE)/bin/python tools/build_site.py
+	@echo "To read it with search, run: python3 -m http.server --bind 127.0.0.1 --directory build/site"
+
+$(SITE)/.installed: locks/site.txt | $(VENV)/bin/python
+	$(PYTHON) -m venv $(SITE)
+	$(SITE)/bin/python $(PIP) -r locks/site.txt
+	@touch $@
+
+# Mermaid, which draws the diagrams in the browser.
+$(SITE)/node/.installed: tools/site/package-lock.json | $(VENV)/bin/python
+	@command -v npm >/dev/null 2>&1 || ./tools/apt-install npm
+	@install -D -m 644 -t $(@D) tools/site/package.json tools/site/package-lock.json
+	$(NPM) --prefix $(@D) >/dev/null
+	@touch $@
 
 bench: $(VENV)/.installed-dev build servers frameworks
 	@command -v memcached >/dev/null 2>&1 || ./tools/apt-install memcached || true

@@ -1,0 +1,133 @@
+#!/usr/bin/env python3
+"""Builds the manual's site in build/site with Zensical. `make docs` installs the tools and runs this.
+
+Zensical reads one folder, but the manual also links to files outside docs. So this tool copies README.md, and every file that its
+links lead to, into a folder with the layout of the repository. A linked source file or folder becomes a page that shows it. A link
+without a target is copied as it is, and Zensical fails on it.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+from typing import Final
+
+ROOT: Final = Path(__file__).resolve().parents[1]
+CONFIGURATION: Final = ROOT / "tools" / "site"
+MERMAID: Final = Path(sys.prefix) / "node" / "node_modules" / "@mermaid-js" / "tiny" / "dist" / "mermaid.tiny.js"
+IMAGES: Final = frozenset({".png", ".svg"})
+
+_FENCE: Final = re.compile(r"(^ *```.*?^ *```$)", re.MULTILINE | re.DOTALL)
+_CODE_OR_LINK: Final = re.compile(r"(?P<ticks>`+).+?(?P=ticks)|\]\((?!\w+:)(?P<path>[^)#\s]+)")
+_HEADING: Final = re.compile(r"(##+) (.+)")
+_FIRST_CELL: Final = re.compile(r"\|([^|]*)\|")
+_PAGE_LINK: Final = re.compile(r"\[([^\]]+)\]\(([^)#]+\.md)\)")
+_NOT_SEARCHED: Final = "---\nsearch:\n  exclude: true\n---\n\n"
+_LANGUAGES: Final = {".cfg": "text", ".service": "ini", ".tac": "python"}
+
+Navigation = list[dict[str, "str | Navigation"]]
+
+
+def navigation(index: str) -> Navigation:
+    """Return the navigation that docs/README.md describes.
+
+    Each ``##`` heading is a tab, each ``###`` heading is a group, and the links in the first column of a table are the pages.
+    """
+    tabs: Navigation = [{"Home": [{"Overview": "README.md"}, {"All pages": "docs/README.md"}]}]
+    open_sections = [tabs]
+    for line in index.splitlines():
+        if heading := _HEADING.fullmatch(line):
+            section: Navigation = []
+            del open_sections[len(heading[1]) - 1 :]
+            open_sections[-1].append({heading[2]: section})
+            open_sections.append(section)
+        elif cell := _FIRST_CELL.match(line):
+            for title, path in _PAGE_LINK.findall(cell[1]):
+                open_sections[-1].append({title[0].upper() + title[1:].replace("`", ""): os.path.normpath(f"docs/{path}")})
+    return tabs
+
+
+def copy_pages(root: Path, to: Path) -> None:
+    """Copy README.md, and all that its links lead to, from the repository at ``root`` into a new folder."""
+    waiting, copied = [root / "README.md"], set()
+    while waiting:
+        source = waiting.pop()
+        if source in copied:
+            continue
+        copied.add(source)
+        copy = to / _page_of(source).relative_to(root)
+        copy.parent.mkdir(parents=True, exist_ok=True)
+        if source.suffix in IMAGES:
+            shutil.copy(source, copy)
+            continue
+        text, targets = _with_page_links(_markdown_of(source, root), _page_of(source).parent, root)
+        copy.write_text(text, encoding="utf-8")
+        waiting += targets
+
+
+def _page_of(source: Path) -> Path:
+    """Return the path under which the site has a file or a folder."""
+    if source.is_dir():
+        return source / "README.md"
+    if source.suffix in {".md", *IMAGES}:
+        return source
+    return source.with_name(f"{source.name}.md")
+
+
+def _markdown_of(source: Path, root: Path) -> str:
+    """Return a page as it is, a source file as a code block, and a folder as its README or as a list of its files."""
+    if _page_of(source).exists():
+        return _page_of(source).read_text(encoding="utf-8")
+    head = f"{_NOT_SEARCHED}# `{source.relative_to(root)}`\n\n"
+    if source.is_dir():
+        names = sorted(path.name for path in source.iterdir() if not path.name.startswith((".", "__pycache__")))
+        return head + "".join(f"- [`{name}`]({name})\n" for name in names)
+    language = _LANGUAGES.get(source.suffix, source.suffix[1:] or source.name.lower())
+    return f"{head}````{language}\n{source.read_text(encoding='utf-8').rstrip()}\n````\n"
+
+
+def _with_page_links(text: str, folder: Path, root: Path) -> tuple[str, list[Path]]:
+    """Point the links of a page in ``folder`` at the pages that show their targets. Return the new text and the targets."""
+    targets = []
+
+    def replace(match: re.Match[str]) -> str:
+        if match["path"] is None:
+            return match[0]
+        target = (folder / match["path"]).resolve()
+        if not (target.exists() and target.is_relative_to(root)):
+            return match[0]
+        targets.append(target)
+        return f"]({os.path.relpath(_page_of(target), folder)}"
+
+    parts = _FENCE.split(text)
+    parts[::2] = [_CODE_OR_LINK.sub(replace, prose) for prose in parts[::2]]
+    return "".join(parts), targets
+
+
+def main() -> int:
+    """Build the site, and return Zensical's exit status."""
+    build = ROOT / "build"
+    for folder in ("site", "site-pages", "site-theme"):
+        shutil.rmtree(build / folder, ignore_errors=True)
+    copy_pages(ROOT, build / "site-pages")
+    shutil.copytree(CONFIGURATION / "theme", build / "site-theme")
+    shutil.copy(MERMAID, build / "site-theme" / "assets" / "mermaid.js")
+    settings = {
+        "INHERIT": str(CONFIGURATION / "zensical.yml"),
+        "docs_dir": "site-pages",
+        "site_dir": "site",
+        "theme": {"custom_dir": "site-theme"},
+        "nav": navigation((ROOT / "docs" / "README.md").read_text(encoding="utf-8")),
+    }
+    (build / "site.yml").write_text(json.dumps(settings, indent=2), encoding="utf-8")
+    command = [sys.executable, "-m", "zensical", "build", "--clean", "--strict", "--config-file", str(build / "site.yml")]
+    return subprocess.run(command, check=False).returncode
+
+
+if __name__ == "__main__":
+    sys.exit(main())
