@@ -1,4 +1,12 @@
-"""``python -m benchmarks [NAME …]``: run benchmarks and print the results."""
+"""``python -m benchmarks [NAME …]``: run benchmarks and print the results.
+
+The peers' programs are in ``VALKEY9_SERVER`` and ``REDIS8_SERVER``, by default ``valkey-server`` and ``redis-server``. To compare
+two builds of HyperCache in full-cache, large-cache, commands, deployments, indexes or safe_writes, name the other one's ``twistd``
+in ``BASELINE_TWISTD``. It replaces the peers.
+
+If they are installed, ``peers`` also runs memcached, and ``consensus`` runs etcd (Debian's ``etcd-server``) and PySyncObj.
+PySyncObj and gRPC need ``pip install -c locks/bench.txt -e '.[bench]'``.
+"""
 
 from __future__ import annotations
 

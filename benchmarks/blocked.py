@@ -1,4 +1,8 @@
-"""The cost of blocked clients with 400 and 1,000 waiters, compared with Valkey: CPU time of all server processes in µs."""
+"""The cost of blocked clients with 400 and 1,000 waiters, compared with Valkey: CPU time of all server processes in µs.
+
+The parts are ``single``, ``node`` and ``proxy``. The wait queues are Python, and a job for a client of another node takes two
+messages. No cost grows with the number of waiters, whereas Valkey retries all consumers of a group after each XADD.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The decorator `cached` against cashews, dogpile.cache and a plain GET: hits, local hits and a stampede. All use one node."""
+"""The decorator `cached` against cashews, dogpile.cache and a plain GET: hits, local hits and a stampede. All use one node.
+
+The libraries use redis-py with hiredis, and their default options unless a row names one. A hit has one caller, one integer
+argument and a ``dict`` of 5 items. The node and the caller run on different cores, in interleaved turns of 20 ms.
+"""
 
 from __future__ import annotations
 

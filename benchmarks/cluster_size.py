@@ -1,6 +1,9 @@
 """How the costs of a cluster grow with its size: with real nodes, and computed for up to 1,000 nodes.
 
 In each row, the peer is the same figure for the smallest size, so the ratio is its growth.
+
+``--only real`` grows one cluster with 10,000 keys. At each size it measures the last join and the idle nodes, and freezes a node
+until it is marked down. ``--only computed`` builds clusters with random node ids, 128 vnodes and three replicas.
 """
 
 from __future__ import annotations

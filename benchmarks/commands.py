@@ -1,6 +1,27 @@
 """Every data command compared with Valkey, on a small and a large value, on one node and on three with a log.
 
 The measure is the CPU time of all server processes per request, until the replicas are written. A lower ratio is better.
+
+A full run takes about 6 minutes. It prints the geometric means and the worst cases, and ``--json`` has all cases. ``--only`` takes:
+
+- ``one`` or ``three``. The three nodes have an unsharded store, and the client is at its primary.
+- ``small`` (1,000 keys with 10 members or 64 bytes) or ``large`` (one key with 100,000 members, 100 KB, or a bitmap of 1 MiB).
+- A command, or a kind of data such as ``hash-cases``. An unknown name lists all parts.
+- ``plain`` for all cases with default settings, or a name in `benchmarks.variations` for a sample with other settings.
+
+One connection sends pipelines of 16, unless a command reads or writes all of a large value. A case keeps its data at a steady size,
+so it may be a pair such as ``RPUSH; LPOP``. If Valkey lacks a command, it runs the nearest equivalent. A single case varies by 30 %
+or more; repeat it with ``--seconds 0.1 --rounds 7``. Other load on the machine raises the ratios of cheap commands.
+
+The slow cases on one node run in Python. BITCOUNT and BITPOS on over 512 KiB run in a thread, so that they delay no other client.
+On three nodes, replication and the log add these costs:
+
+- For SWAPDB, each node visits every record twice, for the checksum and the new stamp.
+- RENAME, MOVE, and rare changes to large streams and field TTLs are applied in Python.
+- BITOP, COPY and RENAME of a large string replicate their result. A stream of under 8 KiB is replicated whole.
+- FLUSHALL takes three rounds of messages.
+- XREADGROUP of pending entries changes their delivery counts. We replicate that, and Valkey does not.
+- Earlier changes are sent before a script starts, at most 500 times per second.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 The servers and the client share the machine's cores, and each round measures every system. etcd is measured both with one
 connection per client and with one multiplexed connection, and the better result counts.
+
+The published figures are from rounds of 1.5 s, with 10,000 keys, 100-byte values, 100 ms heartbeats and a 1,000 ms election
+timeout.
 """
 
 from __future__ import annotations

@@ -1,6 +1,14 @@
 """HyperCache as it is deployed, compared with Valkey and Redis: TLS, users, a log on disk, three nodes, large values and jobs.
 
 The measure is the CPU time of all server processes per request, from the first request until replication has finished.
+
+A run takes about 5 minutes. The parts of ``--only`` are the names in `SCENARIOS`; ``jobs`` needs ``make frameworks``. The peers
+have the same TLS, user and persistence settings, and logs are synced every second. Against three nodes they run a primary with two
+replicas, which waits for no majority. The client is ``load.c``, with 50 connections, 20,000 keys and 64-byte values. One server has
+a core of its own, and several are not pinned. New TLS connections use P-256 certificates and X25519.
+
+Most of the cost of a resumed TLS session is Twisted's connection set-up. One job worker leaves the nodes mostly idle, so each
+request finds cold CPU caches, and periodic tasks take a large share. The cost per job falls as the rate of jobs rises.
 """
 
 from __future__ import annotations

@@ -1,4 +1,16 @@
-"""Eviction policies: misses against exact LRU and the offline optimum, and the CPU time of a SET on a full node."""
+"""Eviction policies: misses against exact LRU and the offline optimum, and the CPU time of a SET on a full node.
+
+A run takes about 3 minutes, and has the parts ``traces``, ``synthetic`` and ``cpu``. Traces are not in the repository: ``--traces``
+names a folder of files ``NAME.trace.xz``, with one big-endian 32-bit key per request. `benchmarks.workloads` generates the others.
+
+Each workload runs through the command engine and a real store, without sockets, at 1,000 requests per simulated second. The cache
+starts empty, and a miss writes a 100-byte value. ``s3fifo`` pays for its queue and ghosts from ``maxmemory``, and so holds fewer
+keys. Exact LRU and the optimum (Belady's algorithm) are simulated. With mixed sizes, TTLs or deletions, exact LRU drives the real
+store.
+
+``s3fifo`` loses if only recency predicts a request. In a large table its SET is slower, because it looks up each queued key at
+random.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""A Valkey server as the replica of one node and of three, beside Valkey as its primary."""
+"""A Valkey server as the replica of one node and of three, beside Valkey as its primary.
+
+The three nodes have a sharded store without persistence. Most of the lag is the 20 ms that a feed waits after each first change. A
+shorter wait costs more CPU time.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,15 @@
-"""Failover: the longest time in which some key takes no write, for clients of the surviving nodes. Each node fails in turn."""
+"""Failover: the longest time in which some key takes no write, for clients of the surviving nodes. Each node fails in turn.
+
+A run takes about 5 minutes, and needs an idle machine. Three nodes with default settings have one store of each kind. Clients write
+every 10 ms, and the result includes that interval. ``--only`` takes:
+
+- ``kill``, ``freeze`` and ``stop`` for SIGKILL, SIGSTOP and SIGTERM. To the other nodes, a partition looks like a freeze.
+- ``tls``, ``log`` and ``data``, which add TLS, a log, and 1 GiB of data on each node.
+- ``ours`` for HyperCache alone, or ``sentinel`` for Valkey with two replicas and three Sentinels.
+
+Sentinel's fastest safe settings are ``down-after-milliseconds 1000``, ``min-replicas-to-write 1`` and ``min-replicas-max-lag 1``.
+Only Valkey's primary fails, and its planned stop begins with SENTINEL FAILOVER.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,11 @@
-"""False failovers: how often three healthy nodes with default settings replace one of them under adverse conditions."""
+"""False failovers: how often three healthy nodes with default settings replace one of them under adverse conditions.
+
+Each part runs for 10 minutes, while a client of each node writes to each kind of store every 0.1 s:
+
+- ``load``: 20 processes compute without a pause.
+- ``loss``: 5 % of all packets are dropped, in a separate network namespace. It needs root, ``ip`` and ``nft``.
+- ``slow-command``: each node in turn runs a script that takes 5 s, with 5 s between the scripts.
+"""
 
 from __future__ import annotations
 

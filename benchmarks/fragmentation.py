@@ -1,4 +1,8 @@
-"""Resident memory after 90 % of the data was removed and larger values were written; the peer is Valkey with ``activedefrag``."""
+"""Resident memory after 90 % of the data was removed and larger values were written; the peer is Valkey with ``activedefrag``.
+
+It writes 1,000,000 items of 100 bytes, removes 90 % of them, and writes 5,000 values of 8 KiB. It then waits up to 60 s while the
+process shrinks. The figures exclude the empty process. In a cluster, ``used_memory`` includes tombstones for a minute or more.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,25 @@
-"""A full cache on one, three and five nodes, beside Valkey with as many copies and shards. `cache_load.c` is the client."""
+"""A full cache on one, three and five nodes, beside Valkey with as many copies and shards. `cache_load.c` is the client.
+
+All 80 cases take hours, so select some with ``--memory``, ``--nodes`` and these parts of ``--only``:
+
+- ``cache-aside`` sends 98 % GET and 2 % DEL, and ``write-heavy`` 48 % GET, 50 % SET and 2 % DEL. A SET follows each miss.
+- ``sharded`` has a primary on each node, and ``unsharded`` has one. A cluster has 3 copies of each key.
+- ``lru`` and ``s3fifo`` are our eviction policy. Valkey always has ``allkeys-lru``.
+- ``plain`` has no TLS or persistence. ``tls-log`` has TLS on all connections, and a log or AOF that is synced every second.
+- ``ours`` and ``peer`` run only one system.
+- ``kill`` also measures after a primary's node is killed, and after it is back in sync. The client pauses in between.
+
+Keys follow a Zipf distribution with exponent 0.95. Values have 50 bytes to 20 KB, about 450 bytes on average, and TTLs of 1 to 2
+hours. One client splits pipelines of 60 commands among the keys' primaries. After a warm-up, the systems take turns; the published
+rounds at 64 MB took 1.5 s. Raise ``--seconds`` to include log rewrites and background repair. CPU time and resident memory are sums
+over all servers, which are not pinned, and their child processes. The p99 latency is that of a whole pipeline.
+
+Valkey runs without cluster mode: the client routes the keys, and the benchmark promotes a replica. A sharded node is 3 processes,
+which share its memory limit and a replication backlog of 1 MB. The memory of an empty process is charged only once per node.
+
+Five nodes with TLS and a log are slow because a primary sends to four nodes, and Valkey's to two. For a minute, a killed node keeps
+tombstones for the evictions that it has missed, and these displace keys.
+"""
 
 from __future__ import annotations
 

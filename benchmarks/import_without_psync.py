@@ -1,4 +1,8 @@
-"""``hypercache import --follow`` with tracking and with keyspace events: its rate, its stop, and its cost for the source."""
+"""``hypercache import --follow`` with tracking and with keyspace events: its rate, its stop, and its cost for the source.
+
+The rate is that of 200,000 of 1,000,000 small keys that change at once, in one database. With tracking, each changed key is read
+once for each database that has keys.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Search indexes: the CPU time and memory to build one, and the CPU time of queries, against the build in ``BASELINE_TWISTD``."""
+"""Search indexes: the CPU time and memory to build one, and the CPU time of queries, against the build in ``BASELINE_TWISTD``.
+
+Both builds index the existing keys at the same time on one core, and then take turns. An index keeps two copies of a text: its
+words, for phrases and frequencies, and the original, for SORTBY.
+"""
 
 from __future__ import annotations
 

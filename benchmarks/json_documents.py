@@ -1,4 +1,7 @@
-"""JSON documents: GET and SET against Valkey's strings, and a path write against decoding and encoding the document."""
+"""JSON documents: GET and SET against Valkey's strings, and a path write against decoding and encoding the document.
+
+Small documents have 200 bytes, in 10,000 keys, with 50 connections. The large one has 1 MiB, and each write changes its length.
+"""
 
 from __future__ import annotations
 

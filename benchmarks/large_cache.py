@@ -1,4 +1,18 @@
-"""Costs that may grow with the number of keys, on three nodes with a log, beside a Valkey primary with two replicas and an AOF."""
+"""Costs that may grow with the number of keys, on three nodes with a log, beside a Valkey primary with two replicas and an AOF.
+
+The keys have 100 bytes and a TTL. 10,000,000 keys take 15 minutes. ``--only`` takes ``sharded``, ``unsharded``, ``ours``, ``peer``,
+and these parts:
+
+- ``load`` is the CPU time for writing all keys through one node, in pipelines of 100. It always runs.
+- ``stop`` is the time from SIGTERM until a primary has exited and is replaced, directly after the load, and with 20,000 keys.
+- ``writes`` is the CPU time at 2,000 writes per second, and its ratio to that with 20,000 keys.
+- ``catch-up`` is the time from the restart of a killed node until it is in sync. It has missed writes to 2 % of the keys.
+- ``copy`` is the time from the start of a fourth node until it has all keys.
+
+Each part also reports the longest wait of a client that sends a GET 1 ms after each reply. The client is at its key's primary, or
+at another node during ``stop``. A node is in sync when all nodes are ready and rebalancing has finished, and a Valkey replica when
+its link is up. On two cores, the longest waits in ``load`` are times in which the node was not scheduled.
+"""
 
 from __future__ import annotations
 

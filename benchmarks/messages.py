@@ -1,6 +1,9 @@
 """Custom messages through a Python handler, beside Twisted's AMP and gRPC: an echo of 100 bytes, plain and with mutual TLS.
 
 Each pair of processes is started once, with one core per process, and each round measures every pair.
+
+A run takes about 7 minutes, or 2 without gRPC. The rates are measured with 64 requests in flight on one connection, and the latency
+with one. gRPC carries raw bytes, without Protocol Buffers.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The cases of the `pauses` benchmark: each kind of data, in each shape, is crossed with each kind of work."""
+"""The cases of the `pauses` benchmark: each kind of data, in each shape, is crossed with each kind of work.
+
+Valkey's counterpart of a backup is BGSAVE, and that of a join or a copy to a standby is a full copy to a replica.
+``snapshot-write`` writes to the large value or to 10 % of the keys. In ``peer-restart-write``, the replica misses writes to 9 %.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,20 @@
 """The longest wait of a client that sends one GET per millisecond during background work, beside Valkey.
 
 `benchmarks.pause_table` has the cases. A ratio above 1 misses the target, which is 25 ms or the peer's wait.
+
+There are over 500 cases, which take hours at the default size, so select some with ``--only``:
+
+- ``one`` or ``three`` nodes, with an unsharded store and a log. The client is at the primary. Valkey has an AOF.
+- ``small`` for N keys with one member each, or ``large`` for one key with N members. ``--size`` is N.
+- A type in `KINDS`, and a kind of work in `WORKS`. The work ``quiet`` shows the machine's noise.
+- ``no-peer`` runs only HyperCache.
+
+Each case runs on HyperCache and then on Valkey, and lasts until the servers are idle again. The servers are not pinned. The note
+has the most CPU time that the primary's main thread used during one wait. If that is far below the wait, the server was waiting for
+a core or a disk. The note then lists the events of LATENCY LATEST in ms. A case that fails has an infinite wait.
+
+The known long waits have three causes. A change of the ring updates all slots in one step. Requests wait for the handover if a join
+moves the store's primary. Indexing parses a large JSON document in one call.
 """
 
 from __future__ import annotations

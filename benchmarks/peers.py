@@ -1,4 +1,9 @@
-"""HyperCache, redis-server and memcached in one interleaved run: CPU time per request, throughput, latency and memory."""
+"""HyperCache, redis-server and memcached in one interleaved run: CPU time per request, throughput, latency and memory.
+
+The servers run in turn on one core with default settings. The client, ``load.c``, runs on the other with 50 connections, and checks
+every reply. A part of ``--only`` is a string command such as ``GET``, or a group such as ``scripts``, ``server``, ``clients`` or
+``memory``. An unknown name lists all parts.
+"""
 
 from __future__ import annotations
 

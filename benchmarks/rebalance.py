@@ -1,4 +1,7 @@
-"""Rebalancing under steady traffic: a fourth node joins three with a million keys, then leaves. Reports time, latency and loss."""
+"""Rebalancing under steady traffic: a fourth node joins three with a million keys, then leaves. Reports time, latency and loss.
+
+The traffic is 500 requests per second, of which 20 % are writes.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Time to replay a log of small changes to one key, as each server reports it. Valkey uses an AOF. A lower ratio is better."""
+"""Time to replay a log of small changes to one key, as each server reports it. Valkey uses an AOF. A lower ratio is better.
+
+The commands are written in pipelines of 16, and the server is then killed. Neither server rewrites its log.
+"""
 
 from __future__ import annotations
 

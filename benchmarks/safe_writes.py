@@ -1,4 +1,11 @@
-"""Writes that survive a failover, on three nodes, compared with Valkey and Redis with two replicas and ``SET`` + ``WAIT 1``."""
+"""Writes that survive a failover, on three nodes, compared with Valkey and Redis with two replicas and ``SET`` + ``WAIT 1``.
+
+A run takes about 2 minutes, and the parts are the names in `CASES`. Values have 64 bytes. SET and WAIT are one pipeline, so our
+WAIT asks only the node that ran the write. A WAIT that is sent after the reply asks every primary, and is not measured.
+
+In sharded and ``quorum`` stores, two of three commands are forwarded. A ``raft`` GET includes the round trip in which the leader
+confirms that it still leads, unless ``raft.lease`` is set.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""A standby cluster: its cost at the source, its lag, the first copy, comparisons and planned promotions."""
+"""A standby cluster: its cost at the source, its lag, the first copy, comparisons and planned promotions.
+
+Both clusters have sharded stores. The remote port has TLS, and relays add a round trip of 100 ms. The parts are ``set``,
+``unused``, ``lag``, ``copy``, ``comparison`` and ``promotion``. The source records, reads, encodes, compresses and encrypts each
+change, which takes more than the target of 30 % of a SET.
+"""
 
 from __future__ import annotations
 

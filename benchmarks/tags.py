@@ -1,4 +1,8 @@
-"""Tags at scale: the memory of the index, and the latency of other clients during an invalidation, against sets in Redis."""
+"""Tags at scale: the memory of the index, and the latency of other clients during an invalidation, against sets in Redis.
+
+1,000,000 strings of 32 bytes have a TTL and one shared tag. A second client sends PING every millisecond. Redis keeps a set of key
+names, and a script deletes them.
+"""
 
 from __future__ import annotations
 

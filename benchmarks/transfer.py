@@ -1,4 +1,9 @@
-"""DUMP, RESTORE, ``hypercache import`` and ``hypercache backup``, compared with Valkey, and the peak memory of the two commands."""
+"""DUMP, RESTORE, ``hypercache import`` and ``hypercache backup``, compared with Valkey, and the peak memory of the two commands.
+
+The parts are ``values``, ``collections``, ``strings`` and ``follow``. Valkey's counterparts of import and backup are pipelined
+RESTORE and SAVE. The times exclude the command's start-up of about 1 s, which a run without keys measures. Streams, hashes with
+field TTLs and the types of plug-ins are encoded and decoded in Python, which is slower and not measured.
+"""
 
 from __future__ import annotations
 

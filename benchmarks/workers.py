@@ -2,6 +2,10 @@
 
 The projection gives the node a core, the supervisor none, and each worker one. It assumes that the costs per request stay as
 measured and that the clients run elsewhere.
+
+With fewer busy connections per worker, the batches to the node are smaller and the throughput is lower. A network interface also
+costs more than loopback. In the measurement, all servers share one core, and ``load.c`` has the other, with 50 connections per
+worker.
 """
 
 from __future__ import annotations
