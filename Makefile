@@ -150,6 +150,12 @@ bench: $(VENV)/.installed-dev build servers frameworks
 	@command -v memcached >/dev/null 2>&1 || ./tools/apt-install memcached || true
 	$(BIN)/python -m benchmarks $(ARGS)
 
+# Draws docs/images/benchmarks.svg from the tables of benchmarks/README.md.
+.PHONY: bench-chart
+bench-chart: $(VENV)/.build-tools
+	$(BIN)/python $(PIP) -c locks/bench.txt matplotlib
+	$(BIN)/python -m benchmarks.chart
+
 # Also installs a compiler and headers for the core if possible; a node runs without them. Only Debian's own Python needs a
 # separate headers package.
 $(VENV)/bin/python:
