@@ -3,6 +3,8 @@
 A store journals the keys that change: `Store.dirty` for local changes, `Store.received` for changes from other nodes, and
 `Store.invalidated` for changes that are not replicated. The journals hold only keys. A sink looks up the record when it needs it,
 so frequent writes to one key are cheap.
+
+No sink gets the changes of a script that is still suspended.
 """
 
 from __future__ import annotations

@@ -6,6 +6,13 @@ until then, one that has not seen the change may still send them to the others.
 
 After an event that can put data elsewhere, the members that it concerns count as having any slot, until they have reported too.
 A member that applies the changes of non-members counts so until it restarts.
+
+Any node may have any slot while a base peer is a member. After these events, that holds until a node's next report between plans:
+
+- a node joins: for that node;
+- a member restarts, or returns after it was down: for the nodes that are up;
+- the feature level reaches 5, the last base peer is removed, or the highest replica count falls: for all nodes;
+- a plan ends while there are 8 former rings: for the members of the ring that the plan ends.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""Counts the replicas that have acknowledged this node's writes."""
+"""Counts the replicas that have acknowledged this node's writes.
+
+The node sends its changes with a request for acks, and captures the position of each feed. The acks wake the query, and nothing
+polls. A query responds when the count is reached, or after `WAIT_RESPONSE_SECONDS` with the count so far. The caller repeats it
+with the same token, so that it waits for the same positions.
+"""
 
 from __future__ import annotations
 

@@ -18,7 +18,9 @@ class Event(Enum):
     """Something that has happened to this node."""
 
     STALLED = "stalled"  # it has run no timer for `ClusterSettings.stall_seconds`
-    VIEW_DOUBTED = "view doubted"  # it has slots in a replayed state, or has found the leader after it refused to serve
+    VIEW_DOUBTED = (
+        "view doubted"  # it has slots in a replayed state, has found the leader after it refused, or cannot follow the log
+    )
     VIEW_CONFIRMED = "view confirmed"  # a later read of the Raft log has ended, and one other node has led all along
     VIEW_REGAINED = "view regained"  # the same, but other nodes may have been without a leader, and served on their own
     CONFIRMATION_FAILED = "confirmation failed"  # no leader has answered such a read
@@ -28,7 +30,7 @@ class Event(Enum):
     MAJORITY_CONFIRMED = "majority confirmed"  # a later read of the Raft log has ended, or no store needs a majority any more
     CUT_OFF = "cut off"  # it has no leader and suspects a majority of the voters
     RECONNECTED = "reconnected"
-    MINORITY_WRITES_FOUND = "minority writes found"  # it has reconnected, and the members would merge its minority writes
+    MINORITY_WRITES_FOUND = "minority writes found"  # it has reconnected with writes that must not be served or merged
     MINORITY_WRITES_SETTLED = "minority writes settled"  # it has been failed over, no side had a majority, or it is cut off again
     LEADER_LOST = "leader lost"
     ELECTION_OVERDUE = "election overdue"  # it has had no leader for `READY_NO_LEADER_SECONDS`

@@ -1,6 +1,9 @@
 """A large record as it was at one instant. It is encoded in steps, between which commands run and may change the key.
 
 It protects its value as a snapshot does (`hypercache.values._versions`), until the encoding is complete or no longer referenced.
+
+Senders that need the same version share one encoding, except for external replicas. While a value is frozen, Python runs the
+writes to the large values of its store.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 The slot's primary removes an expired field, on access or in the background, and replicates the removal. Until it arrives, replicas
 and read-only stores only hide the field. Equal stamps therefore always mean equal values.
+
+If a hash has more than 1,024 expired fields, they are removed in steps, and commands hide the rest. Plug-ins and ``raft`` stores
+remove all at once, as do HGETALL, HKEYS, HVALS and HRANDFIELD without the compiled core.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """Log of recent commands on large values. A replica or a disk log that has an earlier version needs only these commands (a delta).
 
 This is the reference implementation of the class in `hypercache.core`.
+
+The first change to a new string of up to 256 KiB is sent in full, because the compiled sender records no base for it. The logs of
+all stores together are limited to 32 MiB, and do not count towards ``maxmemory``.
 """
 
 from __future__ import annotations

@@ -3,6 +3,11 @@
 Every node reports its suspects and its rebalancing progress to the leader. The leader maintains the member states, the Raft
 configuration and the ring. Its decisions come from pure functions (`hypercache.cluster_state.leader_actions`) and take effect only
 through log entries.
+
+Two rules cover the end of an outage, from which other members may be returning too. The leader marks no member down while it
+lacks a majority of three or more voters, or for 1 s after it was cut off. A node does not step down while it suspects a member
+that is in sync, if it lacks a majority or was cut off in the last 4 s. Otherwise a dead or empty member would count as the last
+one in sync.
 """
 
 from __future__ import annotations

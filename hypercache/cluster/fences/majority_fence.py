@@ -4,6 +4,10 @@ A voter that accepts a heartbeat promises not to report the sender's silence for
 unsharded store serves only while the promises of a majority hold, so a queue does not run on both sides of a partition
 (docs/internals/failover.md). For other nodes, any traffic counts. The node resumes after a linearizable read of the Raft log, which
 shows whether it is still the primary. Busy voters make no promises, so that wait begins as a pause without errors.
+
+The node watches the majority only while an unsharded, ``quorum`` or ``raft`` store exists. During a pause the primary stays
+ready. It holds all commands on an exclusive store, and only the scripts that may write on a store that is unsharded for its
+scripts. It sends Busy while scripts wait, so that forwarded scripts do not time out.
 """
 
 from __future__ import annotations

@@ -5,6 +5,9 @@ slots meanwhile. A write that it ran afterwards on its old copy would get the la
 its view is unconfirmed until a linearizable read of the Raft log shows that it is current.
 
 Stores of level ``quorum`` and ``raft`` are served meanwhile: they have leases and the read index.
+
+A forwarded script or transaction on a ``raft`` store that was not proposed before the stall does not run, and neither do the
+commands behind one that waits for the log. A proxy that still waits repeats them.
 """
 
 from __future__ import annotations

@@ -6,6 +6,10 @@ in the time.
 
 A member that has recorded its `cluster.failover_after` is suspected after exactly that silence, once a message from it has
 been received.
+
+Other members are suspected after about 2 s, or after 3.5 s until four intervals have been measured. Proxies and storage nodes
+record nothing. Neither does a node with ``on_partition = "refuse"``, because it stops its sharded stores only when it has lost
+its leader.
 """
 
 from __future__ import annotations

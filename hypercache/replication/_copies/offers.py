@@ -1,4 +1,12 @@
-"""The primary's side of an offer: decides which writes of a replaced copy it takes (docs/internals/copies.md)."""
+"""The primary's side of an offer: decides which writes of a replaced copy it takes (docs/internals/copies.md).
+
+An offer has the independent keys that the copy's boot has written since its replicas were last in sync. For a later write:
+
+- The primary takes a value or a deletion. But if it lacks the key, may evict it and has lost a later tombstone, it discards the
+  write.
+- A write to a copy that was incomplete, or had not caught up since its start, counts only if the primary lacks the key.
+- If only the deadline is later, the primary gives its own value that deadline. Without the key, it discards the write.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Decides which stores are full caches, whose evictable keys leave no tombstones (`hypercache.store.tombstones`)."""
+"""Decides which stores are full caches, whose evictable keys leave no tombstones (`hypercache.store.tombstones`).
+
+A store is a full cache while this node uses over 15/16 of a limit, and for a minute after a replica has asked for evictions. Its
+recent removals become tombstones after a slot election, at a follower before its primary merges a copy, and if one of them stops
+a record in a merge.
+"""
 
 from __future__ import annotations
 

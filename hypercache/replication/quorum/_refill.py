@@ -1,4 +1,7 @@
-"""Refills a new primary's slots from the storage tier after an accepted loss, before it serves them (docs/internals/quorum.md)."""
+"""Refills a new primary's slots from the storage tier after an accepted loss, before it serves them (docs/internals/quorum.md).
+
+The primary reads from all reachable storage nodes, one of which must be complete. A plan waits for the refill.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Sends a quorum store's changes from the primary to one replica, and retries until they are acknowledged."""
+"""Sends a quorum store's changes from the primary to one replica, and retries until they are acknowledged.
+
+While a large value is encoded in steps, the later changes of its slot wait until the replica has responded, so that they cannot
+overtake it. If the view changes during the encoding, the keys are queued again.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,9 @@
 A group is encoded once and acknowledged as a whole, so the primary does almost no work per key. It covers only the plain case.
 Anything else dissolves it: the primary then tracks and sends its keys singly, as if nothing had been sent yet. While the store has
 a plan (`plans`), the compiled core sends the groups and counts their acks.
+
+A group is dissolved if it has a value of 8 KiB or more, if too few replicas can take it at once, if a response is not a plain
+success, if it is still pending after one or two ticks, and before any epoch changes.
 """
 
 from __future__ import annotations

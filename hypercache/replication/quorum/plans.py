@@ -1,4 +1,8 @@
-"""Describes the steady state of a primary to the compiled core, which then serves the store (docs/internals/quorum.md)."""
+"""Describes the steady state of a primary to the compiled core, which then serves the store (docs/internals/quorum.md).
+
+Python takes over before any epoch, link or ring change. It also handles streams, large values, scripts, transactions, commands
+with several keys, a lagging replica and ``fsync = "always"``.
+"""
 
 from __future__ import annotations
 

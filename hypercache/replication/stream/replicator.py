@@ -1,4 +1,9 @@
-"""Replicator: sends each change to the replicas of its slot, and queues it for replicas that are offline."""
+"""Replicator: sends each change to the replicas of its slot, and queues it for replicas that are offline.
+
+An idle node sends a batch immediately. Under load it sends one every 1 to 1.5 ms. If the last batch went to three, four or more
+members, the next follows after 2, 3 or 4 ms, and the store log waits as long. Deletions come first in a batch, to free memory.
+Large values, traced changes, and the deadline changes of values of `UNIT_DEADLINE_ONLY_MIN_BYTES` have messages of their own.
+"""
 
 from __future__ import annotations
 

@@ -5,6 +5,10 @@ previous one. If one fails, the keys of all unacknowledged units are queued agai
 
 A member that may be promoted gets units of any size. If a unit is impossible, the feed sends single changes, as it does to an older
 release. The member then counts as not in sync until the next unit.
+
+A unit is impossible after an outbox overflow, if the member keeps refusing one of several stores, and beyond `UNIT_MAX_BYTES` or
+the related counts for a member that is catching up. The metric ``hypercache_replication_unit_fallbacks_total`` counts these
+cases.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""How far the members have received and saved the deletions. The slots that they may have must keep later tombstones."""
+"""How far the members have received and saved the deletions. The slots that they may have must keep later tombstones.
+
+A node that is up can have old copies on disk too: in its last snapshot in mode ``snapshot``, and in slots that it has dropped. It
+reports the time of that snapshot, and its slots keep later tombstones for up to ``replication.tombstone_ttl``. In mode ``log``,
+dropping slots starts a compaction.
+"""
 
 from __future__ import annotations
 

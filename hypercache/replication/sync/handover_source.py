@@ -1,4 +1,14 @@
-"""The old primary's side of a handover: confirms to the new primary that it has been sent every change."""
+"""The old primary's side of a handover: confirms to the new primary that it has been sent every change.
+
+The response waits up to 0.25 s for the other replicas too. Three rules keep changes in flight from being missed:
+
+- If the new primary fails before it has passed the changes on, the old one responds to a lagging replica in the failover only
+  once that replica has acknowledged them.
+- The old primary's last unit may have a key that the new one has written again. It then includes the other keys of the new
+  primary's latest units.
+- While the new primary waits, it refuses comparisons of the moving slots. A comparison made under one plan does not count for the
+  next.
+"""
 
 from __future__ import annotations
 
