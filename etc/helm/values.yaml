@@ -1,6 +1,19 @@
-# All values with their defaults. docs/guide/kubernetes.md explains the image and the secrets, and lists other spellings.
+# All values with their defaults. docs/guide/kubernetes.md explains the image and the secrets. The chart creates no secrets.
+#
+# These other spellings work too:
+#   replicaCount, proxy.replicaCount        replicas, proxy.replicas
+#   image.pullPolicy, image.pullSecrets     imagePullPolicy, imagePullSecrets
+#   tls.secretName                          tls.existingSecret; tls.enabled must agree with whether a secret is named
+#   securityContext                         containerSecurityContext
+#   proxy.enabled: false                    no proxies
+#   persistence.size                        storage.size
+#   storageClass, storageClassName          storage.className, under `persistence` or `storage`
+#   settings: {memory: {maxmemory: 2gb}}    replaces the setting with the dotted name, as does --set settings.memory.maxmemory=2gb
+# Booleans and numbers may be quoted. In `settings`, the choices no, yes, off and on need no quotes.
+# Top-level names that start with x-, . or _ can hold YAML anchors.
+# As a subchart, the chart accepts `enabled` for the dependency's `condition`. It does not use `global`.
 
-# One name, or a map with registry, repository, tag and digest. The default is hypercache:0.7.0
+# One name, or a map with registry, repository, tag and digest. Quote a tag that is a number. The default is hypercache:0.7.0
 image:
 # Empty: the default of Kubernetes.
 imagePullPolicy: ""
@@ -15,6 +28,7 @@ existingSecret: ""
 
 tls:
   # A secret with tls.crt, tls.key and ca.crt, as cert-manager writes it. Enables TLS on the client port and the cluster port.
+  # The admin port stays plain, for the probes.
   existingSecret: ""
 
 # Any settings of etc/node.toml. Quote large numbers.
@@ -24,7 +38,7 @@ settings:
   persistence.mode: log
   log.format: json
 
-# A node uses one core. A CPU limit would stall it and cause failovers.
+# A node uses one core. A CPU limit would stall it and cause failovers. To lower a limit, lower its request too.
 resources:
   requests: {cpu: "1", memory: 2Gi}
   limits: {memory: 2Gi}
@@ -36,6 +50,7 @@ storage:
 
 # Proxies in front of the nodes, at the service RELEASE-proxy. They require Kubernetes 1.28.
 proxy:
+  # After you lower it, remove the former pods with hypercache node remove.
   replicas: 0
   # The processes per pod that serve clients, at most 64. 0: the proxy is one process.
   workers: 2
@@ -67,6 +82,7 @@ remote:
 
 kubernetesApi:
   # Mounts ca.crt and token at /run/secrets/kubernetes, with which jwt.keys can be the API server (docs/guide/authentication.md).
+  # The pod's service account needs no role.
   enabled: false
 
 zones:
@@ -77,6 +93,7 @@ zones:
 podAnnotations: {}
 podLabels: {}
 # Entries are added to the defaults, which meet the restricted Pod Security Standard. null removes one, such as runAsUser.
+# On OpenShift, set runAsUser and fsGroup to null.
 podSecurityContext: {}
 containerSecurityContext: {}
 affinity: {}
@@ -89,6 +106,7 @@ runtimeClassName: ""
 schedulerName: ""
 serviceAccountName: ""
 # How long a terminating node or proxy still accepts connections, until services and load balancers have dropped it.
+# Raise it for a slow load balancer.
 preStopSeconds: 5
 # Not set: preStopSeconds plus 90 s for a node or 30 s for a proxy, and 30 s for a backup.
 terminationGracePeriodSeconds:
@@ -97,6 +115,7 @@ disruptionBudget:
   enabled: true
   maxUnavailable: 1
 
+# If enabled, only nodes and proxies reach the cluster ports.
 networkPolicy:
   enabled: false
   # The peers that may use the client ports, as in a rule's `from`. The default is all pods of the namespace.
@@ -107,7 +126,7 @@ networkPolicy:
   # The peers that may use the remote port, such as an ipBlock with the other cluster's addresses.
   remote: []
 
-# Requires the Prometheus operator.
+# Requires the Prometheus operator. The job has the release's name, and the alert rules expect hypercache.
 serviceMonitor:
   enabled: false
   interval: 30s

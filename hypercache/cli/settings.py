@@ -68,7 +68,9 @@ def config() -> None:
 def validate(file: str, role: str) -> None:
     """Check a configuration FILE on this machine.
 
-    Exits with 1 if a node could not start with it.
+    Exits with 1 if a node could not start with it. The check reads the environment and the files that the settings name, so run
+    it as the node's user. It covers the sections [plugins.NAME]. It does not check that ports are free, that servers are
+    reachable, or what the factories of plug-ins require.
     """
     # Imported late: this loads all of a node's modules, which other commands do not need.
     from hypercache.net.reactor.interfaces import installed_reactor
@@ -90,7 +92,11 @@ def validate(file: str, role: str) -> None:
 @click.option("--json", "as_json", is_flag=True, help="JSON instead of TOML.")
 @_MASK_OPTION
 def show(file: str | None, overrides: tuple[str, ...], as_json: bool, masks: bool = False) -> None:
-    """Show the effective settings and their origin."""
+    """Show the effective settings and their origin.
+
+    The secrets that can be masked are both passwords, storage.url, and the password and options of a URL in any other setting.
+    A node refuses (redacted) as a secret.
+    """
     reading = read(file, overrides)
     settings = masked_settings(reading.settings) if masks else reading.settings
     settings = replace(settings, plugins=replace(settings.plugins, sections=_plugin_values(reading, masks=masks)))
@@ -124,7 +130,8 @@ def _plugin_values(reading: Reading, *, masks: bool) -> tuple[tuple[str, Any], .
 def convert(file: Path, users: str | None, as_json: bool, masks: bool = False) -> None:
     """Print the settings that correspond to a redis.conf or valkey.conf.
 
-    Directives without a counterpart are listed at the end, and counted on standard error.
+    It follows include, and keeps Redis' default snapshots. Directives without a counterpart are listed at the end, and counted on
+    standard error. Without --users, only the default user's password is converted.
     """
     # Imported late, as in `validate`.
     from hypercache.cli import redis_conf

@@ -75,7 +75,7 @@ _SHOWN: Final = {
 
 
 class AuditEvent(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """One line of the audit log. docs/guide/authentication.md describes the fields. Those that do not apply are empty."""
+    """One line of the audit log. docs/reference/audit-log.md describes the fields. Those that do not apply are empty."""
 
     time: str
     node: str
