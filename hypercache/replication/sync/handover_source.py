@@ -140,21 +140,22 @@ class HandoverSource:
         awaited = [watch for each, watch in acks.items() if each == node_id or watch.peer.link]
         for watch in awaited:
             watch.peer.request_acks()
-        outcome = partial(self._outcome, node_id, acks.get(node_id))
+        outcome = partial(self._has_sent_all, node_id, acks.get(node_id))
 
         def is_decided() -> bool:
-            found = outcome()
-            return found is not None and (not found.told or all(watch.is_in_sync() for watch in awaited))
+            has_sent_all = outcome()
+            return has_sent_all is not None and (not has_sent_all or all(watch.is_in_sync() for watch in awaited))
 
         def respond() -> None:
-            found: Message = outcome() or self._overdue(node_id)
-            if isinstance(found, HandoverResponse):
-                unfinished = b"".join(map(_NODE.pack, sorted(self._unfinished(node_id))))
-                lags = {each: lag for each in sorted(acks.keys() - {node_id}) if (lag := self._lag(each, acks[each]))}
-                for each in lags:
-                    self.lagging(node_id, each)
-                found = HandoverLagResponse(found.told, unfinished, b"".join(lags.values()))
-            response.callback(found)
+            has_sent_all = outcome()
+            if has_sent_all is None and self._is_sending_bulk(node_id):
+                response.callback(STILL_SENDING)
+                return
+            unfinished = b"".join(map(_NODE.pack, sorted(self._unfinished(node_id))))
+            lags = {each: lag for each in sorted(acks.keys() - {node_id}) if (lag := self._lag(each, acks[each]))}
+            for each in lags:
+                self.lagging(node_id, each)
+            response.callback(HandoverLagResponse(bool(has_sent_all), unfinished, b"".join(lags.values())))
 
         replicator.progress.wait(is_decided, respond, _DRAIN_SECONDS)
 
@@ -165,14 +166,13 @@ class HandoverSource:
             return _LAGGING.pack(node_id, 0)
         return b"" if acks.is_in_sync() else _LAGGING.pack(node_id, feed.window.last_confirmed)
 
-    def _outcome(self, node_id: int, acks: AckWatch | None) -> HandoverResponse | None:
-        """Return the response, or None while the feed is still sending."""
+    def _has_sent_all(self, node_id: int, acks: AckWatch | None) -> bool | None:
+        """Return whether a member has been sent all changes, or None while the feed is still sending."""
         peer = self._anti_entropy.replicator.peers.get(node_id)
         if acks is None or peer is None or peer.link is None or peer.feed.overflowed or self._anti_entropy.has_missed(node_id):
-            return HandoverResponse(False)
-        return HandoverResponse(True) if acks.is_in_sync() else None
+            return False
+        return True if acks.is_in_sync() else None
 
-    def _overdue(self, node_id: int) -> Message:
+    def _is_sending_bulk(self, node_id: int) -> bool:
         replicator = self._anti_entropy.replicator
-        is_sending = replicator.has_bulk() and (self._positions is None or node_id in replicator.delivering_to(self._positions))
-        return STILL_SENDING if is_sending else HandoverResponse(False)
+        return replicator.has_bulk() and (self._positions is None or node_id in replicator.delivering_to(self._positions))
