@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from hypercache.replication.stream.peer_feed import AckWatch
-
 if TYPE_CHECKING:
+    from hypercache.replication.stream.peer_feed import AckWatch
     from hypercache.replication.sync.anti_entropy import AntiEntropy
 
 
@@ -15,9 +14,8 @@ class ReplicaAcks:
 
     def __init__(self, anti_entropy: AntiEntropy) -> None:
         self._anti_entropy = anti_entropy
-        self._replicator = replicator = anti_entropy.replicator
-        replicator.request_acks()
-        self._watches = [AckWatch(peer, follows_position=True) for peer in replicator.peers.values()]
+        self._replicator = anti_entropy.replicator
+        self._watches = self._replicator.watch_acks()
 
     def missing(self) -> set[int]:
         """Return the members in sync that have not acknowledged the changes yet."""

@@ -12,7 +12,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.replication._limits import BULK_WAIT_SECONDS, WAIT_CAPTURE_SECONDS, WAIT_CAPTURES_MAX_COUNT
-from hypercache.replication.stream.peer_feed import AckWatch
 from hypercache.replication.write_history import WriteHistory
 
 if TYPE_CHECKING:
@@ -21,6 +20,7 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime
 
     from hypercache.changes.dispatcher import Changes
+    from hypercache.replication.stream.peer_feed import AckWatch
     from hypercache.replication.sync.anti_entropy import AntiEntropy
     from hypercache.resp.wait.progress import Confirm
     from hypercache.ring import View
@@ -115,7 +115,7 @@ class ReplicaAcks(WriteHistory):
                 # The earlier watches do not include these keys.
                 self._captures.clear()
             self._anti_entropy.resync_if_lacking(peer.node_id)
-        watches = self._send_changes() if token is None else self._capture(token)
+        watches = self._replicator.watch_acks() if token is None else self._capture(token)
         in_sync: frozenset[int] = frozenset()
         count, has_ended = 0, False
 
@@ -157,21 +157,17 @@ class ReplicaAcks(WriteHistory):
             if not watches:
                 if self._changes.script_suspended():
                     return False
-                watches.extend(self._send_changes())
+                watches.extend(self._replicator.watch_acks())
             return all(each.peer.link is None or each.is_in_sync() for each in watches)
 
         return are_acknowledged
-
-    def _send_changes(self) -> list[AckWatch]:
-        self._replicator.request_acks()
-        return [AckWatch(peer, follows_position=True) for peer in self._replicator.peers.values()]
 
     def _capture(self, token: Hashable) -> list[AckWatch]:
         """Return the watches of a token. A member that was not known at its first use gets a new one."""
         captures, now = self._captures, self._clock.seconds()
         _, earlier = captures.pop(token, (0.0, {}))
         watches = {}
-        for watch in self._send_changes():
+        for watch in self._replicator.watch_acks():
             kept = earlier.get(watch.peer.node_id)
             watches[watch.peer.node_id] = kept if kept is not None and kept.peer is watch.peer else watch
         captures[token] = now + WAIT_CAPTURE_SECONDS, watches

@@ -286,6 +286,10 @@ class InboundStreams:
             self.torn_changes += 1
         return stream
 
+    def failover_changed(self) -> None:
+        """Record that a failover has begun or ended, so that the router decides again which reads this node may serve."""
+        self.torn_changes += 1
+
     def link_lost(self, node_id: int) -> None:
         """Drop a member's incomplete unit."""
         if (stream := self.by_node.get(node_id)) is not None:

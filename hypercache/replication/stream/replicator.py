@@ -40,7 +40,7 @@ from hypercache.replication.stream._limits import (
 )
 from hypercache.replication.stream._plan_cache import PlanCache
 from hypercache.replication.stream._ring_member import RingMember
-from hypercache.replication.stream.peer_feed import PeerFeed
+from hypercache.replication.stream.peer_feed import AckWatch, PeerFeed
 from hypercache.replication.stream.request_writer import Sent
 from hypercache.replication.stream.unit_feed import UnitFeed
 from hypercache.replication.write_history import failed_between
@@ -385,6 +385,11 @@ class RingReplicator(Sink):
         planned = self._plans.planned_members()
         for peer in self._peers.values():
             peer.request_acks(is_planned=peer.node_id in planned)
+
+    def watch_acks(self) -> list[AckWatch]:
+        """Call `request_acks`, and return a watch for each member's acknowledgement of all changes so far."""
+        self.request_acks()
+        return [AckWatch(peer, follows_position=True) for peer in self._peers.values()]
 
     def send_before_script(self) -> bool:
         """Send all changes so far, because none can be sent while a script runs. Return False if scripts start too often."""

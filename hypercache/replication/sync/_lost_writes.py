@@ -24,7 +24,7 @@ class LostWrites:
     """Knows the agreed history of each failover, and whether this node has got changes beyond it. ``boot`` is this node's."""
 
     def __init__(self, ring: Ring, failover: Failover, inbound: InboundStreams, boot: int) -> None:
-        self.running_again: Listeners[[tuple[int]]] = Listeners()  # gets the failed node, before its lost writes run here
+        self.running_again: Listeners[[int]] = Listeners()  # gets the failed node, before its lost writes run here
         self._ring = ring
         self._failover = failover
         self._boot = boot
@@ -53,7 +53,7 @@ class LostWrites:
         tables = (failed.begun, *(each.begun for each in failed.responses))
         if any(may_have_begun(table, sender, lost.number) for table in tables):
             return False
-        self.running_again((lost.node_id,))
+        self.running_again(lost.node_id)
         return True
 
     def merged(self) -> None:

@@ -111,7 +111,7 @@ class Failover:
     ) -> None:
         self._branches = branches
         self._has_branch = has_branch
-        self._owed: dict[tuple[int, int], int] = {}  # the positions of `handed_over`, by successor and replica
+        self._handed_over_until: dict[tuple[int, int], int] = {}  # positions, by successor and replica
         self._branched_at: dict[int, int] = {}  # by member, the position in its stream when this node last made a branch
         self._has_histories = has_histories
         self._stepped_down: dict[int, View] = {}  # as `FailedNode.view`, for the members that have had no failover since
@@ -250,7 +250,7 @@ class Failover:
             failed.position = min(failed.position, self._branched_at.get(node_id, failed.position))
         self.failed[node_id] = failed
         self._stepped_down.pop(node_id, None)
-        self._inbound.torn_changes += 1
+        self._inbound.failover_changed()
         failed.awaited = {peer for peer in before.live & after.live - {after.own_id} if _share_slots(before, node_id, peer)}
         failed.unanswered = set(failed.awaited)
         if self._is_awaited(node_id):
@@ -303,7 +303,7 @@ class Failover:
     def _publish(self, failed: FailedNode, outcome: Outcome) -> None:
         if failed.outcome in (Outcome.PENDING, Outcome.BEHIND):
             failed.outcome = outcome
-            self._inbound.torn_changes += 1
+            self._inbound.failover_changed()
             for callback in self.finished:
                 callback(failed.node_id, outcome is Outcome.IN_SYNC)
 
@@ -364,12 +364,12 @@ class Failover:
         failed = self.failed.get(request.node_id)
         if failed is None:
             return FailoverResponse(0, True, False)
-        if not request.torn and request.position >= failed.position and not self._owes(peer, failed.node_id):
+        if not request.torn and request.position >= failed.position and not self._lacks_handed_over(peer, failed.node_id):
             return self._response(failed, peer, supplied=True)
         # This node may have counted on the step-down of a lagging replica, and serve its own branch by now.
         if request.torn or peer in failed.lagging or not self._supply(failed, peer, request.position):
             return self._response(failed, peer, supplied=False)
-        if peer not in failed.supplied and not self._owes(peer, failed.node_id):
+        if peer not in failed.supplied and not self._lacks_handed_over(peer, failed.node_id):
             return self._response(failed, peer, supplied=True)
         result: Deferred[Message] = Deferred()
         watch = AckWatch(self._replicator.peers[peer])
@@ -456,11 +456,11 @@ class Failover:
         """
         peer = self._replicator.peers.get(replica)
         if peer is not None and isinstance(peer.feed, UnitFeed):
-            self._owed[successor, replica] = peer.feed.queued_position
+            self._handed_over_until[successor, replica] = peer.feed.queued_position
 
-    def _owes(self, replica: int, successor: int) -> bool:
+    def _lacks_handed_over(self, replica: int, successor: int) -> bool:
         peer = self._replicator.peers.get(replica)
-        return peer is not None and peer.feed.window.last_confirmed < self._owed.get((successor, replica), 0)
+        return peer is not None and peer.feed.window.last_confirmed < self._handed_over_until.get((successor, replica), 0)
 
     def pass_on(self, source: int, lagging: Mapping[int, int], stores: Collection[str], slots: int) -> None:
         """Queue an old primary's last writes to some slots for the other replicas. Call it before this node serves those slots.

@@ -129,7 +129,7 @@ class ShardingWiring(DataPlane):
             keyspace, self.replication.changes, wall=wall, skew_max_ms=skew_max_ms, steady=reactor.seconds
         )
         self.ring.committed_changed.subscribe(self.clock_skew.ring_changed)
-        self.replication.lost_writes.running_again.subscribe(self.clock_skew.overtake)
+        self.replication.lost_writes.running_again.subscribe(lambda node_id: self.clock_skew.overtake([node_id]))
         self.quorum = QuorumStores(
             identity.boot,
             keyspace,
