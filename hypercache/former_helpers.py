@@ -57,7 +57,7 @@ if TYPE_CHECKING:
     from hypercache.roles.wiring.sharding import ShardingWiring
     from hypercache.roles.workers.channel import Channel
     from hypercache.routing.pending_batch import PendingBatch
-    from hypercache.store import EvictionPolicy, Keyspace
+    from hypercache.store import EvictionPolicy, Keyspace, Store
     from hypercache.wire import Message
     from hypercache.wire.extension import Trace
     from hypercache.wire.messages import QuorumRecord
@@ -126,6 +126,11 @@ def read_file(disk: Disk, name: str) -> Iterator[tuple[int, object]]:
 def server_context(certificates: Certificates, settings: TLSSettings, section: str) -> SSL.Context:
     """Return a context for incoming connections. Raises ConfigurationError if OpenSSL rejects the certificates."""
     return ServerContext(certificates, settings, section).current(time.time())
+
+
+def last_stamp_of(store: Store, key: bytes) -> int:
+    """Return the stamp of a record or tombstone; 0 for neither."""
+    return store.last_stamp(key)
 
 
 def stamp_of(record: QuorumRecord) -> int:

@@ -209,6 +209,7 @@ RENAMED: Final = {
         "AMENDED": "changes.record_codec:DELTA",
         "LEVEL_PULL": "SYNC_PULL",
         "WHOLE_PULL": "OVERWRITE_PULL",
+        "stamp_of": "former_helpers:last_stamp_of",
         "amend": "apply_delta",
         "amendment": "logged_operation",
         "answer_pull": "serve_pull",

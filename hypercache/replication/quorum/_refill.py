@@ -10,7 +10,6 @@ from itertools import islice
 from typing import TYPE_CHECKING
 
 from hypercache.limits import STORAGE_RETRY_SECONDS, STORAGE_SCANS_COUNT
-from hypercache.replication.quorum.records import stamp_of
 from hypercache.slots import slot_of
 
 if TYPE_CHECKING:
@@ -67,7 +66,7 @@ class Refiller:
         # A takeover that has begun again asks again.
         current = {slot: refill for slot, refill in requested.items() if self._refill_of(slot) is refill}
         for key, value, deadline, stamp in records:
-            refill, is_known = current.get(slot_of(key)), stamp_of(store, key)
+            refill, is_known = current.get(slot_of(key)), store.last_stamp(key)
             if refill is None or (is_known and refill.has_survivor):
                 continue
             if value is not None:

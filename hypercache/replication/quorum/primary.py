@@ -23,7 +23,7 @@ from hypercache.replication.quorum.group_writer import GroupWriter
 from hypercache.replication.quorum.local_ack import LocalAcks
 from hypercache.replication.quorum.model.pending_writes import PendingWrites
 from hypercache.replication.quorum.model.takeover import SETTLED, Confirm, Epoch, Pause, Phase, Probe, Pull, Refill, Serve, Settle
-from hypercache.replication.quorum.records import current_record, rewrite, sendable_record, stamp_of, stamp_of_change
+from hypercache.replication.quorum.records import current_record, rewrite, sendable_record, stamp_of_change
 from hypercache.replication.quorum.replica_sync import ReplicaSyncer
 from hypercache.replication.quorum.takeover_pull import TakeoverPuller
 from hypercache.slots import SLOTS, slot_of
@@ -439,7 +439,7 @@ class QuorumPrimary:
     def on_later_stamp(self, node_id: int, change: SentChange, stamp: int) -> None:
         """Handle a replica that holds the key with a later stamp: rewrite the local state above that stamp."""
         epoch = self.epochs[change.slot]
-        if stamp > stamp_of(self.store, change.key) and epoch.phase in SETTLED:
+        if stamp > self.store.last_stamp(change.key) and epoch.phase in SETTLED:
             self.supersede(change.slot, epoch, change.key, stamp)
 
     # Waiting replies

@@ -88,7 +88,7 @@ def deletion_of(store: Store, key: bytes, change: None) -> tuple[int, bool]:
 
 def stamp_of_change(store: Store, key: bytes) -> int:
     """Return the stamp of a changed key. If it is gone without a tombstone, create one, so that the deletion can be replicated."""
-    stamp = stamp_of(store, key)
+    stamp = store.last_stamp(key)
     if not stamp:
         stamp = store.next_stamp()
         store.add_tombstone(key, stamp)
@@ -100,12 +100,6 @@ def note_deadlines(store: Store, deadlines: Mapping[bytes, Change]) -> None:
     for key, change in deadlines.items():
         if store.is_large(key) and not store.operation_log.leads_to(key, change.stamp):
             store.operation_log.note(key, change.follows, change.stamp, ())
-
-
-def stamp_of(store: Store, key: bytes) -> int:
-    """Return the stamp of a record or tombstone; 0 for neither."""
-    # Keys in a quorum store expire only by a write, so the table is authoritative.
-    return store.last_stamp(key)
 
 
 def digest_of(store: Store, slot: int) -> int:
@@ -162,12 +156,12 @@ def has_slow_value(message: Message) -> bool:
 
 def known_keys(store: Store, slots: Iterable[int]) -> list[KnownKey]:
     """Return the keys and stamps of some slots."""
-    return [KnownKey(*halves(stamp_of(store, key)), key) for slot in slots for key in store.slot_keys(slot)]
+    return [KnownKey(*halves(store.last_stamp(key)), key) for slot in slots for key in store.slot_keys(slot)]
 
 
 def stamps_of(store: Store, keys: Iterable[bytes]) -> dict[bytes, int]:
-    """Return `stamp_of` for each key."""
-    return {key: stamp_of(store, key) for key in keys}
+    """Return `Store.last_stamp` for each key."""
+    return {key: store.last_stamp(key) for key in keys}
 
 
 def serve_pull(

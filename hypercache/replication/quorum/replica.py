@@ -22,7 +22,6 @@ from hypercache.replication.quorum.records import (
     digests_of,
     known_keys,
     serve_pull,
-    stamp_of,
     stamps_of,
 )
 from hypercache.replication.quorum.slot_columns import digests_of_bytes, slots_as_bytes, slots_of_bytes
@@ -139,7 +138,7 @@ class QuorumReplica:
                 apply_delta(store, record, self._node.replay)
             else:
                 apply_if_newer(store, record)
-            held = stamp_of(store, record.key)
+            held = store.last_stamp(record.key)
             if held > stamp or (record.kind == DELTA and held != stamp):
                 ahead.append(LaterRecord(index, *halves(held)))
         return QuorumWritten(Status.SUCCESS, tuple(ahead))

@@ -12,7 +12,7 @@ from hypercache.changes.record_codec import stamp_in
 from hypercache.changes.stamps import halves
 from hypercache.replication.quorum._limits import QUORUM_PULL_SLOTS_COUNT, QUORUM_PULLS_COUNT
 from hypercache.replication.quorum.model.takeover import Phase
-from hypercache.replication.quorum.records import LATER_PULL, OVERWRITE_PULL, apply_if_newer, known_keys, rewrite, stamp_of
+from hypercache.replication.quorum.records import LATER_PULL, OVERWRITE_PULL, apply_if_newer, known_keys, rewrite
 from hypercache.replication.sync.pulls import Pulls
 from hypercache.slots import slot_of
 from hypercache.wire.messages import KnownKey, LevelSlot, QuorumPull, QuorumRecord, QuorumRecords
@@ -128,7 +128,7 @@ class TakeoverPuller:
     def _adopt(self, record: QuorumRecord, slot: int, effect: Pull) -> None:
         """Apply a replica's record if it is later, or if the replica's data takes precedence over the local data."""
         store, key, stamp = self._primary.store, record.key, stamp_in(record)
-        held, original = stamp_of(store, key), self._original_stamps(slot, effect)
+        held, original = store.last_stamp(key), self._original_stamps(slot, effect)
         if stamp > held:
             apply_if_newer(store, record)
             original.pop(key, None)

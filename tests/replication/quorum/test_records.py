@@ -6,7 +6,7 @@ import random
 
 from hypercache.changes.record_codec import NOTHING, RECORD, TOMBSTONE
 from hypercache.changes.stamps import joined
-from hypercache.replication.quorum.records import apply_if_newer, current_record, digest_of, known_keys, rewrite, stamp_of
+from hypercache.replication.quorum.records import apply_if_newer, current_record, digest_of, known_keys, rewrite
 from hypercache.slots import slot_of
 from hypercache.store.store import Store
 
@@ -27,9 +27,9 @@ def test_replicated_record_is_identical_at_the_receiver() -> None:
     for change in (lambda: here.put(KEY, b"v", here.now_ms + 5), lambda: here.delete(KEY)):
         change()
         apply_if_newer(there, current_record(here, KEY))
-        assert (there.record(KEY), stamp_of(there, KEY)) == (here.record(KEY), stamp_of(here, KEY))
+        assert (there.record(KEY), there.last_stamp(KEY)) == (here.record(KEY), here.last_stamp(KEY))
         assert digest_of(there, SLOT) == digest_of(here, SLOT)
-        assert [(each.key, joined(each.hlc, each.origin)) for each in known_keys(there, [SLOT])] == [(KEY, stamp_of(here, KEY))]
+        assert [(each.key, joined(each.hlc, each.origin)) for each in known_keys(there, [SLOT])] == [(KEY, here.last_stamp(KEY))]
 
 
 def test_kind_distinguishes_records_tombstones_and_missing_keys() -> None:
@@ -54,8 +54,8 @@ def test_rewritten_record_is_newer_than_the_one_it_replaces() -> None:
     here.put(KEY, b"mine")
     there.advance(there.now_ms + 60_000)
     there.put(KEY, b"theirs")
-    above = stamp_of(there, KEY)
+    above = there.last_stamp(KEY)
     assert rewrite(here, KEY, current_record(here, KEY), above) > above
     assert here.peek(KEY) == b"mine"
-    rewrite(here, KEY, current_record(store(), KEY), stamp_of(here, KEY))
+    rewrite(here, KEY, current_record(store(), KEY), here.last_stamp(KEY))
     assert (here.peek(KEY), here.tombstone(KEY) > above) == (None, True)
