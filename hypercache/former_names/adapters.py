@@ -6,6 +6,7 @@ import inspect
 from collections import defaultdict
 from functools import cached_property, wraps
 from importlib import import_module
+from operator import attrgetter
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final
 
@@ -48,6 +49,35 @@ def _add_holds(module: ModuleType) -> None:
             feed.recipient.needs_key = holds
 
     module.Feed.holds = property(read, assign)
+
+
+def _complete_recipients(module: ModuleType) -> None:
+    """A ``Recipient`` had neither ``needed_slots`` nor ``related_keys``."""
+    defaults = import_module("hypercache.replication.stream.recipient").NullRecipient()
+
+    class Completed:
+        def __init__(self, former: Any) -> None:
+            self._former = former
+
+        def __getattr__(self, name: str) -> Any:
+            return getattr(self._former if hasattr(self._former, name) else defaults, name)
+
+    def assign(feed: Any, recipient: Any) -> None:
+        is_complete = hasattr(recipient, "needed_slots") and hasattr(recipient, "related_keys")
+        feed._recipient = recipient if is_complete else Completed(recipient)
+
+    module.UnitFeed.recipient = property(attrgetter("_recipient"), assign)
+
+
+def _accept_listed_slots(module: ModuleType) -> None:
+    """``SyncJob.compare``, and so ``AntiEntropy.sync``, took the slots' numbers in place of a slot set."""
+    current = module.SyncJob.compare
+
+    @wraps(current)
+    def compare(self: Any, stores: Any, slots: Any) -> None:
+        current(self, stores, slots if isinstance(slots, int) else import_module("hypercache.slots").flags_of(slots))
+
+    module.SyncJob.compare = compare
 
 
 def _adapt_replicator(module: ModuleType) -> None:
@@ -272,7 +302,9 @@ ADAPTERS: Final = {
     "proxy.router": _add_batches,
     "replication.stream.feed": _add_holds,
     "replication.stream.replicator": _adapt_replicator,
+    "replication.stream.unit_feed": _complete_recipients,
     "replication.sync.groups": _report_awaited_slots,
+    "replication.sync.job": _accept_listed_slots,
     "replication._legacy.stale_writes": _default_failover_records,
     "replication.write_history": serving.adapt_write_history,
     "resp.client_writes": serving.adapt_client_writes,

@@ -320,9 +320,8 @@ class UnitFeed(Feed):
             self.drop_relocations()
             if self._mode is not _Mode.UNITS:
                 return
-        # The unit has the current records, so it needs the rest of the transactions that have written them. A recipient that was
-        # written for 0.5.0 cannot name those.
-        for name in stores if self.checks_keys and hasattr(self.recipient, "related_keys") else ():
+        # The unit has the current records, so it needs the rest of the transactions that have written them.
+        for name in stores if self.checks_keys else ():
             if (queued := self.outbox.keys_of(name)) and (related := self.recipient.related_keys(name, queued)):
                 self.outbox.add_copies(name, related)
         relocations, self._relocations = self._relocations, Relocations()
@@ -359,14 +358,11 @@ class UnitFeed(Feed):
 
     def _may_batch(self) -> bool:
         """Return False if this node is not settled after a ring change. A member may then refuse some keys and take the others."""
-        return not self.checks_keys or any(map(self._needed_slots, self._stores))
-
-    def _needed_slots(self, name: str) -> int:
-        return self.recipient.needed_slots(name) if hasattr(self.recipient, "needed_slots") else 0
+        return not self.checks_keys or any(map(self.recipient.needed_slots, self._stores))
 
     def _needed(self, name: str, keys: Keys) -> Keys:
         """Return those keys that the member needs under the current ring."""
-        slots = self._needed_slots(name)
+        slots = self.recipient.needed_slots(name)
         if slots == ALL_SLOTS:
             return keys
         is_needed = slots.to_bytes(SLOTS)

@@ -35,7 +35,7 @@ from hypercache.replication.sync.job import READS_PER_WRITE, Replacer, SyncJob
 from hypercache.replication.sync.rate_limit import RateLimit
 from hypercache.replication.sync.scheduler import SliceScheduler
 from hypercache.replication.sync.transfer import RecordTransfer
-from hypercache.slots import SLOTS, flags_of, numbers_in, slot_of, slots_in
+from hypercache.slots import SLOTS, flags_of, numbers_in, slot_of
 from hypercache.store.keyspace import store_name
 from hypercache.wire import ErrorCode, Status
 from hypercache.wire.messages import DigestResponse, GenericError, SlotPullResponse
@@ -134,7 +134,7 @@ class AntiEntropy:
     def sync(
         self,
         node_id: int,
-        slots: Collection[int] | int,
+        slots: int,
         done: Callable[[SyncJob, bool], None],
         *,
         stores: Iterable[str] | None = None,
@@ -144,7 +144,7 @@ class AntiEntropy:
 
         Args:
             node_id: the member.
-            slots: the slots to sync, or their slot set (`hypercache.slots.slots_in`).
+            slots: the slot set to sync (`hypercache.slots.slots_in`).
             done: called once, with the job and whether it succeeded. It fails if the member disconnects.
             stores: the stores to sync; None for all that may exist.
             urgent: clients are waiting, so the job ignores the rate limit and retries immediately.
@@ -189,9 +189,7 @@ class AntiEntropy:
             return
         if not known and not overflowed and node_id < view.own_id:
             return
-        jobs: set[Resync] = {
-            self.sync(node_id, list(slots_in(slots)), self._resync_done, stores=names) for slots, names in self._shared(node_id)
-        }
+        jobs: set[Resync] = {self.sync(node_id, slots, self._resync_done, stores=names) for slots, names in self._shared(node_id)}
         if jobs:
             self._resyncing[node_id] = jobs
         else:

@@ -138,9 +138,9 @@ class SyncJob:
         """The slots to compare, in ascending order."""
         return tuple(slots_in(self.slot_set))
 
-    def compare(self, stores: Iterable[str], slots: Iterable[int] | int) -> None:
-        """Compare some slots or a slot set of these stores, and pull the slots that differ."""
-        self.stores, self.slot_set = tuple(stores), slots if isinstance(slots, int) else flags_of(slots)
+    def compare(self, stores: Iterable[str], slots: int) -> None:
+        """Compare a slot set of these stores, and pull the slots that differ."""
+        self.stores, self.slot_set = tuple(stores), slots
         # First query each store's nonempty slots, then compare digests of the slots that both nodes have.
         self._chunks.extend((name, ()) for name in self.stores)
         self._begin()

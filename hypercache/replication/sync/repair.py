@@ -39,7 +39,7 @@ from hypercache.replication.sync._limits import (
 from hypercache.replication.sync.anti_entropy import is_synced, settle
 from hypercache.replication.sync.deletion_horizon import DeletionHorizon
 from hypercache.ring import NO_NODE
-from hypercache.slots import SLOTS, numbered, slot_of, slots_in
+from hypercache.slots import SLOTS, flags_of, numbered, slot_of, slots_in
 from hypercache.wire import Extension, More
 from hypercache.wire.messages import DigestRequest, DigestResponse, JointDigest, SlotDigest
 
@@ -487,7 +487,7 @@ class Repair:
         for node_id, moved in by_primary.items():
             if node_id == NO_NODE or self._replicator.link_to(node_id) is None or self._anti_entropy.is_syncing(node_id):
                 continue
-            self._anti_entropy.sync(node_id, moved, partial(self._handed_over, store), stores=[store.name])
+            self._anti_entropy.sync(node_id, flags_of(moved), partial(self._handed_over, store), stores=[store.name])
 
     def _handed_over(self, store: Store, job: SyncJob, in_sync: bool) -> None:
         if in_sync and not job.has_skipped:
