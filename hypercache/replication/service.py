@@ -108,42 +108,14 @@ class Replication:
         feature_level: int = 0,
         failover_after: float = 0.0,
     ) -> None:
-        def suspicion_seconds(node_id: int) -> float:
-            member = state().members.get(node_id)
-            return max(failover_after, 0.0 if member is None else member.failover_ms / 1000)
-
-        def new_feed(extended: bool, recipient: Recipient) -> Feed:
-            limits = {"window_count": settings.window, "window_bytes": settings.window_bytes, "outbox_max": settings.outbox}
-            if extended:
-                return UnitFeed(
-                    keyspace.stores, lambda: bytes(self.replicator.begun.shared), max_frame=max_frame, recipient=recipient, **limits
-                )
-            return Feed(extended=False, max_frame=max_frame, recipient=recipient, **limits)
-
-        skew_max_ms = int(settings.clock_skew_max * 1000)
+        self._skew_max_ms = int(settings.clock_skew_max * 1000)
+        self._settings = settings
+        self._state = state
+        self._wall = wall
         self._keyspace = keyspace
         self._clock = clock
-        full_mesh = FullMesh(own_id)
         self.changes = changes or Changes(keyspace, clock)
-        self.inbound = InboundStreams()
-        self.replicator = RingReplicator(
-            keyspace,
-            self.changes,
-            ring or full_mesh,
-            clock=clock,
-            wall=wall,
-            new_feed=new_feed,
-            replicas=settings.replicas if ring is not None else 0,
-            skew_max_ms=skew_max_ms,
-            tracer=tracer,
-            withholds=lambda node_id: withholds(node_id) or self.copies.reports.withholds(node_id),
-            keeps_back=lambda node_id, store, key, is_unit: self.gate.keeps_back(node_id, store, key, is_unit),
-            is_settled=lambda: self.copies.is_settled,
-            unsettled_keys=self.inbound.unsettled_keys,
-        )
-        if ring is None:
-            self.replicator.met.subscribe(full_mesh.met)
-        self.replicator.unlinked.subscribe(self.inbound.link_lost)
+        self._add_stream(own_id, ring, max_frame, tracer, withholds)
         self.non_members = NonMemberGate(
             self.replicator.ring,
             state,
@@ -152,49 +124,10 @@ class Replication:
             clock=clock,
             wall=wall,
         )
-        # It must see each ring change before the handovers do.
-        self.failover = Failover(
-            keyspace,
-            self.replicator,
-            self.inbound,
-            clock=clock,
-            boot_of=boot_of,
-            has_branch=lambda: self.copies.has_branch(),
-            branches=lambda store: self.copies.branches_of(store),
-            has_histories=lambda: self.copies.is_enabled,
-            is_awaited=lambda node_id: self.groups.succeeds(node_id),
-        )
-        self.recorded_failovers = RecordedFailovers(own_id, boot, self.failover, state, log, clock=clock)
-        self.anti_entropy = AntiEntropy(
-            keyspace,
-            self.replicator,
-            clock=clock,
-            wall=wall,
-            rate=settings.rebalance_rate,
-            awaited=lambda store: self.groups.incomparable(store),
-            holds_back=self.recorded_failovers.holds_back,
-            is_unattached=lambda: self.copies.is_unattached(),
-            relays_merges=lambda: self.copies.is_enabled,
-        )
-        self.groups = SyncGroups(
-            self.replicator.ring,
-            self.anti_entropy,
-            self.failover,
-            clock=clock,
-            has_failed=self._has_failed,
-            unmet=lambda store: self.copies.unmet(store),
-            unready=lambda store, node_id: self.copies.unready(store, node_id),
-            unfenced=lambda: unfenced_members(state()),
-            requests_lag=lambda: self.copies.is_enabled,
-            suspicion_seconds=suspicion_seconds,
-            awaits_branch=lambda store, node_id: self.copies.awaits_branch(store, node_id),
-        )
-        self.failover.begun.subscribe(self.groups.count_given_up)
-        self._add_gates(
-            state, boot, feature_level, lambda stamp: is_too_far_ahead(stamp, int(wall() * 1000), skew_max_ms), merges_partitions
-        )
+        self._add_sync(own_id, boot, boot_of, log, failover_after)
+        self._add_gates(boot, feature_level, merges_partitions)
         self._add_replacement(failover_after)
-        self._add_memory_control(wall)
+        self._add_memory_control()
         self.lost_writes = LostWrites(self.replicator.ring, self.failover, self.inbound, boot)
         self.gate.on_merge.subscribe(self.lost_writes.merged)
         _, self.catching_up, self.handover = self.groups.sharded
@@ -204,9 +137,90 @@ class Replication:
         self._handover_source.lagging.subscribe(self.failover.handed_over)
         self.repair = Repair(self.anti_entropy, wall=wall, interval=settings.repair_interval, state=state)
 
-    def _add_gates(
-        self, state: Callable[[], ControlState], boot: int, level: int, is_skewed: Callable[[int], bool], merges_partitions: bool
+    def _add_stream(
+        self, own_id: int, ring: Ring | None, max_frame: int, tracer: Tracer | None, withholds: Callable[[int], bool]
     ) -> None:
+        def new_feed(extended: bool, recipient: Recipient) -> Feed:
+            limits = {"window_count": settings.window, "window_bytes": settings.window_bytes, "outbox_max": settings.outbox}
+            if extended:
+                return UnitFeed(
+                    keyspace.stores, lambda: bytes(self.replicator.begun.shared), max_frame=max_frame, recipient=recipient, **limits
+                )
+            return Feed(extended=False, max_frame=max_frame, recipient=recipient, **limits)
+
+        keyspace, settings, full_mesh = self._keyspace, self._settings, FullMesh(own_id)
+        self.inbound: InboundStreams = InboundStreams()
+        self.replicator: RingReplicator = RingReplicator(
+            keyspace,
+            self.changes,
+            ring or full_mesh,
+            clock=self._clock,
+            wall=self._wall,
+            new_feed=new_feed,
+            replicas=settings.replicas if ring is not None else 0,
+            skew_max_ms=self._skew_max_ms,
+            tracer=tracer,
+            withholds=lambda node_id: withholds(node_id) or self.copies.reports.withholds(node_id),
+            keeps_back=lambda node_id, store, key, is_unit: self.gate.keeps_back(node_id, store, key, is_unit),
+            is_settled=lambda: self.copies.is_settled,
+            unsettled_keys=self.inbound.unsettled_keys,
+        )
+        if ring is None:
+            self.replicator.met.subscribe(full_mesh.met)
+        self.replicator.unlinked.subscribe(self.inbound.link_lost)
+
+    def _add_sync(
+        self, own_id: int, boot: int, boot_of: Callable[[int], int | None], log: LocalLog | None, failover_after: float
+    ) -> None:
+        def suspicion_seconds(node_id: int) -> float:
+            member = self._state().members.get(node_id)
+            return max(failover_after, 0.0 if member is None else member.failover_ms / 1000)
+
+        keyspace, state, clock = self._keyspace, self._state, self._clock
+        # It must see each ring change before the handovers do.
+        self.failover: Failover = Failover(
+            keyspace,
+            self.replicator,
+            self.inbound,
+            clock=clock,
+            boot_of=boot_of,
+            has_branch=lambda: self.copies.has_branch(),
+            branches=lambda store: self.copies.branches_of(store),
+            has_histories=self._has_histories,
+            is_awaited=lambda node_id: self.groups.succeeds(node_id),
+        )
+        self.recorded_failovers: RecordedFailovers = RecordedFailovers(own_id, boot, self.failover, state, log, clock=clock)
+        self.anti_entropy: AntiEntropy = AntiEntropy(
+            keyspace,
+            self.replicator,
+            clock=clock,
+            wall=self._wall,
+            rate=self._settings.rebalance_rate,
+            awaited=lambda store: self.groups.incomparable(store),
+            holds_back=self.recorded_failovers.holds_back,
+            is_unattached=lambda: self.copies.is_unattached(),
+            has_histories=self._has_histories,
+        )
+        self.groups: SyncGroups = SyncGroups(
+            self.replicator.ring,
+            self.anti_entropy,
+            self.failover,
+            clock=clock,
+            has_failed=self._has_failed,
+            unmet=lambda store: self.copies.unmet(store),
+            unready=lambda store, node_id: self.copies.unready(store, node_id),
+            unfenced=lambda: unfenced_members(state()),
+            has_histories=self._has_histories,
+            suspicion_seconds=suspicion_seconds,
+            awaits_branch=lambda store, node_id: self.copies.awaits_branch(store, node_id),
+        )
+        self.failover.begun.subscribe(self.groups.count_given_up)
+
+    def _add_gates(self, boot: int, level: int, merges_partitions: bool) -> None:
+        def is_skewed(stamp: int) -> bool:
+            return is_too_far_ahead(stamp, int(self._wall() * 1000), self._skew_max_ms)
+
+        state = self._state
         self.copies: Copies = Copies(
             self.anti_entropy, self.groups, self.failover, state=state, boot=boot, level=level, clock=self._clock
         )
@@ -248,13 +262,16 @@ class Replication:
         self.gate.arriving.subscribe(self._replacement.make_way)
         self.anti_entropy.leftovers = Leftovers(self.replicator, self.copies, self.non_members)
 
-    def _add_memory_control(self, wall: Callable[[], float]) -> None:
+    def _add_memory_control(self) -> None:
         self._full_caches = FullCaches(self.anti_entropy, self.copies, self.own_writes)
         self._full_replicas = FullReplicas(self.anti_entropy)
         self._full_replicas.evicting.subscribe(self._full_caches.on_evicting)
         self._memory_reporter = MemoryReporter(
-            self.anti_entropy, self.inbound, self._full_replicas, wall, self._replacement.has_swept
+            self.anti_entropy, self.inbound, self._full_replicas, self._wall, self._replacement.has_swept
         )
+
+    def _has_histories(self) -> bool:
+        return self.copies.is_enabled
 
     def _has_failed(self) -> bool:
         return self.copies.has_failed() if self.copies.is_enabled else self.recorded_failovers.has_failed()

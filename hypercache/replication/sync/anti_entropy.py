@@ -75,7 +75,7 @@ class AntiEntropy:
     Args:
         rate: bandwidth limit for both directions together, in bytes per second; 0 for none.
         is_unattached: returns whether this node may have writes that the primaries would discard.
-        relays_merges: returns whether the primaries replicate what they merge, as they do from feature level 6 on.
+        has_histories: returns whether the cluster has feature level 6 or a later one. The primaries then replicate what they merge.
 
     Attributes:
         pace: the rate limiter.
@@ -101,7 +101,7 @@ class AntiEntropy:
         awaited: Callable[[str], int] = none_awaited,
         holds_back: Callable[[int], bool] = lambda node_id: False,
         is_unattached: Callable[[], bool] = bool,
-        relays_merges: Callable[[], bool] = bool,
+        has_histories: Callable[[], bool] = bool,
     ) -> None:
         self.keyspace = keyspace
         self.replicator = replicator
@@ -117,7 +117,7 @@ class AntiEntropy:
         self.jobs: dict[int, list[SyncJob]] = {}
         self.completed: Listeners[[SyncJob]] = Listeners()
         self._is_unattached = is_unattached
-        self._relays_merges = relays_merges
+        self._has_histories = has_histories
         self._served: dict[int, int] = {}
         # The jobs that `meet` has started and that are still running, by member.
         self._resyncing = replicator.resyncs
@@ -184,7 +184,7 @@ class AntiEntropy:
         if overflowed or node_id in self._unsynced:
             self._unsynced[node_id] = view.tables
         # Only a sync that this node starts ends `lacks_changes`, or gets it a returning node's writes if no primary relays them.
-        both, is_needed = {node_id, view.own_id}, node_id in self._unsynced or not self._relays_merges()
+        both, is_needed = {node_id, view.own_id}, node_id in self._unsynced or not self._has_histories()
         if not known and (both & view.syncing or not (is_needed or both <= self.replicator.ring.committed.live)):
             return
         if not known and not overflowed and node_id < view.own_id:

@@ -71,7 +71,7 @@ class Handover:
     Args:
         stores: returns the stores that ``ring`` places.
         store: the store whose own view ``ring`` shows; empty for the sharded stores.
-        requests_lag: returns whether all members accept HandoverLagRequest.
+        has_histories: returns whether the cluster has feature level 6 or a later one. All members then accept HandoverLagRequest.
         suspicion_seconds: returns after how long a silence a member or this node is suspected.
         awaits_branch: returns whether an old primary has written the slots again in a partition. Only this node takes that branch.
 
@@ -96,7 +96,7 @@ class Handover:
         clock: IReactorTime,
         stores: Callable[[], list[str]],
         store: str = "",
-        requests_lag: Callable[[], bool] = bool,
+        has_histories: Callable[[], bool] = bool,
         suspicion_seconds: Callable[[int], float] = lambda node_id: 0.0,
         awaits_branch: Callable[[int], bool] = lambda node_id: False,
     ) -> None:
@@ -111,7 +111,7 @@ class Handover:
         self._ring = ring
         self._stores = stores
         self._store = store
-        self._requests_lag = requests_lag
+        self._has_histories = has_histories
         self._suspicion_seconds = suspicion_seconds
         self._awaits_branch = awaits_branch
         self._anti_entropy = anti_entropy
@@ -219,7 +219,7 @@ class Handover:
         """Treat the next connected replica of each of this node's slots as its old primary. Returns those nodes."""
         view, link_to = self._ring.view, self._anti_entropy.replicator.link_to
         # A node that is catching up offers its writes, and may take seconds to respond.
-        has_offers = self._requests_lag() and len(view.table.members) > 2
+        has_offers = self._has_histories() and len(view.table.members) > 2
         candidates = view.live if has_offers else view.live | view.syncing
         linked = {node for node in candidates if node != view.own_id and link_to(node) is not None}
         reclaimed = view.by_first_of(int.from_bytes(view.owned) & ~self.awaited, linked)
@@ -254,7 +254,7 @@ class Handover:
             suspended, self._suspended = self._suspended, {}
             for source, slots in suspended.items():
                 added[source] = added.get(source, 0) | slots & owned
-        elif self._requests_lag():
+        elif self._has_histories():
             for source in before.keys() - up:
                 self._suspended[source] = self._suspended.get(source, 0) | before[source] & ~self._reclaimed
         sources = (before.keys() | added.keys()) & up - {own}
@@ -296,7 +296,7 @@ class Handover:
             return
         extension = Extension(more=More(view=self._ring.view.version))
         on_response = partial(self._on_response, source, slots)
-        request = HandoverLagRequest() if self._requests_lag() else HandoverRequest()
+        request = HandoverLagRequest() if self._has_histories() else HandoverRequest()
         try:
             self._requests[source] = link.ask(request, on_response, timeout=HANDOVER_MAX_SECONDS, extension=extension)
         except HyperCacheError:
@@ -423,7 +423,7 @@ class Handover:
         if view is not self._ring.committed or view.own_id not in view.live:
             return False
         # Below feature level 6, two new primaries could step down for each other.
-        others = view.live - {view.own_id} if self._requests_lag() else view.live & {source}
+        others = view.live - {view.own_id} if self._has_histories() else view.live & {source}
         return bool(slots & Holders(view.table, view.table.length).held_by(others))
 
     def _complete(self, source: int, slots: int) -> int:
