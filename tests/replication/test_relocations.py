@@ -155,7 +155,7 @@ def test_members_without_the_stores_get_only_the_floors():
 
 
 def test_keys_are_not_listed_for_a_member_that_is_down(monkeypatch):
-    monkeypatch.setattr("hypercache.replication.stream.replicator.SWAP_HINTS_MAX_COUNT", 1)
+    monkeypatch.setattr("hypercache.replication.stream._store_operations.SWAP_HINTS_MAX_COUNT", 1)
     cluster = Unsharded()
     down = cluster.replicas[0]
     cluster.stop(down, durable=True)

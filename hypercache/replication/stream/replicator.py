@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import sys
 from collections import deque
-from functools import cache, partial
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from twisted.internet.defer import Deferred
@@ -36,10 +36,10 @@ from hypercache.replication.stream._limits import (
     RETIMED_BATCHES_MAX_COUNT,
     SCRIPT_SENDS_BURST_COUNT,
     SCRIPT_SENDS_PER_SECOND,
-    SWAP_HINTS_MAX_COUNT,
 )
 from hypercache.replication.stream._plan_cache import PlanCache
 from hypercache.replication.stream._ring_member import RingMember
+from hypercache.replication.stream._store_operations import StoreOperations
 from hypercache.replication.stream.peer_feed import AckWatch, PeerFeed
 from hypercache.replication.stream.request_writer import Sent
 from hypercache.replication.stream.unit_feed import UnitFeed
@@ -201,6 +201,7 @@ class RingReplicator(Sink):
         self._assumed_bases = AssumedBases(self._now_ms())
         self._swap_floor = 0  # of the last local swap. It does not have the id of this node
         self._plans = PlanCache(ring, changes, self._peers, self.progress, self.replicas_of)
+        self._operations = StoreOperations(ring, self._peers, self._peer_of, self.replicas_of)
         self._sender: Any = None
         if COMPILED:
             self._sender = _compiled.ChangeSender(keyspace.stores, changes, self, self.traced, deletion_of, Change, KeyBatch, Sent)
@@ -458,21 +459,8 @@ class RingReplicator(Sink):
         return {name: store.floor for name, store in self.floors_for(node_id).items() if is_swap_floor(store.floor)}
 
     def floors_for(self, node_id: int, *, with_all_keys: bool = False) -> dict[str, Store]:
-        """Return the stores whose floors a member gets. Quorum stores have none.
-
-        Without the records above it, the floor of a swap would empty a replica. So only replicas send it, to or from the primary.
-        Only replicas learn that the flush of an unsharded store was discarded, so no other node passes that on either.
-        """
-
-        def may_send(store: Store) -> bool:
-            view, count = self.ring.view.of(store.name), self.replicas_of(store)
-            if not is_swap_floor(store.floor):
-                return not view.unsharded or bool(view.has(count))
-            has_primary = not view.unsharded or view.primaries_by(count)[0] in (view.own_id, node_id)
-            return bool(view.slots_of(count)) and (has_primary or with_all_keys)
-
-        stores = (each for each in self._keyspace.stores.values() if each.level != QUORUM)
-        return {each.name: each for each in stores if may_send(each)}
+        """Return the stores whose floors a member gets (`StoreOperations.floors_for`)."""
+        return self._operations.floors_for(node_id, self._keyspace.stores.values(), with_all_keys=with_all_keys)
 
     # Changes
 
@@ -665,19 +653,7 @@ class RingReplicator(Sink):
     def flushing(self, store: Store) -> None:
         """Queue a deletion of each key for base peers, which do not support floors (`Sink`)."""
         self._queue_collected()
-        change = Change(0, store.next_stamp(), store.floor)
-        for peer in self._peers.values():
-            feed = peer.feed
-            if feed.extended:
-                continue
-            before = feed.incomplete_flushes
-            feed.emptied(store.name, store.keys(), change)
-            if feed.incomplete_flushes > before:
-                _log.warn(
-                    "node {id} does not support flushes, and {store} has too many keys to delete them all there",
-                    id=peer.node_id,
-                    store=store.name,
-                )
+        self._operations.queue_deletions(store)
 
     def value_moving(self, move: Move) -> None:
         """Queue a local move for the members that hold both keys (`Sink`)."""
@@ -685,13 +661,7 @@ class RingReplicator(Sink):
             return
         self._queue_collected()
         self._plans.forget()
-        source, target = (
-            self.ring.view.of(store.name).targets(slot_of(key), self.replicas_of(store))
-            for store, key in ((move.source, move.key), (move.target, move.new_key))
-        )
-        for node_id in source:
-            if node_id in target and isinstance(feed := self._peer_of(node_id).feed, UnitFeed) and feed.takes_relocations:
-                feed.move(move)
+        self._operations.queue_move(move)
 
     def swapping(self, swap: Swap) -> bool:
         """Queue a local swap, or else its floors and keys. Return False if the members hold different slots (`Sink`)."""
@@ -700,30 +670,7 @@ class RingReplicator(Sink):
         self._queue_collected()
         self._plans.forget()
         self._swap_floor, self.position.covering = swap.floor, self.position.last + 1
-        holders = {store: self._holders_of(store) for store in swap.stores}
-        feeds = {node_id: self._peer_of(node_id).feed for node_id in (*self.ring.view.other_nodes(), *self._peers)}
-        unit_feeds = {node_id: feed for node_id, feed in feeds.items() if isinstance(feed, UnitFeed)}
-        if None in holders.values() or len(unit_feeds) < len(feeds):
-            for feed in unit_feeds.values():
-                feed.drop_relocations()
-            return False
-        total = cache(lambda store: swap.checksum(store, store.floor))
-        for node_id, feed in unit_feeds.items():
-            held = [store for store, nodes in holders.items() if node_id in (nodes or ())]
-            if len(held) == len(holders) and feed.takes_relocations:
-                feed.swap(swap, total)
-            elif node_id in self.ring.committed.live or sum(swap.other(store).count for store in held) <= SWAP_HINTS_MAX_COUNT:
-                feed.swap_in_full(swap, held)
-            else:
-                feed.on_overflow()
-                feed.swap_in_full(swap, ())
-        return True
-
-    def _holders_of(self, store: Store) -> Replicas | None:
-        """Return the members that get a store's changes, or None if they depend on the slot."""
-        view, count = self.ring.view.of(store.name), self.replicas_of(store)
-        is_unsharded = view.unsharded and (view.pending is None or view.pending.anchored)
-        return view.targets(0, count) if is_unsharded else view.common_targets(count)
+        return self._operations.queue_swap(swap)
 
     def flushed(self, store: Store, floor: int) -> None:
         """Replicate a local flush. Remote flushes are replicated by their origin (`Sink`)."""
@@ -736,11 +683,7 @@ class RingReplicator(Sink):
         self._queue_collected()
         self.position.covering = self.position.last + 1
         self._plans.forget()
-        for node_id in self.ring.view.other_nodes():
-            self._peer_of(node_id)
-        for peer in self._peers.values():
-            if peer.feed.extended:
-                peer.feed.flushed(store.name)
+        self._operations.queue_floor(store)
 
     def on_iteration_end(self) -> None:
         """Send to all members whose links can accept data (`Sink`)."""
