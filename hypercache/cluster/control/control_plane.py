@@ -12,7 +12,9 @@ from twisted.internet import defer
 from twisted.internet.defer import Deferred, fail
 from twisted.logger import Logger
 
-from hypercache.cluster._limits import RAFT_ANSWER_SECONDS, RAFT_RESIGN_SECONDS
+from hypercache.cluster._limits import RAFT_ANSWER_SECONDS
+from hypercache.cluster.control._log_files import LogFiles, must_rejoin
+from hypercache.cluster.control._retirement import Retirement
 from hypercache.cluster.control._succession import Succession
 from hypercache.cluster.control.boot_barrier import BootBarrier
 from hypercache.cluster.control.data_plane import DataPlane
@@ -20,7 +22,6 @@ from hypercache.cluster.control.departure import Departure
 from hypercache.cluster.control.leader_log import LeaderLog, log_removal
 from hypercache.cluster.control.raft_stats import group_status
 from hypercache.cluster.control.reconciler import Reconciler
-from hypercache.cluster.control.recovered_users import last_addresses, last_state
 from hypercache.cluster.control.state_push import StatePusher
 from hypercache.cluster.nodes.admission import Admission
 from hypercache.cluster.nodes.bootstrap import check_bootstrap
@@ -35,14 +36,12 @@ from hypercache.cluster_state.plans import reported_view
 from hypercache.cluster_state.report import GroupStatus, status_report
 from hypercache.cluster_state.sharding import affects_sharding
 from hypercache.cluster_state.state import Sharding, format_node
-from hypercache.errors import ConfigurationError, HyperCacheError, LogDamagedError, NotLeaderError, StorageError
-from hypercache.limits import FAILOVER_AFTER_SECONDS, HEARTBEAT_INTERVAL_SECONDS, JOIN_TIMEOUT_SECONDS, STEP_DOWN_SECONDS
+from hypercache.errors import HyperCacheError, NotLeaderError, StorageError
+from hypercache.limits import FAILOVER_AFTER_SECONDS, HEARTBEAT_INTERVAL_SECONDS, JOIN_TIMEOUT_SECONDS
 from hypercache.listeners import Listeners
 from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.persistence._disk_watch import WatchedDisk
-from hypercache.persistence.raft.log import RaftStorage, Recovered, open_raft_storage
-from hypercache.persistence.raft.records import for_single_node
-from hypercache.raft import Configuration, HardState, Raft, SnapshotMeta
+from hypercache.raft import Raft
 from hypercache.raft_driver.driver import Consensus, ConsensusLimits
 from hypercache.raft_driver.links import SENDERS, Links, RaftHandler
 from hypercache.raft_driver.settings import raft_options
@@ -57,7 +56,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from twisted.internet.interfaces import IReactorTime
-    from twisted.python.failure import Failure
 
     from hypercache.cluster.nodes.membership import Membership
     from hypercache.cluster_state.feature_level import Announcement
@@ -113,15 +111,12 @@ class ControlPlane:
         self.drain_clients = drain_clients
         self._left = left  # called when this node is removed from the cluster
         self._draining = self._drained = False
-        self._stepping_back: Deferred[bool] | None = None
         self.stepped_back_in: ControlState | None = None  # the state that the entry of `step_back` produced
         self._settings = settings
         self._options = raft_options(settings)
         self._identity = identity
         self._disk = disk
-        self._manifest = manifest
-        self._storage: RaftStorage | None = None
-        self._recovered: Recovered | None = None
+        self._files = LogFiles(settings, identity, disk, manifest)
         self.machine = machine
         self._clock = clock
         self._rng = rng
@@ -131,13 +126,13 @@ class ControlPlane:
         self._succession: Succession | None = None
         self._ended = False
         self._leader_log = LeaderLog()
-        self._resigning: Deferred[None] | None = None
         self._journals = journals  # write queues for the log and for snapshots
         self._links = Links(self._link_to, self._step, RAFT_ANSWER_SECONDS)
         self.admission = Admission(self, settings.cluster.max_nodes)
         self._departure = Departure(
             identity.node_id, lambda: self.state, self.read, clock, drain=self._drain, end=self.end_membership
         )
+        self._retirement = Retirement(identity.node_id, lambda: self.state, self._is_reporting_in_sync, clock)
         self._state_pusher = StatePusher(lambda: self.state, self._member_links, clock)
         self.boot_barrier = BootBarrier(identity, lambda: self.state, self._member_links, clock)
         # Fires when this node has decided whether to found its cluster (`founding_wait`).
@@ -160,60 +155,18 @@ class ControlPlane:
             if self._joins:
                 return
             if identity.clustered:
-                raise _must_rejoin("has left its cluster in order to rejoin")
+                raise must_rejoin("has left its cluster in order to rejoin")
             identity.adopt_cluster(identity.expected_cluster or self._rng.randrange(1, 1 << 64))
             _log.info("founded cluster {id}", id=identity.cluster_id)
-        if self._manifest is not None and identity.clustered and not self._disk.names():
-            # The whole log is missing. That case is handled below.
-            self._manifest.forget()
-        storage = self._open()
-        if not storage.is_empty:
-            assert self._recovered is not None, "it is opened"
-            self._recovered_index = self._recovered.snapshot.index + len(self._recovered.entries)
-        if not identity.clustered:
-            self._found(storage)
-        elif storage.is_empty and join:
-            # The node lost entries that it may have acknowledged (rule 14), so it must be admitted again.
-            _log.warn("{path} is empty: this node has lost its Raft log and rejoins its cluster", path=self._disk.path)
-            identity.leave_cluster()
-        elif storage.is_empty:
-            raise _must_rejoin(f"belongs to cluster {identity.cluster_id}, and its log is gone")
-
-    def _found(self, storage: RaftStorage) -> None:
-        """Bootstrap a cluster that never had a second member, if not done yet. This node is the only initial voter."""
-        first = SnapshotMeta(0, 0, Configuration((self._identity.node_id,)))
-        if storage.is_empty:
-            self._recovered = Recovered(HardState(), storage.found(first.configuration), [])
-            return
-        recovered = self._recovered
-        assert recovered is not None, "it is opened"
-        if not recovered.snapshot.configuration.voters:
-            _log.warn("{path} has no snapshot: recreating the cluster's initial snapshot", path=self._disk.path)
-            storage.save_snapshot(first, ())
-            self._recovered = Recovered(recovered.hard_state, first, recovered.entries)
+        self._recovered_index = self._files.recover()
 
     def last_state(self) -> ControlState | None:
         """Return the users, stores, plug-in metadata and remotes in the recovered log, before its replay; None without a log."""
-        if self._storage is None or self._recovered is None:
-            return None
-        return last_state(self._storage, self._recovered)
+        return self._files.last_state()
 
     def last_addresses(self) -> dict[int, str]:
         """Return the members' cluster addresses in the recovered log, by id. Call before `attach`."""
-        if self._storage is None or self._recovered is None:
-            return {}
-        return last_addresses(self._storage, self._recovered)
-
-    def _open(self) -> RaftStorage:
-        if self._storage is None:
-            identity, segment = self._identity, self._settings.raft.segment
-            try:
-                self._storage, self._recovered = open_raft_storage(
-                    self._disk, identity.cluster_id, identity.node_id, segment_bytes=segment, manifest=self._manifest
-                )
-            except LogDamagedError as error:
-                raise error if identity.clustered else for_single_node(error) from None
-        return self._storage
+        return self._files.last_addresses()
 
     # Lifecycle
 
@@ -263,8 +216,7 @@ class ControlPlane:
         self._links.stop()
         for journal in self._journals:
             journal.stop()
-        if self._storage is not None:
-            self._storage.close()
+        self._files.close()
 
     def handlers(self) -> list[Any]:
         """Return the handlers for control plane messages."""
@@ -304,7 +256,7 @@ class ControlPlane:
             data=self.data,
             # Until a member's restart is committed it looks in sync, and this node may have compared with an empty copy.
             is_in_sync=lambda: self.boot_barrier.all_known() and self.data.is_in_sync(),
-            is_fit=lambda: self._stepping_back is None and self.data.is_fit(),
+            is_fit=lambda: not self._retirement.is_stepping_back and self.data.is_fit(),
             is_indexing=lambda: self.is_indexing(),
             is_drained=lambda: self._drained,
             suspects_changed=self._suspects_changed,
@@ -325,9 +277,8 @@ class ControlPlane:
 
     def _open_group(self) -> Consensus:
         """Create the Raft driver from the recovered log."""
-        settings, identity, storage = self._settings, self._identity, self._open()
-        recovered, self._recovered = self._recovered, None
-        assert recovered is not None
+        settings, identity = self._settings, self._identity
+        storage, recovered = self._files.take()
         raft = Raft(
             identity.node_id,
             self._options,
@@ -385,7 +336,7 @@ class ControlPlane:
     @property
     def log_error(self) -> str:
         """A non-fatal error of the log storage; empty if there is none."""
-        return "" if self._storage is None else self._storage.denied
+        return self._files.error
 
     def watched_disk(self) -> WatchedDisk | None:
         """Return the disk of the log; None until the node belongs to a cluster."""
@@ -461,52 +412,18 @@ class ControlPlane:
         The Deferred fires with True once the change is committed and applied here, and with False if no other node can take over or
         on timeout.
         """
-        own = self._identity.node_id
-        done: Deferred[bool] = Deferred()
-        self._stepping_back = done
-        known = self.state.members.get(own)
-        has_slots = known is not None and (known.may_be_primary or self._is_reporting_in_sync())
-        if self._reconciler is None or not self.leader or not has_slots or not self._has_successor():
-            done.callback(False)
-            return done
-        done.addTimeout(STEP_DOWN_SECONDS, self._clock).addErrback(_false_on_timeout)
-        self._reconciler.propose_own_update()
-        return done
-
-    def _stepped_back(self) -> None:
-        done, known = self._stepping_back, self.state.members.get(self._identity.node_id)
-        has_stepped_back = known is None or not (known.is_in_sync or self._is_reporting_in_sync())
-        # The other nodes may have stepped back first.
-        if done is not None and not done.called and (has_stepped_back or not self._has_successor()):
-            done.callback(has_stepped_back)
+        propose = self._reconciler.propose_own_update if self._reconciler is not None and self.leader else None
+        return self._retirement.step_back(propose)
 
     def _is_reporting_in_sync(self) -> bool:
         return self._reconciler is not None and self._reconciler.is_reporting_in_sync
 
-    def _has_successor(self) -> bool:
-        return any(each.may_be_primary for each in self.state.members.values() if each.node_id != self._identity.node_id)
-
     def resign(self) -> Deferred[None]:
         """If this node leads, transfer leadership to the most up-to-date healthy voter. Fires when done or on timeout."""
-        done: Deferred[None] = Deferred()
-        consensus = self.consensus
-        successor = 0
-        if consensus is not None and consensus.leads:
-            linked = {node for node in self.state.voters if self._link_to(node) is not None}
-            progress, sick = consensus.raft.progress, self.data.sick_members()
-            successor = max(linked & progress.keys(), key=lambda node: (node not in sick, progress[node].match, -node), default=0)
-        if not successor or consensus is None:
-            done.callback(None)
-            return done
-        try:
-            consensus.transfer(successor)
-        except HyperCacheError as error:
-            _log.info("leadership transfer failed: {reason}", reason=error)
-            done.callback(None)
-            return done
-        self._resigning = done
-        done.addTimeout(RAFT_RESIGN_SECONDS, self._clock).addErrback(_ignore_timeout)
-        return done
+        if self.consensus is None or not self.consensus.leads:
+            return defer.succeed(None)
+        linked = {node for node in self.state.voters if self._link_to(node) is not None}
+        return self._retirement.resign(self.consensus, linked, self.data.sick_members())
 
     def propose(self, data: bytes, admit: Callable[[], Verdict] | None = None) -> Deferred[bytes]:
         """Propose an entry (`Consensus.propose`). Fails with NotLeaderError if the node is in no Raft group."""
@@ -554,10 +471,10 @@ class ControlPlane:
             self._reconciler.schedule_check()
         if _membership_of(before) == _membership_of(state):
             return
-        if self._stepping_back is not None:
+        if self._retirement.is_stepping_back:
             if self.stepped_back_in is None and not self.is_marked_in_sync:
                 self.stepped_back_in = state
-            self._clock.callLater(0, self._stepped_back)
+            self._clock.callLater(0, self._retirement.members_changed)
         membership.state_changed(state, before.members.keys() - state.members.keys())
         self._changed()
         self.admission.settle(state)
@@ -743,8 +660,8 @@ class ControlPlane:
 
     def _changed(self) -> None:
         self._check_leadership()
-        if self._resigning is not None and not self.leads and not self._resigning.called:
-            self._resigning.callback(None)
+        if not self.leads:
+            self._retirement.leadership_ended()
         if self._reconciler is not None:
             self._reconciler.schedule_check()
             self._report_suspects()
@@ -803,19 +720,3 @@ class ControlPlane:
 
 def _membership_of(state: ControlState) -> tuple[object, ...]:
     return state.members, state.removed, state.ring_version, state.feature_level
-
-
-def _must_rejoin(reason: str) -> ConfigurationError:
-    return ConfigurationError(
-        f"this node {reason}; give --join HOST:PORT of a member, or start with an empty data directory to found another cluster"
-    )
-
-
-def _ignore_timeout(failure: Failure) -> None:
-    """Ignore a timeout: the remaining voters elect a leader themselves."""
-    failure.trap(defer.TimeoutError)
-
-
-def _false_on_timeout(failure: Failure) -> bool:
-    failure.trap(defer.TimeoutError)
-    return False
