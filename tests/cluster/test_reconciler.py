@@ -316,7 +316,7 @@ def test_pending_membership_change_logs_no_warnings() -> None:
         net.until(lambda: len(net.voters()) == 3)
     finally:
         globalLogPublisher.removeObserver(observe)
-    own = [each for each in events if each["log_namespace"] == "hypercache.cluster.control.reconciler"]
+    own = [each for each in events if each["log_namespace"].startswith("hypercache.cluster.control.")]
     assert own
     assert [each for each in own if each["log_level"] is not LogLevel.info] == []
 

@@ -19,24 +19,19 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 from twisted.logger import Logger
 
 from hypercache.cluster._limits import INDEXING_WAIT_MAX_SECONDS, LEAVE_DRAIN_SECONDS, SUSPICION_REPORT_SECONDS
+from hypercache.cluster.control._proposer import Proposer, was_overtaken
+from hypercache.cluster.control._suspicion_reports import SuspicionReports
 from hypercache.cluster.control.data_plane import DataPlane
 from hypercache.cluster.control.plan_reports import PlanReports
 from hypercache.cluster.nodes.failure_detector import FailureDetector
 from hypercache.cluster_state.commands import (
     AddMember,
-    BeginPlan,
-    Code,
     Command,
-    ConfirmFailover,
     ConfirmFence,
-    EndPlan,
-    ForgetRings,
     FoundCluster,
     MemberLevel,
     RaiseFeatureLevel,
-    RemoveMember,
     ReportAnySlot,
-    ReportKeys,
     ReportPlugins,
     ReportTimeouts,
     ReportUnsaved,
@@ -44,15 +39,13 @@ from hypercache.cluster_state.commands import (
     SetMemberState,
     SetWeight,
     UpdateMember,
-    decode_outcome,
-    proposal,
 )
 from hypercache.cluster_state.feature_level import loses_features, next_raise
 from hypercache.cluster_state.former_rings import FORMER_RINGS_LEVEL
 from hypercache.cluster_state.leader_actions import ChangeGroup, GroupView, Policy, mark_down, next_action
 from hypercache.cluster_state.losses import unconfirmed_sources
 from hypercache.cluster_state.sharding import is_supported
-from hypercache.cluster_state.state import ControlState, Member, MemberState, NodeKind, Sharding, format_node
+from hypercache.cluster_state.state import ControlState, Member, MemberState, NodeKind, Sharding
 from hypercache.cluster_state.zones import supports_zones
 from hypercache.errors import HyperCacheError
 from hypercache.limits import HEARTBEAT_INTERVAL_SECONDS, SUSPICION_PAUSE_SECONDS
@@ -61,15 +54,15 @@ from hypercache.raft import ProgressState, Raft, State
 from hypercache.releases import COPY_HISTORIES_LEVEL, FAST_FAILOVER_LEVEL, FIRST_COMMITTED_LEVEL
 from hypercache.serving import Verdict
 from hypercache.wire import Capability
-from hypercache.wire.messages import ClosedPorts, SuspectedNode, Suspicion
+from hypercache.wire.messages import ClosedPorts, Suspicion
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
 
     from twisted.internet.defer import Deferred
     from twisted.internet.interfaces import IReactorTime
-    from twisted.python.failure import Failure
 
+    from hypercache.cluster_state.commands import Outcome
     from hypercache.cluster_state.feature_level import Announcement
     from hypercache.wire.schema import Message
 
@@ -81,8 +74,6 @@ _LATE_SECONDS: Final = 0.02
 
 _SETTLING_CHECKS: Final = 25
 """How many times per interval a new leader checks whether it has applied the entries of earlier terms."""
-
-_Report = type[Suspicion | ClosedPorts]
 
 
 class Group(Protocol):
@@ -100,7 +91,17 @@ class Group(Protocol):
 
 
 class Reconciler:
-    """Detects failed members, reports to the leader, and runs the leader's actions."""
+    """Detects failed members, reports to the leader, and runs the leader's actions.
+
+    Attributes:
+        suspects: the members that have been silent for too long.
+        suspects_changed: called with that set whenever it changes.
+        plans: the nodes' progress on the current rebalancing plan.
+        is_in_sync: returns whether this boot has all the data that the active ring assigns to it (consistency.md, rule 6).
+        is_fit: returns whether the node is eligible to be a primary: False if it is about to stop or is cut off from other nodes.
+        is_indexing: returns whether a store plug-in still has many keys to process, so that its queries would fail on this node.
+        is_drained: returns whether this node, while leaving the cluster, has closed its clients.
+    """
 
     def __init__(
         self,
@@ -130,30 +131,19 @@ class Reconciler:
         lease: float = 0.0,
         is_state_final: Callable[[], bool] = lambda: True,
     ) -> None:
-        self.suspects: frozenset[int] = frozenset()  # the members that have been silent for too long
+        self.suspects: frozenset[int] = frozenset()
         self._closed_ports = closed_ports  # returns the members with `Member.is_port_closed`
         self._timeouts_ms = ceil(failover_after * 1000), ceil(lease * 1000)  # for this node's `ReportTimeouts`
-        self._data = data or DataPlane()
-        # The nodes' progress on the current rebalancing plan.
+        self._data = data = data or DataPlane()
+        own_id = group.raft.node_id
         self.plans = PlanReports(
-            group.raft.node_id,
-            state,
-            self._data.plan_stats,
-            clock=clock,
-            send=send,
-            interval=interval,
-            has_former_slots=self._data.has_former_slots,
+            own_id, state, data.plan_stats, clock=clock, send=send, interval=interval, has_former_slots=data.has_former_slots
         )
-        # Returns whether this boot of the node has all the data that the active ring assigns to it (consistency.md, rule 6).
         self.is_in_sync = is_in_sync
-        # Returns whether the node is eligible to be a primary: False if it is about to stop or is cut off from other nodes.
         self.is_fit = is_fit
-        # Returns whether a store plug-in still has many keys to process, so that its queries would fail on this node.
         self.is_indexing = is_indexing
-        self._indexing_since: float | None = None  # since when only that has kept this node from being in sync
-        # Returns whether this node, while leaving the cluster, has closed its clients.
+        self._indexing_since: float | None = None  # since when only indexing has kept this node from being in sync
         self.is_drained = is_drained
-        # Called with the set of suspects whenever it changes.
         self.suspects_changed = suspects_changed
         self._group = group
         self._state = state
@@ -163,7 +153,6 @@ class Reconciler:
         self._announced = announced  # the releases of this node and of the linked members
         self._clock = clock
         self._last_received = last_received  # returns the clock time of a member's last traffic; None if it is not linked
-        self._send = send  # sends a message to a member, best effort
         self._policy = policy or Policy()
         self._detector = detector or FailureDetector(interval=interval)
         self._interval = interval  # seconds between checks; the heartbeat interval
@@ -174,19 +163,13 @@ class Reconciler:
         self._is_cut_off = False
         self._voter_epoch, self._voter_epoch_since = -1, 0.0  # the latest one, and when this node first saw it
         self._suspicions_count_from = -inf  # the clock time from which this node may mark members down
-        # The leader that got this node's last reports, and the kinds of them that were not empty.
-        self._reported_to = 0
-        self._reported: set[_Report] = set()
-        # Leader state: each member's last report of each kind with its time, and since when each member has been down.
+        self._reports = SuspicionReports(own_id, state, clock=clock, send=send, interval=interval)
+        # Leader state: its term, and since when each member has been down or draining.
         self._term = 0
-        self._reports: dict[tuple[_Report, int], tuple[float, frozenset[int]]] = {}
         self._down_since: dict[int, float] = {}
         self._draining_since: dict[int, float] = {}
-        self._busy = False
+        self._proposer = Proposer(group, state, data, on_end=self._on_proposal_end, on_outcome=self._on_outcome)
         self._has_skipped_check = False  # whether the leader's last check found a proposal in progress
-        self._proposed: Command | None = None  # the latest proposal
-        self._has_proposed_sync = False
-        self._last_warning = ""
         self._scheduled: Any = None
         self._extra_check: Any = None
         self._periodic = PeriodicTask(self._check, clock)
@@ -208,7 +191,7 @@ class Reconciler:
         if not self._periodic.running:
             return
         if not self._leads:
-            if self._reported_to != self._group.raft.leader:
+            if self._reports.sent_to != self._group.raft.leader:
                 # A failover waits for this report.
                 self._report_suspects()
             if self._fence_confirmation() is not None:
@@ -241,31 +224,28 @@ class Reconciler:
     def propose_own_update(self) -> None:
         """Propose this node's pending update about itself now, if there is one."""
         update = self._own_update(self._state())
-        if update is not None and self._group.raft.leader and not self._busy:
+        if update is not None and self._group.raft.leader and self._proposer.pending is None:
             self._propose(update)
 
     @property
     def is_reporting_in_sync(self) -> bool:
         """Whether this node may have been marked as in sync without knowing it yet."""
-        return self._busy and isinstance(self._proposed, MemberLevel) and self._proposed.level
+        return isinstance(self._proposer.pending, MemberLevel) and self._proposer.pending.level
 
     @property
     def has_claimed_sync(self) -> bool:
         """Whether this process has done anything for which the cluster state could mark it as in sync."""
-        return self._has_proposed_sync or self.plans.has_reported
+        return self._proposer.has_proposed_sync or self.plans.has_reported
 
     def suspected(self, sender: int, message: Suspicion | ClosedPorts) -> None:
         """Record a member's suspects. The report counts while this node leads and the sender keeps repeating it."""
-        members = self._state().members
-        if sender in members:
-            suspects = frozenset(node.node_id for node in message.nodes if node.node_id in members)
-            self._reports[type(message), sender] = (self._clock.seconds(), suspects)
-            if suspects & (self.suspects | self._refusing()):
-                self.schedule_check()
+        suspects = self._reports.record(sender, message)
+        if suspects and suspects & (self.suspects | self._refusing()):
+            self.schedule_check()
 
     def forget_reports(self, sender: int) -> None:
         """Drop the reports of a member whose link is lost. Their withdrawal may be lost with it."""
-        self._reports = {key: report for key, report in self._reports.items() if key[1] != sender}
+        self._reports.forget(sender)
 
     def set_cut_off(self, *, is_cut_off: bool) -> None:
         """Record whether this node is cut off from the majority.
@@ -296,24 +276,12 @@ class Reconciler:
 
     def suspicions(self) -> dict[int, frozenset[int]]:
         """Return each suspected node with the nodes that suspect it, from the unexpired reports."""
-        return self._reporters(Suspicion, self.suspects)
+        return self._reports.reporters(Suspicion, self.suspects)
 
     def _refusing(self) -> frozenset[int]:
         """Return the members whose port is closed, of those that may be replaced early."""
         members = self._state().members
         return frozenset(node for node in self._closed_ports() if node in members and members[node].failover_ms)
-
-    def _reporters(self, kind: _Report, own: frozenset[int]) -> dict[int, frozenset[int]]:
-        now = self._clock.seconds()
-        members = self._state().members
-        reporters: dict[int, set[int]] = {}
-        # A report outlasts one or two lost successors.
-        max_age = max(SUSPICION_REPORT_SECONDS, 3 * self._interval)
-        reports = {sender: nodes for (each, sender), (at, nodes) in self._reports.items() if each is kind and now - at <= max_age}
-        for sender, nodes in {**reports, self._group.raft.node_id: own}.items():
-            for node in nodes & members.keys():
-                reporters.setdefault(node, set()).add(sender)
-        return {node: frozenset(senders) for node, senders in reporters.items()}
 
     def view(self) -> GroupView:
         """Return this node's view of the Raft group. Leader-only fields are empty on a follower."""
@@ -340,7 +308,7 @@ class Reconciler:
             progress=self.plans.progress(),
             draining={node for node, since in self._draining_since.items() if now - since < LEAVE_DRAIN_SECONDS},
             announced=self._announced(),
-            refusals=self._reporters(ClosedPorts, self._refusing()) if may_mark_down else {},
+            refusals=self._reports.reporters(ClosedPorts, self._refusing()) if may_mark_down else {},
         )
 
     # Tasks of every node
@@ -358,7 +326,7 @@ class Reconciler:
             self._detector.discount_stall(late, now)
         self._detect(now, is_late=not is_repeat and now > self._due_at + _LATE_SECONDS)
         if self._leads:
-            self._reported_to = 0
+            self._reports.sent_to = 0
             self._lead()
         else:
             self._report_suspects()
@@ -390,17 +358,7 @@ class Reconciler:
             self._extra_check = self._clock.callLater(due_in + _TIMER_SLACK_SECONDS, self._check, is_repeat=must_repeat)
 
     def _report_suspects(self) -> None:
-        leader = self._group.raft.leader
-        self._reported_to = leader
-        if not leader:
-            return
-        outdated, self._reported = self._reported, set()
-        reports: dict[_Report, frozenset[int]] = {Suspicion: self.suspects - {leader}, ClosedPorts: self._refusing() - {leader}}
-        for kind, nodes in reports.items():
-            if nodes or kind in outdated:
-                self._send(leader, kind(tuple(SuspectedNode(node) for node in sorted(nodes))))
-            if nodes:
-                self._reported.add(kind)
+        self._reports.send(self._group.raft.leader, self.suspects, self._refusing())
 
     def _own_update(self, state: ControlState) -> Command | None:
         """Return the next update about this node that the cluster state lacks and that Hello does not carry.
@@ -534,9 +492,9 @@ class Reconciler:
         self._down_since = {node_id: self._down_since.get(node_id, now) for node_id in down}
         draining = (node_id for node_id, member in state.members.items() if _is_draining(state, member))
         self._draining_since = {node_id: self._draining_since.get(node_id, now) for node_id in draining}
-        self._reports = {key: report for key, report in self._reports.items() if key[1] in state.members}
-        self._has_skipped_check = self._busy
-        if self._busy:
+        self._reports.forget_non_members()
+        self._has_skipped_check = self._proposer.pending is not None
+        if self._has_skipped_check:
             return
         update = self._member_update(state) or self._data.sick_step_down() or self._own_update(state)
         if update is not None:
@@ -565,28 +523,17 @@ class Reconciler:
         try:
             self._group.change_members(action.voters, action.learners)
         except HyperCacheError as error:
-            self._warn_once(f"cannot change the Raft group to {action}: {error}")
+            self._proposer.warn_once(f"cannot change the Raft group to {action}: {error}")
         else:
             format_nodes = self._state().format_nodes
             voters, learners = format_nodes(*action.voters), format_nodes(*action.learners) or "none"
             _log.info("changing the Raft group: voters {voters}; learners {learners}", voters=voters, learners=learners)
 
     def _propose(self, command: Command) -> None:
-        if self._data.is_log_blocked():
-            # The leader grants no lease while its log has a command that is not committed, so quorum stores would serve no reads.
-            return
-        propose = partial(self._group.propose, proposal(command))
+        admit = None
         if isinstance(command, RaiseFeatureLevel) and command.level == COPY_HISTORIES_LEVEL:
-            if self._admit_raise(command) is not Verdict.SERVE:
-                return
-            propose = partial(propose, partial(self._admit_raise, command))
-        self._busy = True
-        self._proposed = command
-        self._has_proposed_sync |= isinstance(command, FoundCluster) or (isinstance(command, MemberLevel) and command.level)
-        result = self._data.hand_over(propose) if _may_move_primaries(command) else propose()
-        result.addBoth(self._end_proposal)
-        result.addCallback(self._on_result, command)
-        result.addErrback(self._failed, command)
+            admit = partial(self._admit_raise, command)
+        self._proposer.propose(command, admit)
 
     def _admit_raise(self, command: RaiseFeatureLevel) -> Verdict:
         """Let a raise enter only this node's log, and only behind the state that allows it.
@@ -596,42 +543,17 @@ class Reconciler:
         is_allowed = self._leads and self._is_state_final() and next_raise(self._state(), self._announced()) == command
         return Verdict.SERVE if is_allowed else Verdict.REFUSE
 
-    def _end_proposal(self, result: bytes | Failure) -> bytes | Failure:
-        self._busy = False
+    def _on_proposal_end(self) -> None:
         if self._has_skipped_check:
             # A failover may be waiting for it.
             self._has_skipped_check = False
             self.schedule_check()
-        return result
 
-    def _on_result(self, result: bytes, command: Command) -> None:
-        outcome = decode_outcome(result)
-        if outcome.ok:
-            self._last_warning = ""
-            is_routine = isinstance(
-                command, ReportUnsaved | ReportPlugins | ReportKeys | ReportTimeouts | ConfirmFence | ForgetRings
-            )
-            log = _log.debug if is_routine or (isinstance(command, ConfirmFailover) and command.declines) else _log.info
-            log("cluster change: {what}", what=_describe(command, self._state()))
-            if isinstance(command, ReportTimeouts) or self._fence_confirmation() is not None:
-                # The next update must not wait for a heartbeat.
-                self.propose_own_update()
-        elif isinstance(command, MemberLevel) and command.version and outcome.code is Code.STALE:
-            # Another member was faster.
+    def _on_outcome(self, command: Command, outcome: Outcome) -> None:
+        """Propose the next update about this node now, if it must not wait for a heartbeat."""
+        is_urgent = outcome.ok and (isinstance(command, ReportTimeouts) or self._fence_confirmation() is not None)
+        if is_urgent or was_overtaken(command, outcome):
             self.propose_own_update()
-        else:
-            self._warn_once(f"cluster change failed ({_describe(command, self._state())}): {outcome.text}")
-
-    def _failed(self, failure: Failure, command: Command) -> None:
-        """Log a failed proposal. The next check sees whether it was committed."""
-        failure.trap(HyperCacheError)
-        self._warn_once(f"cluster change failed ({_describe(command, self._state())}): {failure.getErrorMessage()}")
-
-    def _warn_once(self, warning: str) -> None:
-        """Log a warning unless it repeats the previous one."""
-        if warning != self._last_warning:
-            self._last_warning = warning
-            _log.warn("{warning}", warning=warning)
 
 
 def _is_outdated(state: ControlState, reported: AddMember) -> bool:
@@ -653,57 +575,3 @@ def _is_draining(state: ControlState, member: Member) -> bool:
     """Return True if a leaving member owns no more slots but may still have clients."""
     has_clients = member.node_type != NodeKind.STORAGE and bool(member.capabilities & Capability.DRAINING)
     return member.state is MemberState.LEAVING and has_clients and not member.gone and not state.in_ring(member.node_id)
-
-
-def _may_move_primaries(command: Command) -> bool:
-    """Return True if a command can take slots from a working primary."""
-    if isinstance(command, SetMemberState):
-        return command.was is MemberState.DOWN and command.state is MemberState.UP
-    return isinstance(command, MemberLevel) or (isinstance(command, EndPlan) and command.done)
-
-
-def _describe(command: Command, state: ControlState) -> str:
-    """Describe a command's effect for the log."""
-    if isinstance(command, FoundCluster):
-        return f"node {format_node(command.founder.node_id, command.founder.name)} founded cluster {command.cluster_id}"
-    if isinstance(command, AddMember):
-        node = format_node(command.node_id, command.name)
-        return f"node {node} is at {command.address or 'no address'}, boot {command.boot}"
-    if isinstance(command, SetMemberState):
-        return f"node {state.format_nodes(command.node_id)} is {command.state} ({command.reason})"
-    if isinstance(command, ConfirmFence):
-        return f"node {state.format_nodes(command.voter)} no longer supports node {state.format_nodes(command.node_id)}"
-    if isinstance(command, ReportTimeouts):
-        return f"node {state.format_nodes(command.node_id)} has reported its timeouts"
-    if isinstance(command, RemoveMember):
-        return f"node {state.format_nodes(command.node_id)} was removed"
-    if isinstance(command, MemberLevel):
-        return f"node {state.format_nodes(command.node_id)} {'is in sync' if command.level else 'steps down'} (boot {command.boot})"
-    if isinstance(command, ConfirmFailover):
-        verb = "has no agreed history of" if command.declines else "confirms the failover of"
-        return f"node {state.format_nodes(command.replica)} {verb} node {state.format_nodes(command.node_id)}"
-    if isinstance(command, ReportUnsaved):
-        return f"node {state.format_nodes(command.node_id)} has {'some' if command.since_ms else 'no'} unsaved changes"
-    if isinstance(command, ReportPlugins):
-        return f"the store plug-ins of node {state.format_nodes(command.node_id)} are: {', '.join(command.plugins) or 'none'}"
-    if isinstance(command, UpdateMember):
-        where = command.cluster_client_address or "its plain client port"
-        zone = f"; its zone is {command.zone}" if command.zone else ""
-        return f"Redis Cluster clients reach node {state.format_nodes(command.node_id)} at {where}{zone}"
-    if isinstance(command, SetWeight):
-        return f"node {state.format_nodes(command.node_id)} has {command.vnodes} virtual nodes"
-    if isinstance(command, SetDefaultSharding):
-        return f"the default sharding of stores is {command.mode}, as node {state.format_nodes(command.node_id)} is configured"
-    if isinstance(command, RaiseFeatureLevel):
-        return f"the feature level is {command.level}"
-    if isinstance(command, BeginPlan):
-        return f"rebalancing started: {command.reason}"
-    if isinstance(command, EndPlan):
-        return f"rebalancing {'finished' if command.done else 'abandoned'} (plan {command.index})"
-    if isinstance(command, ReportAnySlot):
-        return f"node {state.format_nodes(command.node_id)} applies the changes of a non-member, and may have keys of any slot"
-    if isinstance(command, ReportKeys):
-        return f"these stores have keys: {', '.join(command.stores)}"
-    if isinstance(command, ForgetRings):
-        return "the nodes have dropped the slots of former rings"
-    return str(command)
