@@ -15,7 +15,8 @@ from hypercache.releases import COPY_HISTORIES_LEVEL, ONE_WAY_LEVEL
 from hypercache.replication._copies.placement import Placement
 from hypercache.replication._copies.reports import Reports
 from hypercache.replication._copies.rule import UNKNOWN_EPOCH, Copy, Role
-from hypercache.replication._copies.saved import CopyFiles, load_tables, save_tables
+from hypercache.replication._copies.saved import CopyFiles, save_tables
+from hypercache.replication._copies.starting_data import StartingData
 from hypercache.replication._copies.step_downs import StepDowns
 from hypercache.replication._copies.store_copies import StoreCopies
 from hypercache.replication._copies.table import OTHER_STORES, SlotCopies, encode
@@ -83,9 +84,7 @@ class Copies:
         self._boot = boot
         self._level = level
         self._is_former_self: Callable[[], bool] = bool
-        self._files: CopyFiles | None = None
-        self._unknown: dict[str, int] = {}  # by store, the slots that had data and no history at the start
-        self._has_queue = self._has_run_without = self._has_served_alone = False
+        self._startup = StartingData(anti_entropy, level)
         self._committed = ring.committed
         self._failing: dict[int, View] = {}  # `Failover.pending_views`
         self._agreed = 0  # the last epoch of the latest failover that has ended in agreement
@@ -105,9 +104,7 @@ class Copies:
 
     def load(self, files: CopyFiles, *, has_queue: bool) -> None:
         """Note the data that the stores have loaded. With ``has_queue``, the data comes from the storage tier's queue."""
-        self._files, self._has_queue = files, has_queue
-        keyspace = self._anti_entropy.keyspace
-        self._unknown = {store.name: store.nonempty_slots() for store in (keyspace.undefined | keyspace.stores).values()}
+        self._startup.load(files, has_queue=has_queue)
 
     def ignore_while(self, is_former_self: Callable[[], bool]) -> None:
         """Ignore the replayed states in which an earlier node with this id and boot number was in sync. Its data is gone."""
@@ -268,7 +265,7 @@ class Copies:
     def serve_alone(self, slots: dict[str, int]) -> None:
         """Log that one of two nodes has written to the other's slots, by entry of `stores`."""
         _log.warn("this node serves the slots of the other one; if that node serves them too, their writes are merged by stamp")
-        self._has_served_alone = True
+        self._startup.has_served_alone = True
         for entry, some in slots.items():
             for name in self.names_of(entry):
                 self.unclean(name, some)
@@ -360,50 +357,26 @@ class Copies:
         state, committed = self._state(), self._ring.committed
         own = state.members.get(committed.own_id)
         if own is None or own.boot != self._boot or self._failover.boot_of(own.node_id) != self._boot:
-            self._save_empty_history(state)
+            self._startup.save_empty_history(state)
             return False
         if state.feature_level < COPY_HISTORIES_LEVEL:
-            self._has_run_without = True
+            self._startup.has_run_without = True
             return False
         self._committed = committed
         self.step_downs.follow(committed)
-        tables = {OTHER_STORES: SlotCopies()}
-        if self._files is not None and not self._has_run_without:
-            saved = load_tables(self._files, state, committed.version)
-            tables |= saved
-            if saved and own.synced_until and has_majority_side(state):
-                # The tables cover all data. Where they have no history, an earlier boot has written to an empty copy on its own.
-                self._unknown = {}
+        tables = self._startup.load_tables(state, own, committed.version)
         self.stores = {name: StoreCopies(table, self._placement(name)) for name, table in tables.items()}
         self._add_entries()
-        # The queue has only writes that this node has made as a primary. A node that has missed the raise of the feature level
-        # could save no history. In both cases, a failover after its last epoch in sync covers its data.
-        has_missed_raise = self._level < COPY_HISTORIES_LEVEL and has_majority_side(state)
-        epoch = own.synced_until - 1 if (self._has_queue or has_missed_raise) and own.synced_until else UNKNOWN_EPOCH
         for name, each in self.stores.items():
             if own.node_id in committed.live:
                 each.begin_in_sync()
-                continue
-            with_data = self._anti_entropy.slots_of if self._has_run_without else lambda name: self._unknown.get(name, 0)
-            unknown = reduce(or_, map(with_data, self.names_of(name)), 0) & each.table.where(lambda copy: not copy.history)
-            if self._has_run_without and has_missed_raise and own.synced_until:
-                # It has learned of the raise and of its failure from one snapshot.
-                each.begin_failed(unknown | each.placement.held, epoch)
-                continue
-            each.update(ALL_SLOTS, Copy.loaded)
-            each.begin_loaded(unknown, epoch)
-            each.add_unknown(each.placement.held if self._has_served_alone else 0)
-        self._unknown = {}
+            else:
+                self._startup.begin(each, self.names_of(name), state, own)
+        self._startup.release()
         self.began_empty = not _has_history(each.table for each in self.stores.values())
         for node_id in list(self.reports.by_node):
             self._on_report(node_id)
         return True
-
-    def _save_empty_history(self, state: ControlState) -> None:
-        """Save that this boot has started empty. Otherwise the next one would merge its writes, as data of an earlier release."""
-        is_empty = not any(self._unknown.values()) and state.feature_level >= COPY_HISTORIES_LEVEL
-        if is_empty and self._files is not None and not self._files.saved_copies():
-            save_tables(self._files, state, encode({OTHER_STORES: SlotCopies()}))
 
     def _placement(self, name: str) -> Placement:
         return Placement(self._committed, name, self._state().replicas_of(name))
@@ -509,8 +482,8 @@ class Copies:
         if current == self._published:
             return
         self._published, self._encoded = current, b""
-        if self._files is not None:
-            save_tables(self._files, self._state(), self._encode())
+        if self._startup.files is not None:
+            save_tables(self._startup.files, self._state(), self._encode())
         self.is_settled = committed.own_id in committed.live and not self.has_branch() and not self.is_unattached()
         self.reports.publish(is_settled=self.is_settled, is_news=self._has_elected, is_urgent=is_urgent or self._has_elected)
         self._has_elected = False

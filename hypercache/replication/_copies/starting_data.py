@@ -1,0 +1,80 @@
+"""Decides with which histories a boot begins, from its files and from what it has done before the cluster recorded it."""
+
+from __future__ import annotations
+
+from functools import reduce
+from operator import or_
+from typing import TYPE_CHECKING
+
+from hypercache.cluster_state.sharding import has_majority_side
+from hypercache.releases import COPY_HISTORIES_LEVEL
+from hypercache.replication._copies.rule import UNKNOWN_EPOCH, Copy
+from hypercache.replication._copies.saved import CopyFiles, load_tables, save_tables
+from hypercache.replication._copies.table import OTHER_STORES, SlotCopies, encode
+from hypercache.slots import ALL_SLOTS
+
+if TYPE_CHECKING:
+    from hypercache.cluster_state.state import ControlState, Member
+    from hypercache.replication._copies.store_copies import StoreCopies
+    from hypercache.replication.sync.anti_entropy import AntiEntropy
+
+
+class StartingData:
+    """The origin of the data that this boot has when its histories begin. ``level`` is the data directory's feature level.
+
+    Attributes:
+        files: where the histories are saved; None until `load`.
+        has_run_without: whether this boot has been a member below feature level 6, and so has kept no histories.
+        has_served_alone: whether this node, as one of two, has written to the other's slots.
+    """
+
+    def __init__(self, anti_entropy: AntiEntropy, level: int) -> None:
+        self.files: CopyFiles | None = None
+        self.has_run_without = self.has_served_alone = False
+        self._anti_entropy = anti_entropy
+        self._level = level
+        self._has_queue = False
+        self._unknown: dict[str, int] = {}  # by store, the slots that had data and no history at the start
+
+    def load(self, files: CopyFiles, *, has_queue: bool) -> None:
+        """Implement `Copies.load`."""
+        self.files, self._has_queue = files, has_queue
+        keyspace = self._anti_entropy.keyspace
+        self._unknown = {store.name: store.nonempty_slots() for store in (keyspace.undefined | keyspace.stores).values()}
+
+    def save_empty_history(self, state: ControlState) -> None:
+        """Save that this boot has started empty. Otherwise the next one would merge its writes, as data of an earlier release."""
+        is_empty = not any(self._unknown.values()) and state.feature_level >= COPY_HISTORIES_LEVEL
+        if is_empty and self.files is not None and not self.files.saved_copies():
+            save_tables(self.files, state, encode({OTHER_STORES: SlotCopies()}))
+
+    def load_tables(self, state: ControlState, own: Member, version: int) -> dict[str, SlotCopies]:
+        """Return the saved tables that are still valid, and always one for `OTHER_STORES`. ``version`` is the committed ring's."""
+        tables = {OTHER_STORES: SlotCopies()}
+        if self.files is not None and not self.has_run_without:
+            saved = load_tables(self.files, state, version)
+            tables |= saved
+            if saved and own.synced_until and has_majority_side(state):
+                # The tables cover all data. Where they have no history, an earlier boot has written to an empty copy on its own.
+                self._unknown = {}
+        return tables
+
+    def begin(self, copies: StoreCopies, stores: list[str], state: ControlState, own: Member) -> None:
+        """Begin the history that some stores share, on a node that is not in sync. Call it after `load_tables`."""
+        # The queue has only writes that this node has made as a primary. A node that has missed the raise of the feature level
+        # could save no history. In both cases, a failover after its last epoch in sync covers its data.
+        has_missed_raise = self._level < COPY_HISTORIES_LEVEL and has_majority_side(state)
+        epoch = own.synced_until - 1 if (self._has_queue or has_missed_raise) and own.synced_until else UNKNOWN_EPOCH
+        with_data = self._anti_entropy.slots_of if self.has_run_without else lambda name: self._unknown.get(name, 0)
+        unknown = reduce(or_, map(with_data, stores), 0) & copies.table.where(lambda copy: not copy.history)
+        if self.has_run_without and has_missed_raise and own.synced_until:
+            # It has learned of the raise and of its failure from one snapshot.
+            copies.begin_failed(unknown | copies.placement.held, epoch)
+            return
+        copies.update(ALL_SLOTS, Copy.loaded)
+        copies.begin_loaded(unknown, epoch)
+        copies.add_unknown(copies.placement.held if self.has_served_alone else 0)
+
+    def release(self) -> None:
+        """Forget which slots had data, once all histories have begun."""
+        self._unknown = {}
