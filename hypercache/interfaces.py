@@ -1,4 +1,12 @@
-"""The zope interfaces that plug-ins implement."""
+"""The zope interfaces that plug-ins implement.
+
+A method that returns a coroutine or a generator counts as having raised an exception, unless its interface allows that. So does a
+Deferred in place of a result that is needed at once.
+
+A plug-in is rejected if it does not provide ``IPlugin``, does not fully implement its interface, or has a name that is taken. Of
+two plug-ins with one name, that of the module whose name sorts first wins. A plug-in can replace only those built-in names that
+later releases have added, such as ``digest`` or ``s3fifo``. A module in ``plugins.disabled`` is not imported.
+"""
 
 from __future__ import annotations
 
@@ -19,13 +27,19 @@ class IMessageHandler(Interface):
             message: the decoded message.
 
         Returns:
-            The response, a Deferred that fires with it, or None for a one-way message. The method may also be ``async``. An
-            exception is sent to the peer as error 0x0007, without its cause.
+            The response, a Deferred that fires with it, or None for a one-way message. The method may also be ``async``.
+
+        Raises:
+            HandlerError: the peer gets this error. Any other exception is logged, and the peer gets an InternalError.
         """
 
 
 class IMessageHandlerFactory(Interface):
-    """Plug-in that adds message types and their handlers to a node."""
+    """Plug-in that adds message types and their handlers to a node.
+
+    It is rejected if its messages reuse a type or a name, if `handlers` raises an exception, or if a handler's ``requires_auth`` is
+    None.
+    """
 
     name = Attribute("str: the plug-in's name.")
     messages = Attribute("tuple of `hypercache.wire.Message` classes: added to the schema; types 0x80 to 0xEF.")
@@ -47,7 +61,23 @@ class IPluginClass(Interface):
 
 
 class IRESPCommand(Interface):
-    """A command for Redis clients. `hypercache.resp.table.Command` provides this interface."""
+    """A command for Redis clients. `hypercache.resp.table.Command` provides this interface.
+
+    An exception in the function, or in a function of its declaration, is logged and gives the client an error.
+
+    A call on ``session.store`` with an invalid argument raises CommandError and changes nothing. Invalid are a deadline outside of
+    0 to 2^63 - 1, an empty blob or collection, elements that are not bytes, and a value above 512 MiB. In a store with the option
+    TTL, ``put`` and ``replace`` apply that TTL if the key would otherwise have none.
+
+    These writes are refused, because the reply would not wait for them:
+
+    - In a ``quorum`` store, a write to a key that the command does not declare in ``keys``.
+    - In a ``quorum`` or ``raft`` store, a write by a message handler or by a command without the flag ``write``.
+    - With ``persistence.fsync = "always"`` or a storage tier, a write by a command without the flag ``write``.
+
+    In a ``raft`` store, the command runs on the node that has received it, on copies of its keys, and may also use keys that it
+    does not declare. The other members store the same bytes, even if they lack the plug-in or have another version of it.
+    """
 
     name = Attribute("str: in lower case; a name with a dot, such as ``echo.reverse``, cannot collide with a Redis command.")
     arity = Attribute("int: the number of arguments, including the name; negative for a minimum.")
@@ -77,6 +107,9 @@ class IAsyncCommand(IRESPCommand):
 
     It runs at the primary of its keys; without keys on the client's node, or with ``cluster_wide`` on a cache node. It reads
     ``session.store`` and writes only through `hypercache.resp.shares.call`. Other commands run whenever it yields.
+
+    Its client gets all replies in order. To wait for data in a key, use `hypercache.resp.blocking.until_changed` instead, which
+    survives slot moves.
     """
 
     timeout = Attribute("float: the seconds after which it is cancelled.")
@@ -85,14 +118,24 @@ class IAsyncCommand(IRESPCommand):
         """Return a generator that returns the encoded reply, or raises CommandError.
 
         It may yield None, a function to run in a thread, or a Deferred. It gets their result, or their exception is raised in it.
-        A timeout or a disconnect cancels the Deferred and closes the generator.
+        A timeout or a disconnect cancels the Deferred and closes the generator. A thread runs to its end, and writes that were
+        called may still take effect.
 
-        In a transaction or a script it runs to completion. A Deferred without a result is cancelled, and raises CommandError.
+        In a transaction or a script it runs to completion, and yielded functions block the node. A Deferred without a result is
+        cancelled, and raises CommandError. A ``cluster_wide`` write is not allowed there. ``call`` can then use only the command's
+        declared keys if the store is sharded, is a ``quorum`` store, or has a loader or a storage tier.
         """
 
 
 class IScatterGatherCommand(IAsyncCommand):
-    """A command without keys that queries all slots of a store. `hypercache.resp.shares.gather_command` declares one."""
+    """A command without keys that queries all slots of a store. `hypercache.resp.shares.gather_command` declares one.
+
+    A ``raft`` store is read linearizably, and a ``quorum`` store under its lease, but the result is not a snapshot. The error of a
+    share query, even ``-TRYAGAIN``, reaches the client without a retry. So does the error of a node that lacks the plug-in.
+
+    In a transaction or a script, the command runs to completion on a single node or an unsharded store, and is refused if other
+    nodes serve slots. On ``quorum`` and ``raft`` stores, MULTI refuses it.
+    """
 
     def function(session, arguments):  # noqa: N805
         """Return the first `hypercache.resp.shares.Shares`, or a reply. This runs on the client's node, which may be a proxy.
@@ -108,7 +151,13 @@ class IScatterGatherCommand(IAsyncCommand):
 
 
 class IAuthProvider(Interface):
-    """Authenticates this node to its peers, and its peers to this node. A node has one provider."""
+    """Authenticates this node to its peers, and its peers to this node. A node has one provider.
+
+    After the Hello messages, each node asks its provider for an `IAuthentication`. If that has keys, all later traffic is signed.
+    The handshake waits for a Deferred until its timeout, and an exception closes the link.
+
+    A node does not start if ``required`` or ``proves`` is None, or if `key_id` or the factory's ``provider`` is ``async``.
+    """
 
     name = Attribute("str: the name in the configuration (security.auth).")
     required = Attribute("bool: whether a peer must authenticate; base peers are accepted only if this is False.")
@@ -167,7 +216,10 @@ class IAuthentication(Interface):
 
 
 class IFrameLayerFactory(Interface):
-    """Plug-in that adds a frame layer to links. Signing, compression and rate limiting are built this way."""
+    """Plug-in that adds a frame layer to links. Signing, compression and rate limiting are built this way.
+
+    The plug-in is rejected if its capability bit is reserved or taken. An exception in a layer closes its link.
+    """
 
     name = Attribute("str: the layer's name.")
     order = Attribute("int: its position; the lowest is next to the socket. Signing 10, compression 20, rate limiting 90.")
@@ -218,7 +270,10 @@ class IEvictionPolicy(Interface):
     counts_uses = Attribute("bool: whether the store must keep use counters.")
 
     def score(candidate):  # noqa: N805
-        """Return the score of a `hypercache.store.Candidate`. The candidate with the highest score in a sample is evicted."""
+        """Return the score of a `hypercache.store.Candidate`. The candidate with the highest score in a sample is evicted.
+
+        After an exception, the key is scored by its idle time.
+        """
 
 
 class IStorageBackendFactory(Interface):
@@ -244,7 +299,8 @@ class IStorageBackend(Interface):
     A record is a `hypercache.storage_tier.StoredRecord`. For each key the record with the latest stamp wins, regardless of the
     order and number of writes. A deletion is a record without a value (a tombstone), and is kept until it is collected.
 
-    Every method returns a Deferred. It fails with a BackendError, whose ``retryable`` says whether a retry may succeed.
+    Every method returns a Deferred. It fails with a BackendError, whose ``retryable`` says whether a retry may succeed. A record
+    that the backend cannot write does not block the others.
 
     A value that is not a string is an `Encoded` of `hypercache.store.types`, and must be returned as one. A storage node checks
     this at start-up; if the check fails, the cluster accepts only strings.
@@ -414,7 +470,10 @@ class IAuditObserver(Interface):
 
 
 class IConflictResolver(Interface):
-    """Resolves a conflict between two concurrent writes of a key (docs/internals/replication.md, "Conflicts")."""
+    """Resolves a conflict between two concurrent writes of a key (docs/internals/replication.md, "Conflicts").
+
+    Ideally the merge is commutative, associative and idempotent, like a set union.
+    """
 
     name = Attribute("str: the name used when creating a store: a letter, then letters, digits and any of ``_ . : -``.")
 
@@ -447,6 +506,8 @@ class IStorePluginFactory(Interface):
 
         The state may be any object. It may provide `IMetadataObserver` and `IMemoryReporter`.
 
+        It is called once the store is loaded. After an exception, ``state_of`` gives clients an error, but writes are not affected.
+
         Args:
             store: a `hypercache.store_plugins.StoreView`, through which the plug-in reads keys and subscribes to their changes.
         """
@@ -455,28 +516,45 @@ class IStorePluginFactory(Interface):
 class IKeyObserver(Interface):
     """Follows the keys of a store that have certain prefixes (`hypercache.store_plugins.StoreView.subscribe`).
 
-    Both methods run between commands, on the primary and on each replica. An exception causes a `reset`.
+    Both methods run between commands, on the primary and on each replica. Every change is reported: by a command, replication,
+    expiry of a key or a hash field, a new TTL, eviction, or a slot that moves. The observer never sees a part of a transaction or
+    an uncommitted write to a ``raft`` store, unless a command of that transaction calls ``catch_up``.
+
+    An exception causes a `reset`. The keys are then reported after a delay of 0.1 s, which doubles up to 60 s, and ``catch_up``
+    fails meanwhile. Writers are not throttled for an observer that has raised an exception, or that spends more than 10 s in one
+    call of `keys_changed`.
     """
 
     def keys_changed(keys):  # noqa: N805
         """Process keys that may have been written, deleted or have expired. Read their current values from the store.
 
         For long work, it may be a generator with a bare ``yield`` between its steps. Clients are served meanwhile, and keys that
-        they change are reported again after it has ended. A reset or a cancellation closes it.
+        they change are reported again after it has ended. A reset or a cancellation closes it, and ``catch_up`` waits for its end.
 
         Args:
             keys: a list of bytes. Several changes of one key are reported once.
         """
 
     def reset():
-        """Forget all keys. `keys_changed` then receives every existing key again, in steps."""
+        """Forget all keys. `keys_changed` then receives every existing key again, in steps.
+
+        This is called after a flush, SWAPDB or a full resynchronization of a ``raft`` store, and if 128 MiB of key names are
+        waiting.
+        """
 
 
 class IClusterMetadata(Interface):
     """Small named entries that all cache nodes share (`hypercache.store_plugins.StoreView.metadata`).
 
-    They survive restarts and are in backups. Dropping the store deletes them. So does a flush, unless the plug-in's factory has
-    ``metadata_survives_flush = True``.
+    Each plug-in has its own entries in each store. They survive restarts and disaster recovery, even without persistence. They are
+    in backups, but not in an exported RDB file. On SWAPDB they stay with the database number. Dropping the store deletes them. So
+    does a flush, which then needs a majority, unless the plug-in's factory has ``metadata_survives_flush = True``.
+
+    A node that lacks the plug-in can join. It keeps the entries and logs a warning. Operators can list and delete entries with
+    HYPERCACHE.METADATA.
+
+    A name has at most 1 KiB and a value 256 KiB. A plug-in has at most 1,024 entries per store. All entries of a cluster have at
+    most 32 MiB, counting 1 KiB extra for each.
     """
 
     entries = Attribute("Mapping[bytes, bytes]: a read-only snapshot of this node's entries, sorted by name.")
@@ -493,7 +571,7 @@ class IClusterMetadata(Interface):
             A Deferred of True once every serving node has called `IMetadataObserver.metadata_changed`, or of
             False if the entry differs; `entries` is then up to date. It fails with CommandError without a majority, past a limit,
             for a read-only store, and, except in a deletion, while a cache node lacks the plug-in. After the error ``UNKNOWN`` or a
-            cancellation, the change may still happen.
+            cancellation, the change may still happen, so a retry can return False with the caller's own value in the entry.
         """
 
 
@@ -503,13 +581,20 @@ class IMetadataObserver(Interface):
     def metadata_changed(entries):  # noqa: N805
         """Process the current entries. This is called after `IStorePluginFactory.attach` if there are any, and after each change.
 
+        Intermediate values may be skipped. Expect values that another version of the plug-in has written. After an exception the
+        entry stays, and ``state_of`` calls this method again and gives clients an error until it succeeds.
+
         Args:
             entries: a mapping from each name (bytes) to its value (bytes).
         """
 
 
 class IMemoryReporter(Interface):
-    """The state of a store plug-in whose memory counts towards ``maxmemory``."""
+    """The state of a store plug-in whose memory counts towards ``maxmemory``.
+
+    It also counts towards the store's own limit, and ``INFO memory`` reports the sum as ``used_memory_plugins``. A replicated write
+    is indexed even if memory is full. The scan of existing keys pauses while eviction is behind.
+    """
 
     def used_bytes():
         """Return the approximate size of the state. This is called after each batch of changes, so keep a running total."""
@@ -526,6 +611,9 @@ class IRDBConverter(Interface):
     """Plug-in that converts between its own values and those of a Redis module, for DUMP, RESTORE, import, export and compare.
 
     In the RDB format, a module's value is a sequence of *items*: bytes, floats and unsigned 64-bit integers.
+
+    The nodes convert during an import. ``hypercache export`` and ``compare`` need the plug-in where they run. Backups use
+    HyperCache's own format and need no converter.
     """
 
     name = Attribute("str: the name of the module's data type, which has 9 letters, digits, ``-`` or ``_``.")
@@ -533,6 +621,8 @@ class IRDBConverter(Interface):
 
     def from_rdb(encoding, items):  # noqa: N805
         """Return a blob or a value of a registered type. Raise ValueError, with a reason for the user, if that is impossible.
+
+        The reason appears in the reply to RESTORE and in the report of an import.
 
         Args:
             encoding: the module's encoding version.

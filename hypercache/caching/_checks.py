@@ -7,6 +7,9 @@ function receives, and that `Verdict` chooses the keys of the shape from then on
 An argument is *hidden* if ``ignore`` or ``key`` may leave it out of the key. If a decorator moves the arguments, the wrong one
 would be left out. A decorator may do so for only some calls of a shape. So if its code shows a choice, each value of the hidden
 arguments is a shape of its own. And as long as a shape has room for an inserted argument, each of its computations is observed.
+
+While a call recomputes a value whose proof does not cover it, the value stays, unless it has no TTL. If the function then receives
+the same arguments and raises, the caller gets the stored value.
 """
 
 from __future__ import annotations

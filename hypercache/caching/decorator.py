@@ -56,27 +56,80 @@ def cached(
 ) -> _Decorator:
     """Cache the results of a function or coroutine function. Of all callers in all processes, one computes a result.
 
+    Times are seconds or a ``timedelta``. Put ``@classmethod`` or ``@staticmethod`` above this decorator. `CachedFunction.key` has
+    the rules for keys. Forking servers need no hooks: a forked process starts with an empty local tier and new statistics.
+
+    Waiting and exceptions:
+
+    - The callers that have waited for a computation share its exception. Other processes get it only if ``pickle`` is the
+      serializer and can restore it. Otherwise, and after a result that cannot be stored, they run the function concurrently.
+    - If the computing task is cancelled, the next waiter takes over. After twice ``lease``, a waiter runs the function without the
+      cache.
+    - Waiting takes one connection per key and process, up to 32 or half of the client's pool. Further keys are polled every 50 ms.
+    - A nested call never waits for a computation that is waiting for it. A recursive call, or a call within a batch function, waits
+      at most 1 s for another process.
+    - A nested call does not pass on its tags. It may return a stale result, a local copy, or a result that a running invalidation
+      has not reached yet. ``inner.__wrapped__(…)`` bypasses the cache.
+
+    Stale results:
+
+    - With ``stale_if_error``, an exception in the period ``stale`` also gives the old result. An invalidated result is never
+      returned after an exception.
+    - After an exception that no caller gets, a warning is logged, and the process returns the old result for 1 s before it tries
+      again.
+    - The periods are derived from the key's remaining TTL. While a deployment raises ``stale`` or ``stale_if_error``, the old
+      processes treat new results as fresh for that much longer. Change ``name`` as well if that matters.
+    - A background refresh has the caller's context variables, and copies of the collections and dataclasses among the arguments.
+      Other objects, ``self`` and ignored arguments are not copied. The result is dropped if the key has changed.
+    - If the event loop ends during a refresh, as with one ``asyncio.run`` per call, the refresh starts again in a thread, for which
+      the process waits at exit. If it fails there, the next caller recomputes the result and waits.
+    - A process runs up to 8 refresh threads and 100 refresh tasks. Beyond that, a later call refreshes the result.
+
+    The local tier:
+
+    - A thread copies a result shortly after a call has read or stored it, unless it is stale or larger than 1 MiB. Each copy is
+      read again after 60 s. A result that is or holds an iterator is deserialized for each caller.
+    - The thread has one connection for each node. It needs the commands CLIENT TRACKING, GET, PTTL and HYPERCACHE.TAG LIST.
+    - The tier is emptied if a connection fails or a primary changes. It is not used while its node has no majority.
+
+    Outages:
+
+    - ``fail_open`` covers each error that concerns only the cache: an unreachable or full server, a wrong password, a tag that is
+      too long, or an exception of the serializer or of a ``tags`` or ``ttl`` function. A warning is logged once per minute. A
+      malformed URL, and arguments from which no key can be derived, always raise.
+    - While the circuit breaker skips a node, a probe in the background tries it at most every 0.5 s.
+    - If a result cannot be stored, the concurrent calls of one process still share one computation, and each gets its own copy. A
+      call never joins a computation that its own process has invalidated, even if the invalidation raised.
+    - The asyncio ``RedisCluster`` of redis-py 5.1 can forget all nodes during a failover and never reconnect. Use a newer version.
+
     Args:
-        client: a redis-py client, or a function that returns one for each call. By default, a client for ``$HYPERCACHE_URL``.
-        ttl: how long a result is fresh, in seconds; None for forever. A function of the result may also return 0, not to cache it.
-        stale: how much longer it is returned to other callers while one recomputes it.
-        tags: format strings over the parameters, such as ``"user:{user_id}"``, or a function of the arguments that returns tags.
-        lease: the longest time that a computation may take, at most 60 seconds.
+        client: a ``Redis``, a ``RedisCluster`` or a Sentinel's ``master_for``, with any ``protocol`` and ``decode_responses``. It
+            may also be a function that returns one for each call, or an object that forwards to one, such as a Flask extension. The
+            default is a synchronous client for ``$HYPERCACHE_URL``, with timeouts of 5 s, and of at most 1 s for Sentinels. A
+            coroutine function uses a synchronous client in threads, which makes a hit slower. Several event loops cannot share a
+            client of ``redis.asyncio``, so pass a function that returns the running loop's client.
+        ttl: how long a result is fresh; None for forever. It may be a function of the result, which returns 0 not to cache it.
+        stale: how much longer the result is returned to other callers while one recomputes it.
+        tags: format strings over the parameters, such as ``"user:{user.id}"``, or a function of the arguments that returns tags.
+        lease: the longest time that a computation may take, at most 60 s. A slower result is not cached, and a warning is logged.
         key: a function of the arguments that returns what identifies the result. By default, all arguments do.
         ignore: parameters that do not affect the result, such as ``self`` or a database session.
-        name: the prefix of the keys. By default, the function's module and qualified name.
-        serializer: an object with ``dumps`` and ``loads``.
+        name: the prefix of the keys. By default, the function's module and qualified name. Lambdas, partials and callable objects
+            require it.
+        serializer: an object with ``dumps`` and ``loads``, such as the module ``json``. A stored value that it cannot read is
+            deleted and recomputed.
         fail_open: whether to call the function if the cache fails, instead of raising the cache's exception.
         local: how many results are also kept in the process. Their callers share one object.
         stale_if_error: how long after ``ttl`` and ``stale`` a result is returned if the function raises an exception.
         background: whether a stale result is recomputed in a thread or task, so that no caller waits.
-        jitter: the largest share by which each ``ttl`` is shortened at random, such as 0.1.
-        supplied: the parameters that the decorators below supply, or ``()`` if they pass all arguments on. By default, a call
-            whose arguments reach the function in other positions is identified by all of them.
+        jitter: the largest share by which each ``ttl`` is shortened at random, such as 0.1, so that results do not expire together.
+        supplied: the parameters that the decorators below supply, or ``()`` if they pass all arguments on. A caller leaves such a
+            parameter out, or passes it by name. A ``key`` or ``tags`` function gets None for one that was left out. By default, the
+            arguments are checked at run time (`CachedFunction.key`).
 
     Raises:
-        ValueError: a time is out of range, ``tags``, ``ignore`` or ``supplied`` names an unknown parameter, or the function's
-            calls cannot be told from those of others, as for a lambda.
+        ValueError: a time is out of range, ``tags``, ``ignore`` or ``supplied`` names an unknown parameter, or the function's calls
+            cannot be told from those of others, as for a lambda.
     """
     policy = Policy.of(
         ttl, stale, lease, serializer, fail_open=fail_open, stale_if_error=stale_if_error, background=background, jitter=jitter
@@ -113,6 +166,13 @@ def cached_batch(
 
     ``ids`` names the parameter with the list; by default, it is the first one after ``self`` or ``cls``. The other arguments are
     those of `cached`, and apply to each id: in ``tags`` and ``key``, that parameter stands for one id.
+
+    - The ids must be hashable, and the result is a ``dict`` in their order. Returning ``1`` for the id ``"1"`` raises TypeError.
+    - An id that the function leaves out is cached as absent, and is left out of later results too. A ``ttl`` function gets None for
+      it.
+    - The function is called a second time only for ids that another caller has leased but not stored. If that caller's function
+      raises, all calls that have waited for one of its ids get the exception.
+    - ``stale_if_error`` applies only if every id that the function was called with has an old result.
     """
     policy = Policy.of(
         ttl, stale, lease, serializer, fail_open=fail_open, stale_if_error=stale_if_error, background=background, jitter=jitter
@@ -160,7 +220,10 @@ def invalidate_tags(*tags: Tag, client: AsyncClient, stale: Duration = 0) -> Awa
 def invalidate_tags(*tags: Tag, client: Client | None = None, stale: Duration = 0) -> Any:
     """Delete all keys with one of these tags, and return their number. With an asyncio client, await the result.
 
-    With ``stale``, the keys expire within that many seconds instead. Running calls will not store results with these tags.
+    Running calls will not store results with these tags.
+
+    With ``stale``, the keys expire within that many seconds instead. A function with at least that ``stale`` returns the old
+    results while one caller recomputes them. A function with at least that ``stale_if_error`` returns them only after an exception.
     """
     resolved, command = resolve(client), invalidation(tags, stale)
     if is_async(resolved):

@@ -63,7 +63,14 @@ class _RenewingPools:
 
 
 class HyperCache(RedisCache):  # type: ignore[misc]
-    """Django's Redis backend with fill leases and tags. The ``OPTIONS`` ``lease`` and ``fail_open`` apply to `get_or_set`."""
+    """Django's Redis backend with fill leases and tags.
+
+    Two further ``OPTIONS`` apply to `get_or_set`: ``lease`` (30 s by default) and ``fail_open`` (False by default). They have the
+    same meaning as for `cached`.
+
+    ``set``, ``delete`` and ``clear`` end the lease of a running computation, and ``set`` removes the key's tags. ``get`` returns
+    stale values too. Tags get the ``KEY_PREFIX``.
+    """
 
     def __init__(self, server: str | list[str], params: dict[str, Any]) -> None:
         options = dict(params.get("OPTIONS", {}))

@@ -303,7 +303,52 @@ class CachedFunction(SyncWrapper[_P], Generic[_P, _R]):
         return self._bind(instance)
 
     def key(self, /, *args: _P.args, **kwargs: _P.kwargs) -> str:
-        """Return the key under which the result for these arguments is cached."""
+        """Return the key under which the result for these arguments is cached.
+
+        Arguments may be numbers, strings, bytes, None, enums, dates, UUIDs, paths, dataclasses, tuples, lists, sets and dicts of
+        those types, or objects with a method ``__cache_key__``.
+
+        What the key contains:
+
+        - The value and the type of each argument, so ``1``, ``1.0`` and ``True`` differ. It does not matter whether an argument is
+          positional, named or left at its default. The order of a ``dict`` does not count.
+        - ``self``, the class of a class method, and the object of a bound method if a key can be derived from it.
+        - The extra attributes of a dataclass or a subclass, at any depth, unless it has ``__cache_key__``. Hidden state, such as a
+          connection, raises TypeError. Locks, loggers and the values of a ``cached_property`` do not count.
+        - No global or context variables, and no later changes to a closure's variables or to a bound object that is not in the key.
+
+        If an argument changes after the call has begun, the result is not stored, and a warning is logged. From then on the
+        function gets copies. Such a change goes unnoticed if the function itself modifies an argument, as with
+        ``query.pop("page")``.
+
+        Equal names:
+
+        - The default name is shared by closures over different values, by several definitions in one module, and by bound methods
+          of objects without ``__cache_key__``. If all objects give the same results, pass ``ignore="self"``.
+        - It is also shared by the functions of scripts, of modules outside of a package, and of the packages ``app`` and ``src``.
+          Copies of such a program in different directories share results only if their source is equal, and if the function reaches
+          only plain data that is equal too.
+        - With another serializer than ``pickle`` or ``json``, a hit of such a function takes a second round trip.
+        - Functions with the same explicit ``name`` share results. Only the positional arguments of a partial, and the plain
+          attributes of a bound or callable object, still tell them apart.
+        - Classes of the same name are told apart by their fields and constants, with a warning. Rename them, because another
+          process may see only one.
+
+        Decorators below `cached`, if ``supplied`` is not given:
+
+        - A decorator that passes its arguments on has no effect. One that itself calls ``function(db, *args, **kwargs)`` or
+          ``function(*args, db=db, **kwargs)`` is treated as with ``supplied="db"``.
+        - If it applies other defaults or edits named arguments, ``f(7)`` and ``f(7, page=1)`` have different keys. `invalidate`
+          deletes them all.
+        - If it moves positional arguments in another way, they all count, despite ``key`` and ``ignore``. A call runs without the
+          cache if one of them has no key. ``tags`` and ``ids`` may get the wrong arguments.
+        - A decorator that runs the function in another process may count as one that moves them. Pass ``supplied=()``.
+        - ``supplied`` is required if code beyond the wrapper and its direct helpers moves the arguments only for some values.
+        - Decorators that set ``__signature__`` are not checked, nor are those of tenacity, stamina, retrying, pybreaker and numba.
+          So a tenacity callback must not move the arguments or change defaults.
+        - Because of the check, ``f(7)`` recomputes a result that ``f(7, page=1)`` has stored, once per process. This method returns
+          the key according to the checks so far.
+        """
         return self._cache.key(self._with_instance(args), kwargs)
 
     def invalidate(self, /, *args: _P.args, **kwargs: _P.kwargs) -> bool:

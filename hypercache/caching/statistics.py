@@ -21,21 +21,37 @@ _listeners: tuple[Listener, ...] = ()
 
 @dataclass(frozen=True, slots=True)
 class Statistics:
-    """The counters of one function in this process. Each key of a call is a hit, a local hit, a miss or stale."""
+    """The counters of one function in this process. Each key of a call is a hit, a local hit, a miss or stale.
 
-    hits: int  # fresh results from the server
+    Attributes:
+        hits: fresh results from the server.
+        local_hits: results from the local tier.
+        misses: results that the call computed or waited for.
+        stale: old results, including those of ``stale_if_error``.
+        errors: errors of the cache, and requests that the circuit breaker has skipped.
+        computations: runs of the function, including failures.
+        failures: runs that raised an exception.
+        call_seconds: the time of all calls, including their computations.
+        compute_seconds: the time of all runs, including those in the background.
+    """
+
+    hits: int
     local_hits: int
-    misses: int  # results that the call computed or waited for
-    stale: int  # old results, including those of `stale_if_error`
-    errors: int  # errors of the cache, and requests that the circuit breaker has skipped
-    computations: int  # runs of the function, including failures
-    failures: int  # runs that raised an exception
-    call_seconds: float  # the time of all calls, including their computations
-    compute_seconds: float  # the time of all runs, including those in the background
+    misses: int
+    stale: int
+    errors: int
+    computations: int
+    failures: int
+    call_seconds: float
+    compute_seconds: float
 
 
 def add_listener(listener: Listener) -> None:
-    """Call ``listener(name, event, seconds)`` for each event of any cached function, in the thread or task where it happens."""
+    """Call ``listener(name, event, seconds)`` for each event of any cached function, in the thread or task where it happens.
+
+    The events are ``hit``, ``local_hit``, ``miss``, ``stale``, ``error``, ``computation`` and ``failure``. ``name`` is the
+    function's name, or ``django`` for Django's ``get_or_set``.
+    """
     global _listeners
     _listeners = (*_listeners, listener)
 

@@ -14,11 +14,12 @@ class Spec(NamedTuple):
 
     Attributes:
         unit: allows suffixes: ``64mb`` for bytes; ``500ms``, ``30s``, ``5m``, ``2h`` and ``1d`` for seconds.
-        min: the smallest number.
+        min: the smallest number; 0 by default.
         max: the largest number; None for `MAX_INTEGER` or `MAX_SECONDS`.
         choices: the only strings that are allowed.
         path: a file name, in which ``~`` is the home directory.
-        secret: never shown in a message. It may be read from the file that the setting with the suffix ``_file`` names.
+        secret: never shown in a message or by ``config show --mask-secrets``, whatever its type. It may be read from the file that
+            the setting with the suffix ``_file`` names.
         advertised: sent to other nodes in Hello, which limits its length.
     """
 

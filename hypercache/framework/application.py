@@ -44,7 +44,7 @@ class LinkFactory(Factory):
     SchemaError or PluginError if one of them is invalid.
 
     Attributes:
-        registry: the metrics of the plug-ins.
+        registry: the metrics of the plug-ins, for ``prometheus_client.twisted.MetricsResource``.
     """
 
     noisy = False

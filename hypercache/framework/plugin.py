@@ -50,14 +50,18 @@ def handles(message: type[Message], *, requires_auth: bool = True) -> Callable[[
 class Plugin:
     """A plug-in with one instance per node, proxy, storage node or `hypercache.LinkFactory`.
 
-    The hooks may be ``async``. They are called in this order: `start`; `peer_up` and `peer_down` for each link; `stop`. Handlers
-    are called only between `start` and `stop`.
+    The hooks may be ``async``, but only `start` and `stop` are awaited. An exception in a hook is logged. The hooks are called in
+    this order: `start`; `peer_up` and `peer_down` for each link; `stop`. Handlers are called only between `start` and `stop`. A
+    handler that waits does not hold up the cluster, because each plug-in has its own limits.
+
+    The metrics appear in ``/metrics``, and in ``/stats`` under ``plugin_metrics``. A proxy adds up the values of its workers.
 
     Attributes:
         name: names the section ``[plugins.NAME]`` and the metrics. By default, the name of the class in lower case.
         version: for errors about messages. By default, that of the distribution.
         messages: all classes of messages that it sends or receives.
-        Settings: a `msgspec.Struct` that declares the settings.
+        Settings: a `msgspec.Struct` that declares the settings. A field without a default is required, and ``__post_init__`` may
+            raise ValueError. An unknown environment variable, or a section that a program does not use, only causes a warning.
         settings: their values.
         services: the node's id, clock, links and stores.
     """
@@ -95,10 +99,14 @@ class Plugin:
     # Hooks
 
     def start(self) -> Any:
-        """Prepare for the first peer. After an exception the plug-in does not run, and `stop` is not called."""
+        """Prepare for the first peer. A node has loaded its stores, and waits for this hook.
+
+        After an exception, `stop` is not called. A node then runs without the plug-in, unless ``plugins.strict`` is set. A program
+        does not start.
+        """
 
     def stop(self) -> Any:
-        """Release resources, after the last peer is gone."""
+        """Release resources, after the last peer is gone. The node waits for up to 10 s."""
 
     def peer_up(self, link: PeerLink) -> Any:
         """Handle a new link to a member or a program that has the plug-in's messages."""

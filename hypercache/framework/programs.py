@@ -72,6 +72,14 @@ def connect(
 ) -> Deferred[ReconnectingLink]:
     """Open a link to a listening program or to a node.
 
+    A message can be as large as the lower ``cluster.max_frame`` of the two sides, including a header of a few bytes. To a node, the
+    limit is 16 MiB. A larger message raises MessageTooLargeError, and a larger response gives the caller RefusedError. The link
+    stays up. Requests and one-way messages arrive in order, so send a large message on a stream if later ones must not wait for it.
+    Responses can overtake them.
+
+    With an auth provider that exchanges no proofs, such as ``mtls``, a client that the listener refuses learns so only at its first
+    request.
+
     Args:
         address: a port, HOST:PORT, an endpoint string such as ``unix:/run/service``, or any Twisted client endpoint.
         messages: as for `listen`.

@@ -37,6 +37,13 @@ class ReconnectingLink:
 
     A program may also replace a lost link itself, and must not end up with two. So a link does not reconnect once the program has
     dropped its last reference to it, and after `when_lost` has fired it reconnects only when it is used again.
+
+    The delay between attempts doubles from ``cluster.reconnect_first`` to ``cluster.reconnect_max``. Up to 65,536 messages or 64
+    MiB wait meanwhile. Beyond that, `request` fails with BusyError and `send` drops the message. Streams end with LinkLostError,
+    and none can be opened without a connection.
+
+    Heartbeats keep an idle connection open. One that has been silent for ``cluster.idle_timeout`` counts as lost, so lower that
+    setting to detect a dead host sooner.
     """
 
     def __init__(self, connector: Connector) -> None:
@@ -59,7 +66,8 @@ class ReconnectingLink:
     def request(self, message: Message, *, timeout: float | None = None, extension: Extension | None = None) -> Deferred[Any]:
         """Send a request, as `PeerLink.request` does.
 
-        The time that it waits for a connection counts towards the timeout. If none is made, it fails with NotConnectedError.
+        The time that it waits for a connection counts towards the timeout, by default ``cluster.request_timeout``. If none is made,
+        it fails with NotConnectedError.
         """
         connector = self._connector
         if not connector.must_wait:
@@ -106,7 +114,7 @@ class ReconnectingLink:
         return self._connector.link.when_lost()
 
     def retire(self, reason: str, code: int = ErrorCode.SHUTTING_DOWN) -> None:
-        """Close the link permanently, after the requests in flight are answered."""
+        """Close the link permanently, after the requests in flight are answered, but within 5 s."""
         self._connector.close(lambda link: link.retire(reason, code))
 
     def lose(self, reason: str, *, fault: bool = False) -> None:

@@ -68,7 +68,10 @@ def blob_changed(session: Session, key: bytes, blob: Blob, event: str = "") -> N
 
 
 def memory_refusal(session: Session, size: int, size_before: int = 0) -> str:
-    """Return the reason why a blob may not grow to ``size`` bytes, or "" if it may. It allocates and evicts nothing."""
+    """Return the reason why a blob may not grow to ``size`` bytes, or "" if it may. It allocates and evicts nothing.
+
+    Call it before you create or extend a blob.
+    """
     store, keyspace = session.store, session.keyspace
     maximum = min(session.server.value_max_bytes, VALUE_MAX_BYTES if store.log is None else RAFT_BLOB_MAX_BYTES)
     if size > maximum:

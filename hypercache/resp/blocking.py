@@ -27,6 +27,16 @@ def until_changed(
     If the command's function returns nil, the client blocks, and the function runs again after one of the keys is written or
     removed. The client gets the first other reply, or nil at the timeout. In a transaction or a script it gets nil at once.
 
+    A new TTL, expiry, eviction and a flush count as changes too. A call that returns nil must not write, or the client gets an
+    error. CLIENT UNBLOCK, CLIENT LIST and ``blocked_clients`` treat the client like one in BLPOP. If the store is dropped, the
+    client gets an error.
+
+    A change costs one failed attempt per group, however many clients wait. So if each request has its own token or name, as with a
+    lock, pass ``group=lambda request: None``. If the reply depends on the user, requests of different users must not share a group.
+
+    Each attempt runs at the primary, also for a read. The keys must share a slot, unless the store is unsharded. For a write, nodes
+    take turns by how long their first client has waited; in a ``raft`` store they compete.
+
     Args:
         timeout: the index of the argument with the timeout in seconds, as in BLPOP; negative counts from the end. Or a function
             that returns a request's timeout in seconds, or None if it must not block. A timeout of 0 waits forever.

@@ -59,6 +59,9 @@ def share_query(name: str, *, timeout: float = ASYNC_COMMAND_TIMEOUT_SECONDS) ->
 
     The function receives a session and `Shares.arguments`, and returns an encoded reply. It may be a generator. It must be
     idempotent, because it runs again if slots move. ``timeout`` is in seconds.
+
+    Its reply may have 1 GiB. It does not have the client's user, so it cannot use `call` or `require_key_access`. Clients cannot
+    call it.
     """
     return command(
         name,
@@ -124,7 +127,10 @@ def decode_reply(reply: bytes) -> Any:
 
 
 def require_key_access(session: Session, prefixes: Iterable[bytes], write: bool = False) -> None:
-    """Raise CommandError, and add an entry to ACL LOG, unless the user may read (or write) all keys with these prefixes."""
+    """Raise CommandError, and add an entry to ACL LOG, unless the user may read (or write) all keys with these prefixes.
+
+    Call it first in a command that uses keys that it does not declare, because errors and counts reveal data too.
+    """
     own = _command_session(session, "require_key_access")
     denial = _first_denial(own, prefixes, write)
     if denial is not None:

@@ -371,7 +371,24 @@ def command(
     timeout: float = 0.0,
     adapt_reply: Callable[[Session, bytes], bytes] | None = None,
 ) -> Callable[[CommandFunction | AsyncFunction], Command]:
-    """Declare the decorated function as a command. `Command` documents the parameters."""
+    """Declare the decorated function as a command. `hypercache.interfaces.IRESPCommand` has the rules for the function.
+
+    ``python -m pydoc hypercache.resp.table.Command`` describes all parameters. Plug-ins commonly use these:
+
+    - ``arity`` is the number of arguments including the name. If it is negative, it is the minimum.
+    - ``flags`` has Redis' command flags, separated by spaces: ``readonly`` or ``write``, ``denyoom``, ``fast`` and others.
+    - ``keys`` has the first key, the last key and the step. A negative last key counts from the end.
+    - ``access`` has the key flags for ACLs, such as ``RM delete``, or per key ``RO access, OW update``, where the last entry
+      repeats. The default is ``RO access`` or ``RW access update``. ``delete`` also clears the loader's state for the key.
+    - ``belongs`` has further ACL categories, such as ``keyspace dangerous``, in place of that of ``group``. An unknown name creates
+      a category.
+    - ``needs`` says what a loader or the storage tier must fetch for a missing key. By default, that is its value.
+    - ``joiner`` merges the replies of several nodes, so that the keys may span slots (`hypercache.resp.placement`).
+    - ``blocks`` makes it a blocking command (`hypercache.resp.blocking.until_changed`).
+    - ``cluster_wide`` says that the command uses only replicated cluster state, so that any cache node may answer.
+    - ``timeout`` is the number of seconds after which a generator function is cancelled, by default 30.
+    - ``summary``, ``group``, ``since``, ``syntax`` and ``complexity`` appear in COMMAND DOCS.
+    """
     # Each parameter is the field of `Command` with the same name.
     return partial(_declare, dict(locals()))
 

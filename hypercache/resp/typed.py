@@ -22,6 +22,9 @@ def look_up(session: Session, key: bytes, kind: type[_Value], named: Sequence[by
 
     ``named`` is for the built-in hash commands (`hypercache.store.field_expiry.current`).
 
+    Do not modify the value. If a read-only command modifies a plug-in's value of 8 KiB or more, the change is not discarded,
+    because each read would have to decode the value.
+
     Raises:
         CommandError: the key has another type.
     """
@@ -34,6 +37,12 @@ def own(session: Session, key: bytes, kind: type[_Value], named: Sequence[bytes]
 
     Every modification must be followed by a call to `changed`, so validate the request before modifying the value.
     ``named`` is as for `look_up`.
+
+    When a plug-in's command returns or fails, the changes that it has not stored are discarded, so a node never keeps a change that
+    its replicas lack. A generator or a message handler gets a copy of a blob or of a plug-in's value.
+
+    A plug-in gets a copy of a built-in collection below 8 KiB, and a view of a larger one. A view replicates only the edits, except
+    for a stream. It is not a real ``dict`` or ``deque``, so pass ``copy.copy(value)`` to a C function that requires one.
 
     Raises:
         CommandError: the key has another type, or the cluster supports only strings.
@@ -87,7 +96,7 @@ def stored(session: Session, key: bytes, value: Any, family: str, event: str) ->
 
 
 def changed(session: Session, key: bytes, value: Any, family: str, event: str, by: Sequence[bytes] | None) -> None:
-    """Write back a modified or new value. An empty value deletes the key.
+    """Write back a modified or new value, and keep the key's TTL. An empty (false) value deletes the key.
 
     Args:
         session: the session that runs the command.

@@ -96,7 +96,7 @@ class StoreView:
         return found
 
     def read_blob(self, key: bytes, type_name: str) -> bytes | None:
-        """Return the bytes of a blob."""
+        """Return the bytes of a blob. A JSON document is a blob of the type ``ReJSON-RL`` that holds its text."""
         if not isinstance(type_name, str):
             raise TypeError(f"type_name must be a str, not {type_name!r}")
         value = self._live(key)

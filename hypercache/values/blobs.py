@@ -126,7 +126,10 @@ class Blob:
         self._size, self._kept = size, min(self._kept, size)
 
     def splice(self, offset: int, length: int, data: bytes) -> None:
-        """Replace a range by data of any length. The following bytes move, but are not part of the patch."""
+        """Replace a range by data of any length. The following bytes move, but are not part of the patch.
+
+        So they are not replicated, unless the command has called `write` or `resize` before.
+        """
         if type(offset) is not int or type(length) is not int or type(data) is not bytes:
             offset, length, data = index(offset), index(length), bytes(memoryview(data))
         size = self._size

@@ -84,7 +84,12 @@ _by_code: Final[dict[int, ValueType]] = {}
 
 
 def register(new: ValueType) -> ValueType:
-    """Register a type for all stores in this process, and return it."""
+    """Register a type for all stores in this process, and return it.
+
+    A plug-in's type has a code from 128 to 255. Each write encodes, decodes and measures such a value, and the node holds both
+    forms in memory. If one of the type's functions fails, the command gets an error that names it, and the key keeps its previous
+    value.
+    """
     assert isinstance(new.name, str), f"the name {new.name!r} is not a str"
     assert new.name.isprintable(), f"the name {new.name!r} is not printable"
     assert isinstance(new.code, int), f"the code {new.code!r} of {new.name} is not an integer"

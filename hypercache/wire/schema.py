@@ -38,6 +38,9 @@ class Message(msgspec.Struct, frozen=True):
     A class's codec is generated on first use or on lookup in a schema, and then replaces the methods here. A process uses few
     message types, and compiling all would add 10% to a node's startup time.
 
+    A later version may add or remove a named field that has a default, also in a nested value or after ``PARTS``. No field can
+    follow ``rest``, or be added to the class of ``entries``. It may also rename a part, or use ``reserved`` bytes.
+
     Attributes:
         TYPE: the type byte; -1 for an entry.
         PARTS: the first fields, with fixed places on the wire. The other fields are sent by name, as their annotations say.

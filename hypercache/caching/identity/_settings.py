@@ -2,6 +2,12 @@
 
 Only plain data can be compared. Whatever else a function reaches, such as a connection or a library that may open one, counts as
 different in each copy.
+
+- Comparable are plain data, the program's objects that hold only such data, the cache's client, loggers, locks, and modules such as
+  ``json``, ``re`` and ``time``. They may be global, class, closure or environment variables, or Django settings.
+- Not comparable are an ORM model, a client of another database, ``open``, a relative path, the program's own directory, and an
+  attribute or environment variable whose name is computed.
+- An argument from which no key can be derived, such as an ignored session, keeps that call's result from being shared.
 """
 
 from __future__ import annotations

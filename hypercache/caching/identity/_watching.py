@@ -3,6 +3,8 @@
 `sys.monitoring` does that since Python 3.12. Python 3.11 has a profile function per thread instead, which follows a call into an
 executor or a new thread. It cannot enter a thread that waits at another queue, or one that has a profiler. Only then is the
 function's code replaced by a stub, until the function starts.
+
+A process that has imported numba uses no stub, so such a call remains unobserved.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""Identifies the value of an argument by a text that is the same in every process, and copies it for a later computation."""
+"""Identifies the value of an argument by a text that is the same in every process, and copies it for a later computation.
+
+The text includes a datetime's ``fold``, a ``defaultdict``'s factory, a ``memoryview``'s format, and what a subclass hides by
+overriding ``__str__``, ``isoformat``, ``items`` or ``__iter__``. Among extra attributes, functions count by their code and plain
+objects by their attributes. What the class's own ``__reduce__`` rebuilds or drops does not count.
+"""
 
 from __future__ import annotations
 

@@ -29,6 +29,12 @@ class MessageStream:
     The caller gets it from ``link.stream(message)``, and the handler of that message as its first argument. ``async for`` reads the
     other end's messages. The stream ends when the handler returns, and the handler's exception is raised at the caller.
 
+    If the link is lost, the handler is cancelled and the caller gets LinkLostError. So does a caller that has not finished when the
+    link closes gracefully.
+
+    Streams do not delay each other or other messages, and are not ordered among them. A link has up to 512 streams, which is half
+    of ``cluster.streams_max``.
+
     Attributes:
         link: the `hypercache.net.peers.protocol.PeerLink` that carries the stream.
     """
@@ -52,6 +58,9 @@ class MessageStream:
     async def send(self, message: Message) -> None:
         """Send a message, after waiting while the other end is behind.
 
+        The reader may be behind by about 130 messages or 4 MiB, or by 128 KiB if the link's streams are behind by 32 MiB together.
+        Each stream can always send one more message. If such unread messages reach 256 MiB, the stream with the most is aborted.
+
         Raises:
             RequestError: the stream has ended or is aborted; for an exception of the handler, as for a request.
             MessageTooLargeError: the message exceeds the peer's limit. The stream stays open.
@@ -70,7 +79,10 @@ class MessageStream:
             _wake(self._senders)
 
     def abort(self, reason: str = "it is no longer needed") -> None:
-        """End both directions now, and drop the messages that are under way."""
+        """End both directions now, and drop the messages that are under way.
+
+        The caller gets StreamError, and the handler is cancelled.
+        """
         self._unread.clear()
         self._has_sent_last = False
         self._stream.reset(CANCELLED, reason)
@@ -98,7 +110,10 @@ class MessageStream:
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        """Abort the stream. If the block has sent since it last read, and raised nothing, first wait for the handler to return."""
+        """Abort the stream. If the block has sent since it last read, and raised nothing, first wait for the handler to return.
+
+        Call `abort` within the block if the handler never returns.
+        """
         try:
             if kind is None and self._has_sent_last:
                 self.finish()
