@@ -68,7 +68,7 @@ DIFFERENCES = {
     "object|freq": "needs an LFU policy, as in Redis",
     "publish": "reaches and counts the subscribers on all nodes. "
     "Messages [keep their order](../guide/clients.md#order-of-messages). "
-    "It refuses a message that would pass for one of [Sentinel's events](../guide/high-availability.md#sentinel)",
+    "It refuses a message that would pass for one of [Sentinel's events](client-compatibility.md#sentinel)",
     "role": "returns master, because every node accepts writes, [except to Sentinel clients](../guide/high-availability.md#roles)",
     "hscan": "and the scans of sets ignore COUNT only for up to 128 members whose OBJECT ENCODING is compact",
     "scan": "cursors are valid on any node, except in `raft` stores",
@@ -112,13 +112,22 @@ command, and the tables show where it runs. "One slot" means that the keys must 
 command fails with `-CROSSSLOT` on a [sharded store](../guide/stores.md#sharded-and-unsharded-stores).
 Differences from Redis are listed below each table.
 
-HyperCache adds [HYPERCACHE.FETCH, HYPERCACHE.RELEASE and `SET … IFLEASE`](../guide/caching.md#fill-leases),
-[HYPERCACHE.STORE](../guide/stores.md), [HYPERCACHE.NODE](../guide/operating.md#add-and-remove-nodes),
-[HYPERCACHE.REMOTE](../guide/standby.md#commands), [HYPERCACHE.IMPORT](../guide/migrating.md#if-a-step-goes-wrong),
-[HYPERCACHE.TAG](../guide/caching.md#tags), with the option TAGS of SET and RESTORE,
-[HYPERCACHE.METADATA](../internals/control-plane.md#plug-in-metadata),
-[HYPERCACHE.SNAPSHOT and HYPERCACHE.RESTOREPARTS](../internals/durability.md#backups),
-[HYPERCACHE.CONFIG](../guide/configuration.md#cluster-wide-values-and-the-settings) and [HYPERCACHE.TRACE](../guide/tracing.md).
+[Client compatibility](client-compatibility.md) has the differences that concern more than one command.
+
+## HyperCache's own commands
+
+| commands | use |
+|---|---|
+| HYPERCACHE.STORE | [create and change stores](store-commands.md) |
+| HYPERCACHE.FETCH, HYPERCACHE.RELEASE, `SET … IFLEASE` | [fill leases](../guide/caching.md#fill-leases) |
+| HYPERCACHE.TAG, the option TAGS of SET and RESTORE | [invalidation by tags](../guide/caching.md#tags) |
+| HYPERCACHE.NODE | [add and remove nodes](../guide/operating.md#add-and-remove-nodes) |
+| HYPERCACHE.CONFIG | [cluster-wide parameters](../guide/configuration.md#cluster-wide-values-and-the-settings) |
+| HYPERCACHE.TRACE | [tracing](../guide/tracing.md) |
+| HYPERCACHE.REMOTE | [standby clusters](../guide/standby.md#commands) |
+| HYPERCACHE.IMPORT | [the guards of a migration](../guide/migrating.md#if-a-step-goes-wrong) |
+| HYPERCACHE.SNAPSHOT, HYPERCACHE.RESTOREPARTS | [backup and restore](../internals/durability.md#backups) |
+| HYPERCACHE.METADATA | [plug-in metadata](../internals/control-plane.md#plug-in-metadata) |
 """
 
 

@@ -37,7 +37,7 @@ def backup(file: str, verify: bool, as_json: bool, **options: Any) -> None:
 
     Each store is saved as it was at one instant per primary. The file is replaced only when the backup is complete.
     If the cluster cannot serve every store, it saves that node's own copies, lists what may be missing, and exits with 3.
-    FILE may be - for standard output, or s3://BUCKET/KEY.
+    FILE may be s3://BUCKET/KEY, or - for standard output, in which case the result goes to standard error.
     """
     if verify:
         with reported("verified", as_json=as_json) as (report, _):

@@ -25,7 +25,7 @@ _SECONDS: Final[dict[str, Any]] = {"type": click.FloatRange(0, 86_400), "metavar
 @click.option("--from", "source", metavar="URL", required=True, help="The source: a server, or any node of a Redis Cluster.")
 @click.option("--sample", type=click.IntRange(1), metavar="COUNT", help="Compare only this many random keys of each database.")
 @click.option("--match", metavar="PATTERN", help="Compare only the keys that match this glob pattern.")
-@click.option("--recheck", default=_DEFAULTS.recheck_seconds, help="How long to read unequal keys again.", **_SECONDS)
+@click.option("--recheck", default=_DEFAULTS.recheck_seconds, help="How long to reread unequal keys, up to 10 times.", **_SECONDS)
 @click.option("--ttl-tolerance", default=_DEFAULTS.ttl_tolerance_seconds, help="How much a key's TTL may differ.", **_SECONDS)
 @client_options(token_option("from-", "the source"), *tls_options("from-", "the source"))
 def compare(
@@ -34,7 +34,8 @@ def compare(
     """Compare the keys, types, values and TTLs of two Redis, Valkey or HyperCache servers.
 
     All databases are compared, unless a URL ends with a database or a store. Exits with 1 if keys differ, and with 3 if
-    the only unequal keys are those that kept changing.
+    the only unequal keys are those that kept changing. Lists up to 5 examples of each kind of difference, and stops after about
+    10,000 differences.
     """
     if sample and match:
         raise click.UsageError("give either --sample or --match")

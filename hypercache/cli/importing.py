@@ -45,12 +45,13 @@ if TYPE_CHECKING:
     help="How --follow learns of changes: as a replica, by CLIENT TRACKING, or by keyspace events. [default: auto, in that order]",
 )
 @click.option("--psync-command", metavar="NAME", help="The name under which the source's provider has enabled PSYNC.")
-@click.option("--replace", "replaces", is_flag=True, help="Delete the keys of all databases of the cluster first.")
+@click.option("--replace", "replaces", is_flag=True, help="Delete the keys of all databases first. Asks at a terminal.")
 @client_options(MERGE_OPTION, token_option("from-", "the source"), *tls_options("from-", "the source"))
 def import_(path: str | None, source: str | None, follow: bool, merge: bool, as_json: bool, **options: Any) -> None:
     """Import an RDB file, an AOF directory, or a running Redis or Valkey server or cluster.
 
     All databases, TTLs and functions are imported. Exits with 3 if some data was left out, such as the types of modules.
+    If the same command is repeated after an interruption, it continues that import.
     """
     if path is not None and source is None and "://" in path:
         path, source = None, path

@@ -80,6 +80,7 @@ def status(name: str | None, as_json: bool, **options: Any) -> None:
     """Show the role, the state and the lag of each store.
 
     Exits with 3 if a store is offline, full or held, and with 4 if one is syncing or lags by 5 s, or if the wait timed out.
+    A wait also ends when the remote has been held for 5 s.
     """
     seconds = _seconds_to_wait(options)
     with _connected(options) as cluster:
@@ -123,7 +124,9 @@ def promote(name: str, force: bool, yes: bool, as_json: bool, **port: Any) -> No
 def resume(name: str, yes: bool, as_json: bool, **options: Any) -> None:
     """Continue a held remote, and discard what only the standby has.
 
-    It works at either cluster. With --wait, the exit status is that of `hypercache remote status`.
+    It works at either cluster. Without --force, a former source is not erased if the new source is empty, has lost data, was
+    flushed, or was promoted during its first copy. If a node of the new source is starting or has just failed, try again later.
+    With --wait, the exit status is that of `hypercache remote status`.
     """
     seconds, force = _seconds_to_wait(options), options.pop("force", False)
     with _connected(options) as cluster:
@@ -145,7 +148,8 @@ def resume(name: str, yes: bool, as_json: bool, **options: Any) -> None:
 def remove(name: str, as_json: bool, **port: Any) -> None:
     """End the replication. Both clusters keep their data and accept writes.
 
-    It works at either cluster. Only a cluster whose stores are empty can become a standby again.
+    It works at either cluster. If the two cannot reach each other, run it at both. Only a cluster whose stores are empty can
+    become a standby again.
     """
     with _connected(port) as cluster:
         _call(cluster, "REMOVE", name)

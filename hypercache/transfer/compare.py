@@ -1,4 +1,7 @@
-"""Compares the keys of two servers (docs/guide/compare.md)."""
+"""Compares the keys of two servers (docs/guide/compare.md).
+
+Keys are read in batches and values in pages, so memory does not grow with the number of keys or elements.
+"""
 
 from __future__ import annotations
 
