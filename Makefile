@@ -117,7 +117,7 @@ fmt: $(VENV)/.installed-dev
 	$(BIN)/ruff format .
 	$(BIN)/ruff check --fix .
 
-# Regenerates the opcodes of the core, the reference tables, the chart's list of settings, the copies of the version and the snapshot of the public API.
+# Regenerates the opcodes of the core, the generated references, the chart's list of settings, the copies of the version and the snapshot of the public API.
 pages: $(VENV)/.installed-dev
 	$(BIN)/python tools/opcodes.py
 	@$(MAKE) --no-print-directory build
@@ -127,6 +127,8 @@ pages: $(VENV)/.installed-dev
 	$(BIN)/python tools/marked_tables.py
 	$(BIN)/python tools/copy_version.py
 	$(BIN)/python tools/public_api.py
+	$(BIN)/python -m tools.api_pages
+	$(BIN)/python -m tools.command_line_page
 
 # Builds the manual's site in build/site, and fails on a broken link or anchor. Its tools have their own environment.
 SITE := $(VENV)/site

@@ -3,6 +3,7 @@
 from typing import Final
 
 __version__: Final = "0.7.0"
+"""The version of HyperCache."""
 
 REDIS_VERSION: Final = "7.4.0"
 """The Redis version whose commands and error texts are implemented. Clients enable features by it."""

@@ -2,8 +2,8 @@
 """Builds the manual's site in build/site with Zensical. `make docs` installs the tools and runs this.
 
 Zensical reads one folder, but the manual also links to files outside docs. So this tool copies README.md, and every file that its
-links lead to, into a folder with the layout of the repository. A linked source file or folder becomes a page that shows it. A link
-without a target is copied as it is, and Zensical fails on it.
+links lead to, into a folder with the layout of the repository. A linked source file or folder becomes a page that shows it. Every
+link thus leads to a page or an image, which are the links that Zensical checks.
 """
 
 from __future__ import annotations
@@ -99,9 +99,8 @@ def _with_page_links(text: str, folder: Path, root: Path) -> tuple[str, list[Pat
         if match["path"] is None:
             return match[0]
         target = (folder / match["path"]).resolve()
-        if not (target.exists() and target.is_relative_to(root)):
-            return match[0]
-        targets.append(target)
+        if target.exists() and target.is_relative_to(root):
+            targets.append(target)
         return f"]({os.path.relpath(_page_of(target), folder)}"
 
     parts = _FENCE.split(text)

@@ -83,18 +83,22 @@ class Entry(msgspec.Struct, frozen=True, omit_defaults=True):
 
 def declarations(page: str) -> list[Declaration]:
     """Return the names in the tables of a page. A row starts with a module and lists names, or with a class and lists members."""
-    names: list[Declaration] = []
+    names = declared_names(page)
     members: dict[str, tuple[str, ...]] = {}
     for owner, cell in _ROW.findall(page):
         if _NAME.sub("", cell).strip(", "):
             raise ValueError(f"the row of {owner} must list only names in its second column")
         if owner[0].isupper():
             members[owner] = (*members.get(owner, ()), *(name for name, _ in _NAME.findall(cell)))
-        else:
-            names += [Declaration(owner, name, bool(parentheses)) for name, parentheses in _NAME.findall(cell)]
     if unknown := members.keys() - {each.name for each in names}:
         raise ValueError(f"no module's row declares {', '.join(sorted(unknown))}")
     return [each._replace(members=members.get(each.name, ())) for each in names]
+
+
+def declared_names(text: str) -> list[Declaration]:
+    """Return the names that the rows of modules list in a part of the page, without their members."""
+    rows = [(owner, cell) for owner, cell in _ROW.findall(text) if not owner[0].isupper()]
+    return [Declaration(owner, name, bool(parentheses)) for owner, cell in rows for name, parentheses in _NAME.findall(cell)]
 
 
 # Describing the code

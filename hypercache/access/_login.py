@@ -10,7 +10,7 @@ class Credentials(msgspec.Struct, frozen=True):
     """A client's attempt to log in."""
 
     user: str  # the name in AUTH or HELLO; ``default`` if the client has sent only a password
-    password: bytes
+    password: bytes  # the password or token, as the client has sent it
     address: str = ""  # as in CLIENT LIST: ``host:port``
     certificate: Certificate | None = None  # the client's verified certificate, if it has presented one
 

@@ -185,9 +185,11 @@ class Client(Commands):
         return Deferred.fromCoroutine(self._close())
 
     async def __aenter__(self) -> Self:
+        """Return the client."""
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
+        """Close the client."""
         await self.close()
 
     async def _close(self) -> None:

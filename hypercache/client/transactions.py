@@ -113,6 +113,7 @@ class Transaction(Commands):
         return await self._pool.with_timeout(self._connection.request(*arguments))
 
     async def __aenter__(self) -> Self:
+        """Watch the keys, if the transaction has any, and return the transaction."""
         if self._watched:
             keys = as_bytes(self._watched)
             slots = {slot_of(key) for key in keys}
@@ -120,6 +121,7 @@ class Transaction(Commands):
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
+        """Run the queued commands, unless the block has raised. Raises ConflictError if a watched key has changed or moved."""
         try:
             if kind is None and self._commands:
                 await self._commit()

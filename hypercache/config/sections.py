@@ -378,7 +378,17 @@ class AuditSettings(_Section, frozen=True):
 
 
 class Settings(_Section, frozen=True):
-    """All settings of a node."""
+    """All settings of a node.
+
+    Attributes:
+        node: the section ``[node]``, with the node's name and data directory.
+        cluster: the section ``[cluster]``, for the links to other nodes.
+        security: the section ``[security]``.
+        storage: the section ``[storage]``, for the storage tier.
+        loading: the section ``[loading]``, for loaders.
+        resp: the section ``[resp]``, for the client port.
+        json: the section ``[json]``, for JSON documents.
+    """
 
     node: NodeSettings = NodeSettings()
     resp: RespSettings = RespSettings()

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 OK: Final = b"+OK\r\n"
+"""The reply OK."""
 PONG: Final = b"+PONG\r\n"
 QUEUED: Final = b"+QUEUED\r\n"
 ZERO: Final = b":0\r\n"

@@ -114,7 +114,7 @@ class Session:
         self.commands = self.waited_ns = 0
         self.last_command = "NULL"
         self.address = "?:0"
-        self.library_name: bytes = b""
+        self.library_name: bytes = b""  # from CLIENT SETINFO; empty in a command that another node or a proxy has forwarded
         self.library_version: bytes = b""
         self.capabilities = ""  # one letter for each capability from CLIENT CAPA
         self.certified = ""  # the user named by the client certificate; empty for none
@@ -173,7 +173,7 @@ class Session:
 
     def use_database(self, number: int, store: StoreLike) -> None:
         """Select the store of a database number. ``number`` is -1 if the client named the store."""
-        self.store: StoreLike = store
+        self.store: StoreLike = store  # the selected store, with the members of `Store`
         self.selected_ms = self.last_ms  # when the store was selected, in Unix milliseconds
         self.mapped_number = number if number in self.keyspace.mapped else -1  # the number, if it is mapped to a named store
 

@@ -27,11 +27,16 @@ _DIGEST: Final = b"\1"
 
 
 class StoredRecord(msgspec.Struct, frozen=True, gc=False):
-    """A record or a tombstone."""
+    """A record or a tombstone.
+
+    Attributes:
+        store: the store's name.
+        key: the key.
+        value: None for a tombstone. A value that is not a string is an `Encoded`, and is read back as one.
+    """
 
     store: str
     key: bytes
-    # None for a tombstone. A non-string value is a `hypercache.values.Encoded`, and is read back as one.
     value: bytes | None
     deadline: int  # expiry time in Unix milliseconds; 0 for never
     stamp: int  # ``hlc << 64 | origin``; the later stamp wins

@@ -155,6 +155,7 @@ class Store:
         memory: the memory counter shared by the node's tables; None for a standalone store.
 
     Attributes:
+        name: the store's name.
         table: the records, and the store state that compiled commands need.
         now_ms: the time of the current batch in Unix milliseconds, set by `advance`.
         dirty: the journal of keys to replicate; None if journaling is off. A key maps to 0 if the full record or its deletion must

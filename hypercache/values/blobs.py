@@ -48,6 +48,7 @@ class Blob:
     __slots__ = ("_kept", "_pages", "_replaced", "_size", "_splices", "_type_name", "_written", "is_committed", "stored_size")
 
     type_name: str = property(attrgetter("_type_name"), doc="The reply to TYPE.")  # type: ignore[assignment]
+    """The reply to TYPE."""
 
     def __init__(self, type_name: str, size: int = 0) -> None:
         if not _TYPE_NAME.fullmatch(type_name):
@@ -67,9 +68,11 @@ class Blob:
             self.resize(size)
 
     def __len__(self) -> int:
+        """Return the size in bytes."""
         return self._size
 
     def __bytes__(self) -> bytes:
+        """Return a copy of the whole array."""
         return b"".join(self._pages)
 
     def __getitem__(self, offset: int) -> int:

@@ -94,8 +94,8 @@ class Extension(msgspec.Struct, frozen=True, gc=False):
     stamp: int = 0  # ``hlc << 64 | origin``; 0 for none
     trace: Trace | None = None  # trace context
     codec: Codec | None = None  # compression of the body on the wire, if any
-    signed: bool = False
-    more: More | None = None
+    signed: bool = False  # whether the frame has a signature
+    more: More | None = None  # the less common fields, such as a version vector
 
 
 PLAIN: Final = Extension()

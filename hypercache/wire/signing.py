@@ -17,8 +17,11 @@ from hypercache.masking import masked_repr
 from hypercache.wire.header import EXTENDED_VERSION, frame
 
 DIALLER: Final = 0
+"""The role of the side that has opened a link."""
 LISTENER: Final = 1
+"""The role of the side that has accepted a link."""
 KEY_BYTES: Final = 32
+"""The length of a session key."""
 _INFO: Final = b"hypercache v2 "
 _SIGNED_HEADER_BYTES: Final = 10
 _SEQUENCE: Final = struct.Struct(">Q")

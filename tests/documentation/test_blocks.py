@@ -32,7 +32,7 @@ def blocks_in(language: str) -> list[Block]:
 
 def test_every_page_is_in_the_index_and_every_block_has_its_language() -> None:
     assert set(pages()) == {ROOT / "README.md", *(ROOT / "docs").rglob("*.md")}
-    assert {block.language for block in BLOCKS} <= {"console", "diff", "json", "mermaid", "python", "text", "toml", "yaml"}
+    assert {block.language for block in BLOCKS} <= {"console", "diff", "json", "mermaid", "py", "python", "text", "toml", "yaml"}
     assert [(page.name, found[0]) for page in pages() for found in INDENTED.finditer(prose_of(page))] == []
 
 

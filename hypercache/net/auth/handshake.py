@@ -10,22 +10,22 @@ from hypercache.wire.messages import Hello, HelloReply
 class CertificateIdentity(msgspec.Struct, frozen=True):
     """The node named by a certificate's URI SAN ``hypercache://<cluster id>/<node id>`` (wire-protocol.md, section 4)."""
 
-    cluster_id: int
-    node_id: int
+    cluster_id: int  # the id of the node's cluster
+    node_id: int  # the node's id
 
 
 class Handshake(msgspec.Struct, frozen=True):
     """A link's Hello and HelloReply, and its TLS properties."""
 
     dialled: bool  # whether this side opened the connection
-    hello: Hello
+    hello: Hello  # the dialler's greeting
     hello_frame: bytes  # the Hello frame as sent
-    reply: HelloReply
+    reply: HelloReply  # the listener's greeting
     reply_frame: bytes  # the HelloReply frame as sent
     certificate: CertificateIdentity | None  # the node in the peer's certificate; None without a certificate or a node URI
     secure: bool  # whether the link uses TLS
     binding: bytes  # the 32-byte TLS channel binding; empty without TLS
-    now: float
+    now: float  # the current time in Unix seconds
 
     @property
     def peer(self) -> Hello | HelloReply:

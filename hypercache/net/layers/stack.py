@@ -80,8 +80,8 @@ class LinkView(msgspec.Struct, frozen=True):
 class FrameLayer:
     """Base class for layers. It passes frames through unchanged."""
 
-    above: Any
-    below: Any
+    above: Any  # the next layer towards the handlers, which receives incoming frames
+    below: Any  # the next layer towards the socket, which sends outgoing frames
 
     def send(self, frames: list[Frame]) -> None:
         """Pass outgoing frames down."""

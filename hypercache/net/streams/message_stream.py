@@ -92,9 +92,11 @@ class MessageStream:
         self._fail(StreamError(f"{self._name} was aborted: {reason}"))
 
     def __aiter__(self) -> Self:
+        """Return the stream, which iterates over the messages of the other side."""
         return self
 
     async def __anext__(self) -> Any:
+        """Wait for the next message. If the stream has failed, its error is raised after the messages that have arrived."""
         while not self._unread:
             if self._is_complete:
                 raise StopAsyncIteration
@@ -107,6 +109,7 @@ class MessageStream:
         return message
 
     async def __aenter__(self) -> Self:
+        """Return the stream."""
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:

@@ -75,7 +75,25 @@ _SHOWN: Final = {
 
 
 class AuditEvent(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """One line of the audit log. docs/reference/audit-log.md describes the fields. Those that do not apply are empty."""
+    """One line of the audit log (docs/reference/audit-log.md). Fields that do not apply are empty.
+
+    Attributes:
+        time: in ISO 8601, with milliseconds, in UTC.
+        node: the name of the node or proxy that reports the event.
+        event: the kind of event, such as ``login``, ``denied`` or ``command``.
+        address: the client's ``host:port``.
+        client: the client's id in CLIENT LIST.
+        user: the ACL user.
+        subject: the person or service behind the user, such as the ``sub`` of a token.
+        authenticator: what has accepted a login: an authenticator's name, ``password`` or ``certificate``.
+        command: the name of an administrative command.
+        arguments: the command's arguments without secrets and values, or the names of reloaded settings.
+        store: the store of a command that writes.
+        object: the command, key, channel or database that was denied.
+        context: ``multi``, ``lua`` or ``dashboard``, if the command came from there.
+        reason: why a login, a command or a reload was refused.
+        count: the number of events that this one stands for, if events were merged or dropped.
+    """
 
     time: str
     node: str

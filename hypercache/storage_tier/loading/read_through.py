@@ -57,7 +57,7 @@ _DEADLINE_MAX_MS: Final = 1 << 62  # leaves room for loading.stale
 class Loaded(msgspec.Struct, frozen=True):
     """A loader's result with its own TTL."""
 
-    value: bytes
+    value: bytes  # the string to store
     ttl: float | None = None  # seconds for which the value is fresh; 0 for no expiry; None for the configured TTL
 
 

@@ -50,15 +50,15 @@ class _Greeting(Message, frozen=True, gc=False):
     lowest_version: int
     highest_version: int
     capabilities: int
-    node_id: int
+    node_id: int  # the sender's node id
     boot: int
-    cluster_id: int
+    cluster_id: int  # the id of the sender's cluster
     node_type: int
     clock: int
-    nonce: bytes
+    nonce: bytes  # 32 bytes that differ for each link, and salt its session keys
     max_frame: int
     schema_hash: int
-    key_id: str
+    key_id: str  # the id of the sender's key; empty if its auth provider uses no keys
     name: str
     client_address: str
     cluster_address: str
