@@ -289,6 +289,15 @@ def _add_has_client(module: ModuleType) -> None:
     (getattr(module, "Others", None) or module.OtherWorkers).has_client = has_client
 
 
+def _add_needs_authenticator(module: ModuleType) -> None:
+    """``Users.needs_authenticator`` checked the local password without logging the session in."""
+
+    def needs_authenticator(self: Any, session: Any, request: list[bytes], name: bytes, password: bytes) -> bool:
+        return bool(self.may_defer_login(session, request)) and self._local_account(name, password) is None
+
+    module.Users.needs_authenticator = needs_authenticator
+
+
 ADAPTERS: Final = {
     "caching.functions": _accept_bound_instance,
     "caching.transports": _add_next_warning,
@@ -307,6 +316,7 @@ ADAPTERS: Final = {
     "replication.sync.job": _accept_listed_slots,
     "replication._legacy.stale_writes": _default_failover_records,
     "replication.write_history": serving.adapt_write_history,
+    "resp.acl.users": _add_needs_authenticator,
     "resp.client_writes": serving.adapt_client_writes,
     "resp.contracts": _add_has_client,
     "resp.table": _add_everywhere,

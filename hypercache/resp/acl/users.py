@@ -201,13 +201,26 @@ class Users:
             raise CommandError(_WRONGPASS)
         self.admit(session, account, "password")
 
-    def needs_authenticator(self, session: Session, request: list[bytes], name: bytes, password: bytes) -> bool:
-        """Return whether the credentials of a request match no local password, and `defer_login` can check them."""
-        if self.authenticate_externally is None or session.current_request is not request:
-            return False
+    def may_defer_login(self, session: Session, request: list[bytes]) -> bool:
+        """Return whether there are authenticators, and a request can wait for them."""
+        return self.authenticate_externally is not None and session.current_request is request
+
+    def login_or_defer(self, session: Session, name: bytes, password: bytes, reply: Callable[[], bytes]) -> bytes | None:
+        """Log the session in with a local password and return the ``reply``, or else `defer_login` and return None."""
+        account = self._local_account(name, password)
+        if account is None:
+            self.defer_login(session, name, password, reply)
+            return None
+        self.admit(session, account, "password")
+        return reply()
+
+    def _local_account(self, name: bytes, password: bytes) -> Account | None:
+        """Return the account that credentials open without the authenticators, if there is one."""
         account = self.get(name)
         # Clients send a token with the name "default". That user's `nopass` must not let an invalid one pass.
-        return account is None or (account is self.default and self.is_open) or not _password_matches(account.user, password)
+        if account is None or (account is self.default and self.is_open):
+            return None
+        return account if _password_matches(account.user, password) else None
 
     def defer_login(self, session: Session, name: bytes, password: bytes, reply: Callable[[], bytes]) -> None:
         """Pass credentials to the authenticators. ``reply`` is called once the session is logged in."""

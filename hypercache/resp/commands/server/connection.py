@@ -101,9 +101,8 @@ def auth(session: Session, args: list[bytes]) -> bytes | None:
     if len(args) > 3:
         raise CommandError("ERR syntax error")
     users, name = session.server.users, args[1] if len(args) == 3 else DEFAULT.encode()
-    if users.needs_authenticator(session, args, name, args[-1]):
-        users.defer_login(session, name, args[-1], lambda: OK)
-        return None
+    if users.may_defer_login(session, args):
+        return users.login_or_defer(session, name, args[-1], lambda: OK)
     if len(args) == 2 and users.default.user.nopass:
         raise CommandError(
             "ERR AUTH <password> called without any password configured for the default user. "
@@ -149,9 +148,8 @@ def hello(session: Session, args: list[bytes]) -> bytes | None:
             raise CommandError(f"ERR Syntax error in HELLO option '{option_name}'")
     if credentials is not None:
         users = session.server.users
-        if users.needs_authenticator(session, args, *credentials):
-            users.defer_login(session, *credentials, partial(_greet, session, version, name))
-            return None
+        if users.may_defer_login(session, args):
+            return users.login_or_defer(session, *credentials, partial(_greet, session, version, name))
         users.authenticate(session, *credentials)
     if not session.authenticated and session.server.sentinel.requires_auth:
         raise CommandError(
