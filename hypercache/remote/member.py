@@ -91,6 +91,7 @@ class RemoteMember:
         self._sessions = count(1)
         self.refusals: dict[int, str] = {}  # by pair, at the leader of a source: why the standby has refused the last exchange
         self._received: dict[int, _Received] = {}  # by pair
+        self._number = 0  # a Lamport clock for `NodeReport.number`
         self._blocked: dict[int, str] = {}  # by pair: `RemoteReport.blocked`
         self._primaries: dict[int, tuple[Primaries, float]] = {}  # by pair: those of the source, and when they arrived
         self._new_access = new_access
@@ -271,7 +272,9 @@ class RemoteMember:
             received, complete_ms = self._received.get(remote.pair_id), self.complete_ms(remote)
             summary = replace(Summary(remote.epoch) if received is None else received.summary, complete_ms=complete_ms)
             return replace(report, summary=summary, partial_ms=self._receiver.partial_ms)
-        report = replace(report, stop_token=remote.stop_token if self._server.admission.read_only.is_applied else 0)
+        self._number += 1
+        stop_token = remote.stop_token if self._server.admission.read_only.is_applied else 0
+        report = replace(report, stop_token=stop_token, number=self._number)
         sender = self._senders.get(poll.name)
         slots, summary = (0, Summary(remote.epoch)) if sender is None else (sender.slot_count, sender.summary())
         if refusal := self.refusals.get(remote.pair_id):
@@ -295,10 +298,17 @@ class RemoteMember:
         return self._blocked.get(remote.pair_id, "")
 
     def keep_summary(self, remote: Remote, summary: Summary) -> None:
-        """Keep a summary of the whole source."""
+        """Keep a summary of the whole source, unless this node of the source has a later one.
+
+        Each poll brings its sender's previous summary. A standby cannot compare their numbers, which start again with the source.
+        """
         if summary.epoch != remote.epoch:
             return
         now, received = self._cluster.clock.seconds(), self._received.get(remote.pair_id)
+        if remote.role is Role.SOURCE:
+            if received is not None and 0 < summary.number < received.summary.number:
+                return
+            self._number = max(self._number, summary.number)
         if summary.complete_ms:
             self._received[remote.pair_id] = _Received(summary, now, summary, self._boots())
         elif received is None or summary.is_void:
@@ -311,7 +321,7 @@ class RemoteMember:
         return {each.node_id: members[each.node_id].boot for each in self._state.ring if each.node_id in members}
 
     def latest(self, remote: Remote) -> Summary | None:
-        """Return the last summary given to `keep_summary`."""
+        """Return the last summary that `keep_summary` has kept."""
         received = self._received.get(remote.pair_id)
         return None if received is None else received.summary
 

@@ -160,6 +160,7 @@ class Summary(msgspec.Struct):
     is_covered: bool = False  # of all nodes: whether each slot has a primary that has reported
     standby_losses: int | None = None  # its `hypercache.cluster_state.remotes.losses_of` then; None for a node without slots
     is_void: bool = False  # whether the standby may have lost writes that an earlier `complete_ms` has covered
+    number: int = 0  # of all nodes: the highest `NodeReport.number`, which is higher for a later summary; 0 if it is unknown
 
 
 Primaries = dict[str, tuple[int, str, int]]
@@ -193,6 +194,7 @@ class NodeReport(_Tagged, frozen=True):
     partial_ms: int = 0  # at a standby: the latest `Unit.cut_ms` of a partial unit
     keys: int = 0  # in `Poll.counted`, in the slots of which it is the primary
     flushed_ms: int = 0  # the Unix time of their last flush
+    number: int = 0  # at a source: above that of its earlier reports, and of each `Summary` that it has kept
 
 
 # Control

@@ -21,7 +21,7 @@ _SEVERITY: Final = ("", OFFLINE, FULL, HELD)
 
 def join_reports(state: ControlState, remote: Remote, databases: int, reports: Mapping[int, NodeReport | None]) -> Summary:
     """Return the progress of a whole source. It has a time only if the reports account for each slot once."""
-    joined = Summary(remote.epoch)
+    joined = Summary(remote.epoch, number=max((each.number for each in reports.values() if each is not None), default=0))
     if reason := hold_reason(state, remote):
         joined.state, joined.reason = HELD, reason
         return joined

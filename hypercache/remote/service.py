@@ -95,7 +95,7 @@ class RemoteService:
         return self._command(self._status())
 
     async def _status(self) -> list[RemoteReport]:
-        # The latest summary may be older than these: the polls of other nodes bring their previous one.
+        # The latest summary may come from a concurrent poll, which has missed a write before this command.
         gathered: dict[tuple[int, int], Summary] = {}
         for remote in list(self._cluster.state().remotes.values()):
             if remote.role is Role.SOURCE:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from hypercache.remote.exchange import Exchanger
 from hypercache.remote.messages import Poll
@@ -146,6 +147,36 @@ def test_unsent_write_that_is_later_than_a_flush_of_the_new_source_is_discarded(
     assert ask(old, "GET", "unsent") is None
 
 
+def test_metrics_keep_the_newer_lag_when_an_older_summary_arrives() -> None:
+    source, _ = pair()
+    older = {}
+    for number in source.running():
+        service = source.node(number).clients.server.cluster.remotes
+        older[service] = service._member.latest(service._cluster.remote("dr"))
+    source.link.is_down = True
+    ask(source, "SET", "unsent", "1")
+    source.run(3.0)
+    for service, summary in older.items():
+        assert [each.lag_keys for each in service.reports() if each.store == "default"] == [1]
+        service._member.answer(Poll("dr", summary))
+        assert [each.lag_keys for each in service.reports() if each.store == "default"] == [1]
+
+
+def test_metrics_follow_the_lag_after_a_restart_of_the_whole_source() -> None:
+    source, standby = pair()
+    source.run(20.0)
+    source.kill(source.first, durable=True)
+    source.start(source.first)
+    source.wait_ready(source.first)
+    catch_up(source)
+    source.run(3.0)
+    for cluster in (source, standby):
+        for number in cluster.running():
+            rows = cluster.node(number).clients.server.cluster.remotes.reports()
+            assert [each.state for each in rows if each.store == "default"] == ["in-sync"]
+            assert all(each.complete_ms > now_ms(source) - 3000 for each in rows if each.store == "default")
+
+
 def test_status_reports_its_own_poll_although_an_older_summary_arrives_before_the_reply(monkeypatch) -> None:
     source, _ = pair()
     source.link.is_down = True
@@ -155,7 +186,7 @@ def test_status_reports_its_own_poll_although_an_older_summary_arrives_before_th
     async def gather_and_receive_older_poll(self, polled):
         older = self._member.latest(polled)
         gathered = await gather(self, polled)
-        self._member.answer(Poll(polled.name, older))
+        self._member.answer(Poll(polled.name, replace(older, number=gathered[0].number)))
         return gathered
 
     monkeypatch.setattr(Exchanger, "gather", gather_and_receive_older_poll)
