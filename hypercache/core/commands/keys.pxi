@@ -65,11 +65,9 @@ cdef bint reply_encoding(Engine engine, Argument* key, OutputBuffer* out) except
     """Run ``OBJECT ENCODING key``. The types in `hypercache.values` define the names that Redis would report."""
     cdef KeyLookup found
     cdef PackedReader value
-    cdef Argument string
     cdef const char* name = b"listpack"
     cdef int64_t number = 0
-    cdef size_t longest
-    cdef int code, maximum
+    cdef int code
     if not lookup_key(engine, key, &found) or found.record == NULL:
         return False
     packing = engine.core.server.packing
@@ -93,22 +91,8 @@ cdef bint reply_encoding(Engine engine, Argument* key, OutputBuffer* out) except
                 return False
         elif code == SET_CODE and value.count <= packing.set_max_intset_entries and not has_non_integer(&value):
             name = b"intset"
-        else:
-            if code == SET_CODE:
-                maximum, longest = packing.set_max_listpack_entries, packing.set_max_listpack_value
-            else:
-                maximum = packing.hash_max_listpack_entries if code == HASH_CODE else packing.zset_max_listpack_entries
-                longest = packing.hash_max_listpack_value if code == HASH_CODE else packing.zset_max_listpack_value
-            if <int>value.count // (1 if code == SET_CODE else 2) > maximum:
-                value.count, longest = 0, 0
-                name = b"skiplist" if code == ZSET_CODE else b"hashtable"
-            while value.count:
-                next_string(&value, &string)
-                if string.size > longest:
-                    name = b"skiplist" if code == ZSET_CODE else b"hashtable"
-                    break
-                if code == ZSET_CODE:
-                    next_score(&value)
+        elif not fits_listpack(engine, code, value.count // (1 if code == SET_CODE else 2), longest_string(value, code)):
+            name = b"skiplist" if code == ZSET_CODE else b"hashtable"
     engine.table.hits += 1
     add_bulk(out, name, strlen(name))
     return True

@@ -65,23 +65,25 @@ cdef bint read_scan(Request* request, Argument* a, int64_t* count, Argument* pat
     return True
 
 
-cdef bint fits_listpack(Engine engine, int op, int64_t count, size_t longest) except -1:
-    """Return whether Redis would keep the collection of an HSCAN, SSCAN or ZSCAN in a listpack, and so ignore COUNT."""
+cdef bint fits_listpack(Engine engine, int code, int64_t count, size_t longest) except -1:
+    """Return whether Redis would keep a hash, set or sorted set in a listpack. A scan of it then ignores COUNT."""
     packing = engine.core.server.packing
-    if op == HSCAN:
+    if code == HASH_CODE:
         return count <= <int64_t>packing.hash_max_listpack_entries and longest <= <size_t>packing.hash_max_listpack_value
-    if op == SSCAN:
+    if code == SET_CODE:
         return count <= <int64_t>packing.set_max_listpack_entries and longest <= <size_t>packing.set_max_listpack_value
     return count <= <int64_t>packing.zset_max_listpack_entries and longest <= <size_t>packing.zset_max_listpack_value
 
 
-cdef size_t longest_string(PackedReader value) noexcept:
-    """Return the length of the longest string of a packed hash or set."""
+cdef size_t longest_string(PackedReader value, int code) noexcept:
+    """Return the length of the longest string of a packed hash, set or sorted set."""
     cdef Argument string
     cdef size_t longest = 0
     while value.count:
         next_string(&value, &string)
         longest = max(longest, string.size)
+        if code == ZSET_CODE:
+            next_score(&value)
     return longest
 
 
@@ -90,10 +92,10 @@ cdef bint scan_packed(Engine engine, Request* request, Argument* a, PackedReader
     cdef int64_t number = SCAN_DEFAULT_COUNT
     cdef Argument pattern
     cdef Argument[2 * MEMBERS_MAX_COUNT] strings
-    cdef int found = 0, count = value.count // step, i
+    cdef int found = 0, count = value.count // step, code = SET_CODE if step == 1 else HASH_CODE, i
     if a[2].size != 1 or a[2].ptr[0] != c"0" or not read_scan(request, a, &number, &pattern):
         return False
-    if count > number and not fits_listpack(engine, request.op, count, longest_string(value[0])):
+    if count > number and not fits_listpack(engine, code, count, longest_string(value[0], code)):
         return False
     add(out, b"*2\r\n$1\r\n0\r\n", 11)
     if pattern.ptr == NULL:

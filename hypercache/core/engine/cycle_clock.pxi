@@ -108,6 +108,5 @@ cdef class CycleClock:
 
     cdef void arm(self, int64_t delay_ns) noexcept nogil:
         cdef itimerspec when
-        memset(&when, 0, sizeof(when))
-        when.it_value.tv_sec, when.it_value.tv_nsec = delay_ns // 1000000000, delay_ns % 1000000000
+        when.it_value, when.it_interval = timespec_of(delay_ns), timespec_of(0)
         timerfd_settime(self.timer, 0, &when, NULL)

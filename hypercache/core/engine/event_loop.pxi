@@ -262,8 +262,7 @@ cdef class EventLoop:
         cdef int64_t late_ns = self.flushed_ns + self.batch_ns + ITERATION_NS // 2
         if self.timer >= 0 and self.timer_ns != late_ns:
             self.timer_ns = late_ns
-            memset(&when, 0, sizeof(when))
-            when.it_value.tv_sec, when.it_value.tv_nsec = late_ns // 1000000000, late_ns % 1000000000
+            when.it_value, when.it_interval = timespec_of(late_ns), timespec_of(0)
             timerfd_settime(self.timer, TFD_TIMER_ABSTIME, &when, NULL)
 
     cdef int flush_changes(self) except -1:

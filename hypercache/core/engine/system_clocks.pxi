@@ -9,6 +9,12 @@ cdef extern from "time.h" nogil:
     int CLOCK_REALTIME, CLOCK_REALTIME_COARSE, CLOCK_MONOTONIC, CLOCK_MONOTONIC_COARSE
 
 
+cdef inline timespec timespec_of(int64_t nanoseconds) noexcept nogil:
+    cdef timespec time
+    time.tv_sec, time.tv_nsec = nanoseconds // 1000000000, nanoseconds % 1000000000
+    return time
+
+
 cdef inline int64_t wall_ms() noexcept nogil:
     cdef timespec now
     clock_gettime(CLOCK_REALTIME, &now)

@@ -76,7 +76,8 @@ cdef class BusySender:
         """Start sending after `seconds`, unless this is called again before."""
         cdef itimerspec when
         # A time of 0 would disarm the timer.
-        when.it_value, when.it_interval = timespec_of(max(seconds, 1e-6)), timespec_of(self.interval)
+        when.it_value = timespec_of(<int64_t>(max(seconds, 1e-6) * 1e9))
+        when.it_interval = timespec_of(<int64_t>(self.interval * 1e9))
         timerfd_settime(self.timer, 0, &when, NULL)
 
     def stop(self):
@@ -122,10 +123,3 @@ cdef void send_first_frame(FrameQueue* queue) noexcept nogil:
     if sent > 0:
         queue.frames.size -= sent
         memmove(queue.frames.ptr, queue.frames.ptr + sent, queue.frames.size)
-
-
-cdef inline timespec timespec_of(double seconds) noexcept:
-    cdef timespec time
-    time.tv_sec = <long>seconds
-    time.tv_nsec = <long>((seconds - time.tv_sec) * 1e9)
-    return time

@@ -256,6 +256,7 @@ cdef int scan_dict(Engine engine, Request* request, Argument* a, Dict* entries, 
     """Run ``HSCAN|SSCAN|ZSCAN key cursor [MATCH pattern] [COUNT count]``, from last to first (`hypercache.values.members`)."""
     cdef int64_t cursor = 0, count = SCAN_DEFAULT_COUNT, end, index
     cdef int64_t matching
+    cdef int code = HASH_CODE if op == HSCAN else SET_CODE if op == SSCAN else ZSET_CODE
     cdef size_t longest = 0
     cdef char[NUMBER_MAX_BYTES] digits
     cdef Argument string, pattern
@@ -271,7 +272,7 @@ cdef int scan_dict(Engine engine, Request* request, Argument* a, Dict* entries, 
             if op == HSCAN:
                 view_value(entries.ptr[index], &string)
                 longest = max(longest, string.size)
-        if entries.count > count and not fits_listpack(engine, op, entries.count, longest):
+        if entries.count > count and not fits_listpack(engine, code, entries.count, longest):
             return FALLBACK
         cursor, count = 0, FULL_SCAN_MAX_COUNT
     end = min(cursor, <int64_t>entries.count) if cursor else entries.count

@@ -89,7 +89,7 @@ cdef bint read_zset(Engine engine, Request* request, Argument* a, PackedReader* 
         for i in range(size):
             matching += pattern.ptr == NULL or is_match(&pattern, &members[i].string)
             longest = max(longest, members[i].string.size)
-        if size > wanted and not fits_listpack(engine, op, size, longest):
+        if size > wanted and not fits_listpack(engine, ZSET_CODE, size, longest):
             return False
         add(out, b"*2\r\n$1\r\n0\r\n", 11)
         add_number(out, c"*", 2 * matching)
