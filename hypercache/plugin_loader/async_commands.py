@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from hypercache._hook_results import FAILURES
 from hypercache.errors import CommandError
-from hypercache.levels import RAFT
+from hypercache.levels import RAFT, level_of
 from hypercache.plugin_loader.command_session import AsyncSession
 from hypercache.plugin_loader.generators import contained_walk, internal_error, relayed
 from hypercache.plugin_loader.replies import ReplyCheck
@@ -202,7 +202,7 @@ def _joined(reply: bytes | Pieces) -> bytes:
 def _fingerprint(session: AsyncSession) -> bytes:
     """Return the fingerprint of the slot assignment, unless it does not matter for the store."""
     router, store = session.server.router, session.target
-    if router is None or not session.may_wait or store.log is not None or store.level == RAFT:
+    if router is None or not session.may_wait or level_of(store) == RAFT:
         return _NO_FINGERPRINT
     return b"%d" % router.assignment_fingerprint(store)
 

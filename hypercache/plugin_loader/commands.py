@@ -9,12 +9,12 @@ import msgspec
 
 from hypercache._hook_results import FAILURES, finished
 from hypercache.errors import CommandError
-from hypercache.levels import ASYNC, QUORUM
+from hypercache.levels import ASYNC, QUORUM, level_of
 from hypercache.plugin_loader.async_commands import AsyncCommand
 from hypercache.plugin_loader.command_store import BlockingCommandStore, CommandStore
 from hypercache.plugin_loader.generators import contained_walk, internal_error
 from hypercache.plugin_loader.replies import TYPE_BYTES, ReplyCheck, describe
-from hypercache.plugin_loader.stores import RestrictedStore, level_of
+from hypercache.plugin_loader.stores import RestrictedStore
 from hypercache.resp.execution.effects import EffectRecorder
 from hypercache.resp.metadata.traits import NO_MULTI
 from hypercache.resp.placement import key_positions

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.cluster_state.definitions import is_store_name
 from hypercache.errors import CommandError
-from hypercache.levels import ASYNC, RAFT
+from hypercache.levels import ASYNC, level_of
 from hypercache.limits import DELTA_VALUE_MIN_BYTES, RAFT_BLOB_MAX_BYTES, VALUE_MAX_BYTES
 from hypercache.plugin_loader._collections import lent_overlay
 from hypercache.plugin_loader.arguments import check_size, checked_collection, checked_deadline, checked_key, invalid
@@ -30,11 +30,6 @@ _KEY_WRITES: Final = frozenset(("load", "patch", "set_tags", "supersede"))
 """The methods that write a key and are not in the public API. Built-in commands use them, and a plug-in may call those."""
 
 _STORE_WRITES: Final = frozenset(("become", "discard_all", "drop_slot", "exchange", "flush"))
-
-
-def level_of(store: Any) -> str:
-    """Return the consistency level of a store, or of the store that a draft stands for."""
-    return store.level if store.log is None else RAFT
 
 
 class RestrictedStore:

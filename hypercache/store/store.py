@@ -18,7 +18,7 @@ from xxhash import xxh3_128_intdigest
 
 from hypercache.core import COMPILED
 from hypercache.errors import CommandError
-from hypercache.levels import ASYNC, RAFT
+from hypercache.levels import ASYNC, level_of
 from hypercache.limits import DELTA_VALUE_MIN_BYTES, EVICTION_SAMPLES_COUNT, TOMBSTONE_TTL_SECONDS, TOMBSTONES_MAX_COUNT
 from hypercache.slots import SLOTS, slot_of
 from hypercache.store import (
@@ -959,7 +959,7 @@ class Store:
         deadline, because only the log expires keys.
         """
         store = _ScratchStore(self.name, origin=0, rng=self._rng, ttl_ms=self._ttl_ms)
-        store.level = self.level if self._log is None else RAFT
+        store.level = level_of(self)
         store.importing, store.shows_expired = self.importing, self.shows_expired
         store.table.keeps_field_order = self.table.keeps_field_order
         store.advance(max(self.now_ms, min(now_ms, self.soonest - 1)))

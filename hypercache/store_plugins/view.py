@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 from zope.interface.verify import verifyObject
 
 from hypercache.interfaces import IKeyObserver
-from hypercache.levels import RAFT
+from hypercache.levels import level_of
 from hypercache.store_plugins.backlog import Backlog
 from hypercache.store_plugins.subscription import Subscription
 from hypercache.values import type_name_of, type_of
@@ -42,7 +42,7 @@ class StoreView:
     @property
     def level(self) -> str:
         """The store's consistency level: ``async``, ``quorum`` or ``raft``."""
-        return self._feed.store.level if self._feed.store.log is None else RAFT
+        return level_of(self._feed.store)
 
     @property
     def has_storage_tier(self) -> bool:

@@ -8,7 +8,7 @@ from twisted.internet.defer import Deferred, DeferredList
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
-from hypercache.levels import ASYNC, QUORUM
+from hypercache.levels import ASYNC, QUORUM, level_of
 from hypercache.limits import STEP_DOWN_SECONDS
 from hypercache.resp import RequestParser, ServerContext, engine_for
 from hypercache.resp.session import internal_session
@@ -52,7 +52,7 @@ async def hand_over(server: ServerContext, control: ControlPlane, ring: RingView
         return
     stores, separate = server.keyspace.all_stores(), ring.view.stores
     # The sharded stores of level async are handed over together, so one stands for all.
-    sharded = [store.name for store in stores if store.level == ASYNC and store.log is None and store.name not in separate]
+    sharded = [store.name for store in stores if level_of(store) == ASYNC and store.name not in separate]
     names = [*sharded[:1], *separate, *(store.name for store in stores if store.level == QUORUM)]
     probes = [_served(server, name, clock) for name in names]
     for served in probes:

@@ -8,7 +8,7 @@ from hypercache.cluster.clients._deliveries import Deliveries
 from hypercache.cluster.clients.master_names import SharedMasterNames
 from hypercache.cluster.clients.pubsub import ClusterPubSub
 from hypercache.cluster.clients.tracking import RemoteTracking
-from hypercache.levels import RAFT
+from hypercache.levels import RAFT, level_of
 from hypercache.routing._origins import OriginHandler
 
 if TYPE_CHECKING:
@@ -51,7 +51,7 @@ def connect_notifications(
         if store is None or router is None or "FLUSH_REPORTS" in server.unsupported:
             return 0
         # No read of a raft store can miss a flush that any node has applied.
-        return 0 if store.log is not None or store.level == RAFT else len(router.primary_nodes(store))
+        return 0 if level_of(store) == RAFT else len(router.primary_nodes(store))
 
     trackers.reporters_of = reporters_of
     trackers.watchers.subscribe(update_tracked)

@@ -16,7 +16,7 @@ from itertools import count
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.errors import DeadlineError, LinkLostError
-from hypercache.levels import RAFT
+from hypercache.levels import RAFT, level_of
 from hypercache.limits import KIB, MIB
 from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.net.streams.fragments import transfer_seconds
@@ -141,7 +141,7 @@ class WaitForwarder:
     def link_for(self, client: BlockedClient) -> PeerLink | None:
         """Return the link to the node at which a client can wait; None if it must wait here."""
         session, view = client.session, self._ring.view
-        if session.store.log is not None or session.store.level == RAFT:
+        if level_of(session.store) == RAFT:
             # It has no primary. On a cache node, only its log identifies a raft store.
             return None
         if session.import_source or (client.reads_replica and not self._router.relays):

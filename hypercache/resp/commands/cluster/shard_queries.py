@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 import msgspec
 
 from hypercache.errors import CommandError
-from hypercache.levels import ASYNC, QUORUM
+from hypercache.levels import ASYNC, QUORUM, level_of
 from hypercache.limits import DUMP_PAGE_BYTES
 from hypercache.resp._limits import FLUSH_AHEAD_MAX_SECONDS
 from hypercache.resp.arguments import parse_int
@@ -150,7 +150,7 @@ def _freeze(session: Session, token: bytes, slots_of: Callable[[StoreLike], Sequ
     if session.server.scheduler.suspended:
         raise CommandError("TRYAGAIN a script is running")
     held, store = snapshots_of(session).lease(token).stores, session.store
-    together = [each for each in session.keyspace.all_stores() if each.log is None and each.level == ASYNC]
+    together = [each for each in session.keyspace.all_stores() if level_of(each) == ASYNC]
     if store not in together or store.name not in held or not held[store.name].covers(slots_of(store)):
         held.pop(store.name, None)
         stores = [each for each in together if each.name not in held] if store in together else [store]

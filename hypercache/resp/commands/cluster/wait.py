@@ -6,7 +6,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import CommandError
-from hypercache.levels import RAFT
+from hypercache.levels import RAFT, level_of
 from hypercache.limits import WAIT_RESPONSE_SECONDS
 from hypercache.resp._limits import WAIT_REPEATED_RESPONSE_SECONDS
 from hypercache.resp.arguments import parse_int
@@ -98,7 +98,7 @@ def waitaof(session: Session, args: list[bytes]) -> bytes | None:
     timeout_ms = _parse_timeout(args[3])
     server, store = session.server, session.store
     copies = server.cluster.copies
-    if copies is not None and (store.log is not None or store.level == RAFT):
+    if copies is not None and level_of(store) == RAFT:
         # A majority has synced each write before its reply.
         return Copies(1, copies.written.guaranteed_replicas(store) or 0).encode()
     if local and not has_log(server) and not (server.router is not None and server.router.relays):

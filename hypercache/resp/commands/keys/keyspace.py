@@ -11,7 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import CommandError
-from hypercache.levels import ASYNC, QUORUM
+from hypercache.levels import ASYNC, QUORUM, level_of
 from hypercache.resp._limits import SHARE_KEYS_COUNT
 from hypercache.resp.arguments import NOVALUES_ERROR, SYNTAX_ERROR, parse_cursor, parse_int
 from hypercache.resp.array_reply import ArrayBuilder
@@ -298,7 +298,7 @@ def swapdb(session: Session, args: list[bytes]) -> bytes:
         raise CommandError("ERR DB index is out of range")
     require_writable(one)
     require_writable(other)
-    if any(store.level != ASYNC or store.log is not None or store.source is not None for store in (one, other)):
+    if any(level_of(store) != ASYNC or store.source is not None for store in (one, other)):
         raise CommandError(_NOT_ALONE)
     if (
         router is not None

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 from xxhash import xxh3_64_hexdigest
 
 from hypercache.errors import CommandError
-from hypercache.levels import ASYNC
+from hypercache.levels import ASYNC, level_of
 from hypercache.limits import WORK_AT_ONCE_BYTES
 from hypercache.resp.arguments import (
     COMPARISONS,
@@ -193,7 +193,7 @@ def set_(session: Session, args: list[bytes]) -> bytes:
         return bulk_or_nil(session.resp, old)
     stored = Tagged(value, pack_tags(options.tags)) if options.tags else value
     # Other levels store the expired record: the entries of a Raft log must keep their results.
-    if 0 < deadline <= store.expiry_ms and store.level == ASYNC and store.log is None and not store.importing:
+    if 0 < deadline <= store.expiry_ms and level_of(store) == ASYNC and not store.importing:
         _set_expired(session, key)
     else:
         store.put(key, stored, store.deadline(key) or 0 if options.expiry == b"KEEPTTL" else deadline)
