@@ -190,16 +190,19 @@ def _are_relocatable(*stores: Store) -> bool:
     return all(each.level == ASYNC and each.log is each.conflict_resolver is each.backing is None for each in stores)
 
 
+def _has_listener(store: Store) -> bool:
+    return store.relocations is not None and store.relocations.relocates
+
+
 def _relocates(store: Store, other: Store) -> bool:
-    listener = store.relocations
-    return listener is not None and listener.relocates and _are_relocatable(store, other)
+    return _has_listener(store) and _are_relocatable(store, other)
 
 
 def _reports_moves(store: Store, target: Store) -> bool:
     """Return whether the listener gets moves. Within a `quorum` store only the log repeats them."""
     if store is not target or store.level != QUORUM:
         return _relocates(store, target)
-    return store.relocations is not None and store.relocations.relocates and store.conflict_resolver is None
+    return _has_listener(store) and store.conflict_resolver is None
 
 
 def _announce(move: Move) -> None:
