@@ -14,7 +14,7 @@ from hypercache.wire import Operation
 from hypercache.wire.messages import QuorumRecords, QuorumWrite, ReplicateData
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
     from hypercache.store import Keyspace
     from hypercache.wire import Message
@@ -26,17 +26,17 @@ _SETS_TYPED: Final = (Operation.SET_TYPED, Operation.SET_TYPED | Operation.PART)
 
 
 class LargeValues:
-    """The large values of one message. They may be applied once `steps` is exhausted."""
+    """The large values of one message. They may be applied once `steps` is exhausted. ``free`` is as for `DecodedAhead`."""
 
-    def __init__(self, keyspace: Keyspace) -> None:
-        self._keyspace = keyspace
+    def __init__(self, free: Callable[[Any], None]) -> None:
+        self._free = free
         self._steps: list[Iterator[None]] = []
 
     def add(self, data: bytes) -> Any:
         """Return what stands for a serialized value that is not a plain string: its `DecodedAhead`, or itself."""
         if not (COMPILED and is_slow_to_decode(data)):
             return data
-        value = DecodedAhead(data, self._keyspace.free_later)
+        value = DecodedAhead(data, self._free)
         self._steps.append(value.steps(_compiled))
         return value
 
@@ -47,7 +47,7 @@ class LargeValues:
 
 def prepare(keyspace: Keyspace, message: Message) -> tuple[Message, Iterator[None] | None]:
     """Return a message to handle instead of a member's, and the steps that must run first, if any."""
-    values = LargeValues(keyspace)
+    values = LargeValues(keyspace.free_later)
     if isinstance(message, ReplicateData) and message.operation in _SETS_TYPED:
         message = replace(message, value=values.add(message.value))
     elif isinstance(message, QuorumWrite | QuorumRecords):

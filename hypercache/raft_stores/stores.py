@@ -15,8 +15,8 @@ import msgspec
 from msgspec.msgpack import Ext
 from twisted.logger import Logger
 
+from hypercache.changes._large_values import LargeValues
 from hypercache.cluster_state.state import Level, StoreDefinition
-from hypercache.core import COMPILED
 from hypercache.errors import ConfigurationError, MalformedMessageError
 from hypercache.listeners import Listeners
 from hypercache.raft_stores._limits import RAFT_SNAPSHOT_PIECE_BYTES
@@ -30,13 +30,9 @@ from hypercache.resp.execution.refusing_log import RefusingLog as RefusingLog
 from hypercache.resp.replies import error, null_array
 from hypercache.store import EvictionPolicy, Store, built_in_policies, policy_named
 from hypercache.values import encoded
-from hypercache.values._decoded_ahead import DecodedAhead, is_slow_to_decode
 from hypercache.values._pieces import array_header, encoded_pieces, is_plain_string
 from hypercache.values._versions import LargeValue, large_value
 from hypercache.values.tags import with_tags
-
-if COMPILED:
-    from hypercache.core import _compiled
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -306,11 +302,11 @@ def _written(value: bytes) -> bytes | Ext:
 def _value_in(written: Ext) -> Any:
     if written.code != _TYPED:
         raise MalformedMessageError(f"the stores of a snapshot have an extension of kind {written.code}")
-    data = bytes(written.data)
-    if COMPILED and is_slow_to_decode(data):
+    data, large = bytes(written.data), LargeValues(free=lambda _: None)
+    ahead = large.add(data)
+    if (steps := large.steps()) is not None:
         # A snapshot is loaded on a thread, which passes the interpreter lock to the event loop between the steps.
-        ahead = DecodedAhead(data, free=lambda _: None)
-        for _ in ahead.steps(_compiled):
+        for _ in steps:
             pass
         if (value := ahead.take()) is not None:
             return with_tags(value, ahead.tag_list)

@@ -88,7 +88,7 @@ class Receiver:
     def receive(self, part: Part) -> Deferred[Receipt]:
         """Apply a part. The Deferred fails with RemoteError."""
         turn: Deferred[Any] = Deferred()
-        values = LargeValues(self._cluster.keyspace)
+        values = LargeValues(self._cluster.keyspace.free_later)
         changes = [(section, list(_changes_of(section, values))) for section in part.unit.sections]
         turn.addCallback(lambda _: self._apply(part, changes))
         self._waiting.append((part, self._cluster.clock.seconds(), values.steps() or iter(()), turn))

@@ -29,7 +29,7 @@ def node(request, monkeypatch):
 
 
 def receive(node, key=b"k", *, is_string=False):
-    values = LargeValues(node.keyspace)
+    values = LargeValues(node.keyspace.free_later)
     value = DATA if is_string else values.add(DATA)
     list(values.steps() or ())
     assert node.store.apply_put(key, value, node.now_ms + 10**6, node.store.next_stamp())
