@@ -39,7 +39,6 @@ class Registration:
         self.replays = False  # whether commands follow the snapshot
         self.has_mode = False  # whether this import has turned on import mode
         self.must_unregister = False  # whether the cluster may have a checkpoint of this import
-        self._holds_watchdog = False  # whether `earlier_checkpoints` has named the connection
         self.has_written = False  # whether the target has keys that this import or its next run may replace
 
     @property
@@ -60,8 +59,8 @@ class Registration:
         self._loader.keeps_expired = self.replays
         if self.saved or self.group:
             call(self._connection, "CLIENT", "SETNAME", self._name)
-        elif self._holds_watchdog:
-            # An import without a checkpoint is another client for those that watch.
+        elif self._connections.is_tracked:
+            # `earlier_checkpoints` may have named it, but an import without a checkpoint is another client for those that watch.
             self._connection.attempt("CLIENT", "SETNAME", "")
         if self.saved:
             self._loader.selected = None
@@ -115,10 +114,11 @@ class Registration:
 
     def earlier_checkpoints(self) -> dict[str, Checkpoint]:
         """Return `checkpoints` once the leader's watchdog is not removing them. It cannot begin to until `register` has ended."""
-        if self._connections.is_tracked and self._has_store():
-            self._connection.attempt("CLIENT", "SETNAME", self._name)
-            self._holds_watchdog = True
-            self.require_ended([WATCHDOG_NAME])
+        if not self._connections.is_tracked or not self._has_store():
+            return {}
+        self._connection.attempt("CLIENT", "SETNAME", self._name)
+        self.require_ended([WATCHDOG_NAME])
+        # The watchdog may have dropped the store meanwhile.
         return self.checkpoints()
 
     def checkpoints(self) -> dict[str, Checkpoint]:

@@ -80,8 +80,8 @@ class ClusterSnapshot:
         began, retries = time.monotonic(), 0
         while isinstance(reply := self._source.attempt(_COMMAND, *arguments), ReplyError):
             is_saving = str(reply).startswith("SAVING")
-            patience = BACKUP_IDLE_SECONDS if is_saving else BACKUP_RETRY_SECONDS if str(reply).startswith(TEMPORARY) else 0
-            if time.monotonic() - began >= patience:
+            timeout = BACKUP_IDLE_SECONDS if is_saving else BACKUP_RETRY_SECONDS if str(reply).startswith(TEMPORARY) else 0
+            if time.monotonic() - began >= timeout:
                 break
             self._report.progress("waiting for a save to end" if is_saving else "waiting for a node", 0, 0)
             time.sleep(_BACKOFF.delay(retries))
