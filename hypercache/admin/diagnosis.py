@@ -17,6 +17,7 @@ from hypercache.admin._tokens import unmapped_warnings
 from hypercache.admin.health import NOTICE, WARNING, blocked_reasons, member_name, reasons_of_members, serving_of
 from hypercache.admin.remotes import grouped, is_copied, remotes_of, store_names
 from hypercache.cluster_state.sharding import is_numbered
+from hypercache.config._timeouts import DERIVED_SETTINGS
 from hypercache.limits import CLIENTS_MAX_COUNT, DATABASES_COUNT, MIB
 
 if TYPE_CHECKING:
@@ -40,9 +41,6 @@ SHARED_SETTINGS: Final = (
     *("security.auth", "compression.codec", "loading.loader"),
 )
 """The settings that cache nodes report, because they should be the same on all of them. None is a secret."""
-
-_DERIVED_SETTINGS: Final = ("cluster.heartbeat", "replication.lease", "raft.heartbeat", "raft.election")
-"""Their defaults follow from ``cluster.failover_after``."""
 
 _DAY_SECONDS: Final = 86_400
 _PARTITION_RISK: Final = "that suits a cache, but a lock (SET NX) can get two owners, and a job can run twice"
@@ -151,7 +149,7 @@ def _remotes(cluster: dict[str, Any]) -> Iterator[Reason]:
 def _differing_settings(nodes: list[dict[str, Any]]) -> Iterator[Reason]:
     timeouts = {node["report"]["settings"].get("cluster.failover_after") for node in nodes} - {None}
     for setting in SHARED_SETTINGS:
-        if len(timeouts) > 1 and setting in _DERIVED_SETTINGS:
+        if len(timeouts) > 1 and setting in DERIVED_SETTINGS:
             continue
         by_value: dict[str, list[str]] = {}
         for node in nodes:

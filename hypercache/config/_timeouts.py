@@ -14,6 +14,9 @@ _HEARTBEATS: Final = FAILOVER_AFTER_SECONDS / HEARTBEAT_INTERVAL_SECONDS
 _LONGEST_SECONDS: Final = 60
 """A longer ``cluster.failover_after`` is probably meant as milliseconds, unless the heartbeat requires it."""
 
+DERIVED_SETTINGS: Final = ("cluster.heartbeat", "replication.lease", "raft.heartbeat", "raft.election")
+"""The settings whose defaults `derive_timeouts` computes from ``cluster.failover_after``."""
+
 
 def derive_timeouts(sections: dict[str, dict[str, Any]]) -> None:
     """Add the derived values to the given ones, which are by section and key. Raises ConfigurationError for a conflict."""
