@@ -188,13 +188,22 @@ def _fail_node(setup: Setup, nodes: Cluster, victim: Server, number: int) -> dic
     wait_for(lambda: all(nodes.page(each, "/health/ready") for each in nodes.nodes), "a node")
     nodes.settle(setup.nodes)
     time.sleep(_SETTLE_SECONDS)
-    pairs = [(node, store) for node in nodes.nodes if node is not victim for store in STORES]
-    found = longest_pauses([partial(connect, setup, *pair) for pair in pairs], partial(os.kill, victim.pid, number))
+    others = [node for node in nodes.nodes if node is not victim]
+    found = longest_pauses_by_store(setup, others, partial(os.kill, victim.pid, number))
     if number == signal.SIGSTOP:
         os.kill(victim.pid, signal.SIGCONT)
     else:
         wait_for(lambda: psutil.Process(victim.pid).status() == psutil.STATUS_ZOMBIE, "the end of a node")
         nodes.restart(victim)
+    return found
+
+
+def longest_pauses_by_store(
+    setup: Setup, nodes: Sequence[Server], fail: Callable[[], None], every_seconds: float = _WRITE_EVERY_SECONDS
+) -> dict[str, float]:
+    """Write to each store at each node, and return the longest of each store's `longest_pauses`."""
+    pairs = [(node, store) for node in nodes for store in STORES]
+    found = longest_pauses([partial(connect, setup, *pair) for pair in pairs], fail, every_seconds)
     return {name: max(pause for (_, store), pause in zip(pairs, found, strict=True) if store == name) for name in STORES}
 
 

@@ -17,14 +17,14 @@ import sys
 import time
 from contextlib import ExitStack, contextmanager
 from functools import partial
-from itertools import cycle, product
+from itertools import cycle
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import click
 
 from benchmarks.clusters import cluster
-from benchmarks.failover import STORES, connect, create_stores, longest_pauses
+from benchmarks.failover import connect, create_stores, longest_pauses_by_store
 from benchmarks.report import Row
 from benchmarks.setups import Setup
 
@@ -68,12 +68,9 @@ def _measure(name: str, seconds: float) -> Row:
             stack.enter_context(_own_network())
         nodes = stack.enter_context(cluster(_SETUP.nodes))
         create_stores(_SETUP.client(nodes.nodes[0]))
-        pairs = list(product(nodes.nodes, STORES))
-        connects = [partial(connect, _SETUP, *pair) for pair in pairs]
-        pauses = longest_pauses(connects, partial(_CONDITIONS[name], nodes, seconds), _WRITE_EVERY_SECONDS)
+        longest = longest_pauses_by_store(_SETUP, nodes.nodes, partial(_CONDITIONS[name], nodes, seconds), _WRITE_EVERY_SECONDS)
         # Only the node that has proposed a change logs it.
         count = sum(each.log.read_text().count(" is down (") for each in nodes.nodes)
-    longest = {store: max(pause for pair, pause in zip(pairs, pauses, strict=True) if pair[1] == store) for store in STORES}
     note = "longest pause in s: " + ", ".join(f"{store} {pause:.2f}" for store, pause in longest.items())
     return Row(f"{name}, failovers in {seconds:g} s", count, 0, count, 0, at_most=True, note=note)
 
