@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from hypercache.external_replicas.cluster import ClusterSource
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.net.reactor.interfaces import IReactor
-    from hypercache.net.resp_server.protocol import ClientFactory
+    from hypercache.net.resp_server.factory import ClientFactory
     from hypercache.resp.external_replicas import ExternalReplicaReport, Handshake
     from hypercache.resp.session import Session
 

@@ -107,7 +107,7 @@ ATTRIBUTES: Final = {
     "net.reactor.file_watch": {"FileWatch": {"look": "poll"}},
     "net.reactor.idle": {"IdleDetector": {"look": "poll"}},
     "net.resp_server.output_buffer": {"OutputBuffer": {"crowded": "is_backlogged"}},
-    "net.resp_server.protocol": {"ClientFactory": {"answered_bytes": "python_sent_bytes", "fed_bytes": "python_received_bytes"}},
+    "net.resp_server.factory": {"ClientFactory": {"answered_bytes": "python_sent_bytes", "fed_bytes": "python_received_bytes"}},
     "net.streams.multiplexer": {"Streams": {"was_reset": "reset_received"}},
     "net.streams.stream": {"Stream": {"steer_producer": "update_producer", "tell_end": "notify_end"}},
     "persistence.identity": {

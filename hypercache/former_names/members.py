@@ -170,6 +170,7 @@ RENAMED: Final = {
     "net.reactor.idle": {"Rest": "IdleDetector", "rest_of": "idle_detector_of"},
     "net.reactor.periodic": {"Duty": "PeriodicTask"},
     "net.resp_server.output_buffer": {"Replies": "OutputBuffer"},
+    "net.resp_server.protocol": {name: f"net.resp_server.factory:{name}" for name in ("ClientFactory", "ClientLimits")},
     "net.resp_server.redis_cluster_port": {"ClusterDoor": "RedisClusterFactory"},
     "net.streams.fragments": {"Arrivals": "Reassembler", "Departures": "Fragmenter", "HeldParts": "ReassemblyBudget"},
     "net.tls.context": {"server_context": "former_helpers:server_context"},

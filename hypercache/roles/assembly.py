@@ -14,7 +14,7 @@ from hypercache.cluster.nodes.history import founding_wait
 from hypercache.cluster_state.machine import ControlMachine
 from hypercache.external_replicas.gateway import Gateway
 from hypercache.interfaces import ILoader
-from hypercache.net.resp_server.protocol import ClientFactory
+from hypercache.net.resp_server.factory import ClientFactory
 from hypercache.net.resp_server.redis_cluster_port import RedisClusterFactory
 from hypercache.resp import ServerContext
 from hypercache.resp.context import Services

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from hypercache.cluster.control.control_plane import ControlPlane
-    from hypercache.net.resp_server.protocol import ClientFactory
+    from hypercache.net.resp_server.factory import ClientFactory
     from hypercache.replication.outbound.feeds import OutboundFeeds
     from hypercache.roles.environment import Environment, StorePersistence
     from hypercache.roles.wiring.sharding import ShardingWiring

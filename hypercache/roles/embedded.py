@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from hypercache.net.reactor.interfaces import IReactor
-    from hypercache.net.resp_server.protocol import ClientFactory
+    from hypercache.net.resp_server.factory import ClientFactory
 
 
 _PORTS: Final = {"resp.listen": "127.0.0.1:0", "cluster.listen": "127.0.0.1:0", "admin.listen": "off"}

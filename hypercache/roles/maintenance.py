@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
     from hypercache.cluster.control.control_plane import ControlPlane
     from hypercache.net.peers.factory import PeerFactory
-    from hypercache.net.resp_server.protocol import ClientFactory
+    from hypercache.net.resp_server.factory import ClientFactory
     from hypercache.roles.environment import Environment
     from hypercache.roles.wiring.sharding import ShardingWiring
 

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from hypercache.config import Settings
     from hypercache.net.reactor.interfaces import IReactor
-    from hypercache.net.resp_server.protocol import ClientFactory
+    from hypercache.net.resp_server.factory import ClientFactory
 
 
 class ProxyService(Role):

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
     from twisted.application.service import Service
 
-    from hypercache.net.resp_server.protocol import ClientFactory
+    from hypercache.net.resp_server.factory import ClientFactory
     from hypercache.roles.environment import Environment
     from hypercache.roles.wiring.cluster_port import ClusterPort
 

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
     from hypercache.admin.http import AdminResource
     from hypercache.config import Settings
-    from hypercache.net.resp_server.protocol import ClientFactory
+    from hypercache.net.resp_server.factory import ClientFactory
     from hypercache.roles.base import RoleContext
     from hypercache.roles.wiring.cluster_port import ClusterPort
     from hypercache.roles.wiring.compiled_paths import CompiledPaths

@@ -8,7 +8,7 @@ from typing import Any
 
 from twisted.internet import reactor
 
-from hypercache.net.resp_server.protocol import ClientFactory, ClientLimits
+from hypercache.net.resp_server.factory import ClientFactory, ClientLimits
 from hypercache.resp import ServerContext, built_in_commands
 from hypercache.resp.parameters import Parameters
 from hypercache.store import Keyspace

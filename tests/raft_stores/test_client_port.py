@@ -12,7 +12,8 @@ from twisted.python.failure import Failure
 
 from hypercache.changes.dispatcher import Changes
 from hypercache.cluster_state.commands import CreateStore, proposal
-from hypercache.net.resp_server.protocol import ClientFactory, ClientProtocol
+from hypercache.net.resp_server.factory import ClientFactory
+from hypercache.net.resp_server.protocol import ClientProtocol
 from hypercache.raft_stores.batches import batch_entry, encode_unit
 from hypercache.raft_stores.gateway import Gateway
 from hypercache.replication.tracking import TrackingSink

@@ -76,7 +76,7 @@ async def test_a_node_loads_before_it_joins_and_drains_before_it_leaves(tmp_path
         "raft_stores.maintenance:RaftMaintenance.start",
         "cluster.control.control_plane:ControlPlane.step_back",
         "roles.wiring.ports:Ports.close resp",
-        "net.resp_server.protocol:ClientFactory.drain",
+        "net.resp_server.factory:ClientFactory.drain",
         "replication.stream.replicator:RingReplicator.flush",
         "cluster.control.control_plane:ControlPlane.resign",
         "replication.quorum.manager:QuorumStores.stop",

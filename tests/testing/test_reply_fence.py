@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from hypercache.cluster._limits import REPLY_ACKS_SECONDS
-from hypercache.net.resp_server.protocol import ClientFactory, ClientLimits
+from hypercache.net.resp_server.factory import ClientFactory, ClientLimits
 from hypercache.resp import CommandTable, Session, built_in_commands
 from hypercache.resp.replies import OK
 from hypercache.resp.table import command

@@ -20,7 +20,7 @@ from hypercache.store.keyspace import store_name
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from hypercache.net.resp_server.protocol import ClientFactory
+    from hypercache.net.resp_server.factory import ClientFactory
     from hypercache.resp.acl.account import Account
 
 _POLL_SECONDS: Final = 0.002

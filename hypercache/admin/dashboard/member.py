@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from hypercache.admin.dashboard.commands import UserCommands
     from hypercache.net.metrics import MessageMetrics
     from hypercache.net.peers.protocol import PeerLink
-    from hypercache.net.resp_server.protocol import ClientFactory
+    from hypercache.net.resp_server.factory import ClientFactory
 
 _COMMAND_MAX_BYTES: Final = 200
 

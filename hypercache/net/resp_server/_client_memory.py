@@ -19,7 +19,8 @@ from hypercache.net.log_limiter import LogLimiter
 from hypercache.net.resp_server._large_requests import LargeRequests
 
 if TYPE_CHECKING:
-    from hypercache.net.resp_server.protocol import ClientFactory, ClientProtocol
+    from hypercache.net.resp_server.factory import ClientFactory
+    from hypercache.net.resp_server.protocol import ClientProtocol
     from hypercache.resp import Session
 
 _log = Logger()

@@ -12,7 +12,8 @@ from hypercache.resp.execution._reserved import is_administrator, may_use_reserv
 from hypercache.resp.sentinel import host_of
 
 if TYPE_CHECKING:
-    from hypercache.net.resp_server.protocol import ClientFactory, ClientProtocol
+    from hypercache.net.resp_server.factory import ClientFactory
+    from hypercache.net.resp_server.protocol import ClientProtocol
     from hypercache.resp.table import Command
 
 _log = Logger()

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
     from twisted.internet.interfaces import IReactorTime
 
-    from hypercache.net.resp_server.protocol import ClientLimits
+    from hypercache.net.resp_server.factory import ClientLimits
 
 
 class Hold(msgspec.Struct):

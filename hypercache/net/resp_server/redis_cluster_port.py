@@ -9,7 +9,8 @@ from twisted.internet.protocol import Factory
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IAddress
 
-    from hypercache.net.resp_server.protocol import ClientFactory, ClientProtocol
+    from hypercache.net.resp_server.factory import ClientFactory
+    from hypercache.net.resp_server.protocol import ClientProtocol
 
 
 class RedisClusterFactory(Factory):

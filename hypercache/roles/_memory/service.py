@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
     from hypercache.config import MemorySettings
-    from hypercache.net.resp_server.protocol import ClientFactory
+    from hypercache.net.resp_server.factory import ClientFactory
     from hypercache.roles._memory.consumers import Consumer
     from hypercache.roles.base import RoleContext
     from hypercache.roles.process.memory_reclaimer import MemoryReclaimer

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from hypercache.config import Settings
-    from hypercache.net.resp_server.protocol import ClientLimits
+    from hypercache.net.resp_server.factory import ClientLimits
     from hypercache.resp import ServerContext
     from hypercache.resp.lua.runner import Scripting
     from hypercache.resp.stats.slowlog_monitor import CommandMonitor

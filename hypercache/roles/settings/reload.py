@@ -15,7 +15,7 @@ from hypercache.errors import CommandError, ConfigurationError
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from hypercache.net.resp_server.protocol import ClientFactory
+    from hypercache.net.resp_server.factory import ClientFactory
 
 _log = Logger()
 

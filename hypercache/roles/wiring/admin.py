@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 
     from hypercache.admin.dashboard.events import EventLog
     from hypercache.net.metrics import MessageMetrics
-    from hypercache.net.resp_server.protocol import ClientFactory
+    from hypercache.net.resp_server.factory import ClientFactory
     from hypercache.roles.base import RoleContext
     from hypercache.roles.wiring.cluster_port import ClusterPort
     from hypercache.roles.wiring.remote import RemotePort

@@ -22,8 +22,8 @@ from hypercache.limits import DRAIN_SECONDS, STORE_NAME_MAX_BYTES
 from hypercache.net.auth.certificates import user_in
 from hypercache.net.peers.function_handler import FunctionHandler
 from hypercache.net.reactor._loop_monitor import loop_monitor_of
+from hypercache.net.resp_server.factory import ClientFactory, ClientLimits
 from hypercache.net.resp_server.migrate_pool import TargetConnections
-from hypercache.net.resp_server.protocol import ClientFactory, ClientLimits
 from hypercache.plugin_loader.commands import checked_command
 from hypercache.releases import FEATURE_LEVEL
 from hypercache.resp import ServerContext, built_in_commands

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from hypercache.admin.dashboard.commands import UserCommands
     from hypercache.cluster_state.state import ControlState
     from hypercache.config import Settings
-    from hypercache.net.resp_server.protocol import ClientFactory
+    from hypercache.net.resp_server.factory import ClientFactory
     from hypercache.replication.ring_view import RingView
 
 

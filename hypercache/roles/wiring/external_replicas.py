@@ -12,7 +12,7 @@ from hypercache.replication.outbound.feeds import OutboundFeeds
 from hypercache.replication.outbound.placement import Placement
 
 if TYPE_CHECKING:
-    from hypercache.net.resp_server.protocol import ClientFactory
+    from hypercache.net.resp_server.factory import ClientFactory
     from hypercache.roles.environment import NodeEnvironment
     from hypercache.roles.wiring.cluster_port import ClusterPort
     from hypercache.roles.wiring.sharding import ShardingWiring

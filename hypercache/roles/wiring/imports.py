@@ -11,7 +11,7 @@ from hypercache.transfer.progress_format import ImportProgress
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from hypercache.net.resp_server.protocol import ClientFactory
+    from hypercache.net.resp_server.factory import ClientFactory
 
 
 def import_reports(clients: ClientFactory, now_ms: int) -> list[dict[str, Any]]:

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from hypercache.cluster.control.control_plane import ControlPlane
-    from hypercache.net.resp_server.protocol import ClientFactory
+    from hypercache.net.resp_server.factory import ClientFactory
     from hypercache.persistence.identity import Identity
     from hypercache.replication.service import Replication
     from hypercache.resp import ServerContext

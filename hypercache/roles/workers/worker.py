@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from twisted.application.service import Service
 
     from hypercache.net.reactor.interfaces import IReactor
-    from hypercache.net.resp_server.protocol import ClientFactory
+    from hypercache.net.resp_server.factory import ClientFactory
 
 _log = Logger()
 

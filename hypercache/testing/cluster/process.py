@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
     from twisted.internet.defer import Deferred
 
-    from hypercache.net.resp_server.protocol import ClientFactory
+    from hypercache.net.resp_server.factory import ClientFactory
     from hypercache.roles.ordered_services import OrderedServices
     from hypercache.roles.wiring.cluster_port import ClusterPort
     from hypercache.store import Store

@@ -14,7 +14,7 @@ from tests.net.client_port import bulk, client_factory, request
 from tests.net.resp_server.test_protocol import Wire, connected, store_of
 
 if TYPE_CHECKING:
-    from hypercache.net.resp_server.protocol import ClientFactory
+    from hypercache.net.resp_server.factory import ClientFactory
 
 VALUE = bytes(100 * KIB)
 GET = request(b"GET", b"k")

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from hypercache.net.reactor.epoll import EpollReactor
-    from hypercache.net.resp_server.protocol import ClientFactory
+    from hypercache.net.resp_server.factory import ClientFactory
 
 ENDPOINT = "tcp:0:interface=127.0.0.1"
 NOTICED_SECONDS = 20.0

@@ -15,8 +15,8 @@ from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
 
 from hypercache.limits import OUTPUT_PIECE_BYTES
+from hypercache.net.resp_server.factory import ClientFactory
 from hypercache.net.resp_server.output_buffer import _unsent_bytes
-from hypercache.net.resp_server.protocol import ClientFactory
 from hypercache.resp.external_replicas import Handshake
 from hypercache.roles.wiring.stats import ProcessStats, client_info
 from tests.net.client_port import FULL, bulk, client_factory, request
