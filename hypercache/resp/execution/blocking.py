@@ -21,6 +21,7 @@ from itertools import count, islice
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.listeners import Listeners
+from hypercache.resp.execution._deferred_commands import DeferredCommands
 from hypercache.resp.execution._elsewhere import WaitsElsewhere, add_count
 from hypercache.resp.execution._limits import (
     BLOCKED_PAUSE_SECONDS,
@@ -109,8 +110,7 @@ class WaitQueues:
         self._is_muted = False
         self._subscriptions = RemoteSubscriptions(server, clock, self.changed, self._waited_seconds)
         self._timed_lanes = TimedLanes(server, clock, self._is_local, self._wake)
-        # Commands deferred until a key's waiters have been served, in FIFO order, each with its timer and the link it came from.
-        self._deferred: dict[Place, OrderedDict[Callable[[], None], tuple[Any, object]]] = {}
+        self._deferred = DeferredCommands(clock, self._is_claimed)
         self._has_workers = False  # whether any client has sent a blocking command
         self._stopped = False
         self._serving = False
@@ -342,7 +342,7 @@ class WaitQueues:
         queue.offer(queue.lane_of(watcher))
         if queue.has_due_lanes or queue.has_changed:
             self._schedule(store_key)
-        self._resume_soon(store_key)
+        self._deferred.resume_soon(store_key)
 
     def renew(self, requester: Any, store: StoreLike, key: bytes) -> bool:
         """Extend another node's subscription to a stream. Return False if it has none, because it has been notified."""
@@ -403,8 +403,8 @@ class WaitQueues:
             if queue is None or waiter not in queue:
                 continue
             queue.remove(waiter)
-            if self._deferred:
-                self._resume_soon(store_key)
+            if self._deferred.by_key:
+                self._deferred.resume_soon(store_key)
             if waiter.kind not in queue.clients:
                 self._subscriptions.forget(*store_key, waiter.kind)
             if store_key in self._replicated:
@@ -448,8 +448,7 @@ class WaitQueues:
 
         ``requester`` is the link of a forwarded blocking command.
         """
-        timer = self._clock.callLater(BLOCKED_PRIORITY_SECONDS, self._resume, claimed, resume)
-        self._deferred.setdefault(claimed, OrderedDict())[resume] = timer, requester
+        self._deferred.add(claimed, resume, requester)
 
     def run_after_waiters(self, session: Session, entry: Command, request: list[bytes], done: Callable[[bytes], None]) -> None:
         """Run a command that `competes` once the waiters have been served, or after `BLOCKED_PRIORITY_SECONDS`."""
@@ -483,28 +482,6 @@ class WaitQueues:
         if not (notified or queue.attempts or store_key in self._ready) or any(link is requester for link in notified):
             return False
         return not self._is_local(store_key) or kind_of(*store_key) != NOTHING or ANY_CHANGE in queue.kinds
-
-    def _resume_soon(self, store_key: Place) -> None:
-        if store_key in self._deferred:
-            self._clock.callLater(0, self._resume_all, store_key)
-
-    def _resume_all(self, store_key: Place) -> None:
-        while store_key in self._deferred and not self._is_claimed(store_key):
-            self._resume(store_key, next(iter(self._deferred[store_key])))
-
-    def _resume_from(self, store_key: Place, requester: object) -> None:
-        """Run the deferred blocking commands of a node whose turn has come: it may be waiting for their replies."""
-        for resume in [each for each, (_, link) in self._deferred.get(store_key, {}).items() if link is requester]:
-            if resume in self._deferred.get(store_key, ()):
-                self._resume(store_key, resume)
-
-    def _resume(self, store_key: Place, resume: Callable[[], None]) -> None:
-        timer, _ = self._deferred[store_key].pop(resume)
-        if not self._deferred[store_key]:
-            del self._deferred[store_key]
-        if timer.active():
-            timer.cancel()
-        resume()
 
     # Key changes
 
@@ -610,7 +587,7 @@ class WaitQueues:
                         pass
                 finally:
                     del self._ready[store_key]
-                self._resume_soon(store_key)
+                self._deferred.resume_soon(store_key)
         finally:
             self._serving = False
             self.turn_ended()
@@ -776,7 +753,7 @@ class WaitQueues:
                 watcher.origin_link, store_key[0].name, store_key[1], watcher.kind, watcher.kind
             )
             if watcher.kind == ANY_CHANGE:
-                self._resume_from(store_key, watcher.origin_link)
+                self._deferred.resume_from(store_key, watcher.origin_link)
         return True
 
     def _tried(self, client: BlockedClient, reply: bytes) -> None:
