@@ -281,15 +281,18 @@ def test_a_proxy_pod_serves_with_workers_and_returns_as_the_same_members(tmp_pat
         ]
     make_certificate(tmp_path / "secrets", HOSTS)
 
+    def member_ids():
+        return {each["id"] for each in json.loads(get(f"{HOSTS[0]}:8379", "/status"))["members"]}
+
     def check_proxy():
         wait_until(lambda: passes(HOSTS[1], "/health/ready"), what="the proxy's readiness")
         client = redis.Redis(HOSTS[1], password="sesame", ssl=True, ssl_ca_certs=str(tmp_path / "secrets" / "ca.crt"))
         assert client.set("k", "v")
         assert client.info("proxy")["workers"] == 2
-        return {each["id"] for each in json.loads(get(f"{HOSTS[0]}:8379", "/status"))["members"]}
+        wait_until(lambda: len(member_ids()) == 4, what="the node, the proxy and its workers")
+        return member_ids()
 
     with containers(tmp_path, [pod_commands(node, "cache-nodes")[0], pod_commands(proxy, "cache-proxies")[1]]) as lose_volume:
         members = check_proxy()
-        assert len(members) == 4
         lose_volume(HOSTS[1])
         assert check_proxy() == members
