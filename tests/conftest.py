@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import os
 import random
 import re
@@ -178,15 +179,38 @@ def free_port() -> int:
     The port 10,000 higher, which Redis Cluster uses for its bus, is never returned either.
     Each worker has its own ports and does not repeat recent ones, because they may not be bound yet.
     """
-    worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0")[2:]) % WORKERS_COUNT
     while True:
-        port = random.SystemRandom().randrange(10_000 + worker, 20_000, WORKERS_COUNT)
+        port = random.SystemRandom().randrange(10_000 + _own_worker(), 20_000, WORKERS_COUNT)
         if port in _given_ports:
             continue
         _given_ports.append(port)
-        with contextlib.suppress(OSError), socket.socket() as probe:
-            probe.bind(("127.0.0.1", port))
+        if _is_free(port):
             return port
+
+
+_BLOCK_PORTS_COUNT = 8
+_BLOCKS = range(30_000, 32_560, _BLOCK_PORTS_COUNT * WORKERS_COUNT)
+# The order is random, because other test runs on this machine use the same blocks.
+_blocks = itertools.cycle(random.SystemRandom().sample(_BLOCKS, len(_BLOCKS)))
+
+
+def free_port_block() -> int:
+    """Like `free_port`, for a proxy whose workers listen on the following ports. No other test gets the next 7."""
+    while True:
+        first = next(_blocks) + _own_worker() * _BLOCK_PORTS_COUNT
+        if all(map(_is_free, range(first, first + _BLOCK_PORTS_COUNT))):
+            return first
+
+
+def _own_worker() -> int:
+    return int(os.environ.get("PYTEST_XDIST_WORKER", "gw0")[2:]) % WORKERS_COUNT
+
+
+def _is_free(port: int) -> bool:
+    with contextlib.suppress(OSError), socket.socket() as probe:
+        probe.bind(("127.0.0.1", port))
+        return True
+    return False
 
 
 class NodeProcess:

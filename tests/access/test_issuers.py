@@ -78,7 +78,7 @@ def test_mapping_and_issuers_reload_and_an_unmapped_administrator_is_reported(cl
     config.write_text(base)
     first = cluster.add() if workers else None
     monkeypatch.setenv("HYPERCACHE_CONFIG", str(config))
-    member = cluster.add(f"proxy.workers={workers}", "cluster.listen=0", role="proxy") if workers else cluster.add()
+    member = cluster.add(f"proxy.workers={workers}", role="proxy") if workers else cluster.add()
     tokens = key("a").token(), key("a").token(sub="admin"), key("b").token(iss="sso", sub="ada")
 
     def reload(text, users):

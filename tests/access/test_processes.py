@@ -113,7 +113,6 @@ def test_workers_share_the_audit_file_and_check_tokens(tmp_path, file):
             f"jwt.keys={tmp_path / 'keys'}",
             f"audit.file={tmp_path / file}",
             "proxy.workers=2",
-            "cluster.listen=0",
         )
         proxy = cluster.add(*settings, role="proxy")
         audit = proxy.log if file == "/dev/stdout" else tmp_path / file

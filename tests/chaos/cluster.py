@@ -14,7 +14,7 @@ import psutil
 
 from tests.chaos.wires import Wires, owner_of
 from tests.conftest import READY
-from tests.harness.processes import Member
+from tests.harness.processes import Member, has_workers
 
 if TYPE_CHECKING:
     import random
@@ -59,7 +59,8 @@ class ChaosNode(Member):
         if clock:
             self.twistd = (sys.executable, str(Path(__file__).with_name("skewed.py")), str(clock))
         self.starts = 0
-        names = ("--advertise", f"127.0.0.1:{relay_port}", "--name", f"n{number}")
+        # Workers would advertise the ports after the relay's, which belong to others. So their proxy is reached directly.
+        names = ("--advertise", "127.0.0.1" if has_workers(options) else f"127.0.0.1:{relay_port}", "--name", f"n{number}")
         settings = [part for setting in SETTINGS for part in ("--set", setting)]
         super().__init__(directory, number, *names, *settings, *options, role=role)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import signal
 import socket
 from contextlib import ExitStack
@@ -18,7 +19,7 @@ from redis.retry import Retry
 from hypercache.resp.replies import bulks
 from tests.certificates import CLUSTER, TestAuthority
 from tests.chaos.wires import BLOCKED, Weather, owner_of
-from tests.conftest import PATIENCE_SECONDS, NodeProcess, free_port, wait_until
+from tests.conftest import PATIENCE_SECONDS, NodeProcess, free_port, free_port_block, wait_until
 from tests.harness.cluster import Cluster, encoded
 from tests.harness.relays import Relays
 
@@ -29,6 +30,11 @@ if TYPE_CHECKING:
 _IDS_PER_REGION = 1000
 
 
+def has_workers(options: Collection[str]) -> bool:
+    """Return whether command-line options give a proxy workers."""
+    return any(re.search(r"proxy\.workers=[1-9]", each) for each in options)
+
+
 class Member(NodeProcess):
     """A cache node, proxy or storage node that keeps its ports across restarts."""
 
@@ -36,11 +42,10 @@ class Member(NodeProcess):
         self.role = role
         self.number = number
         self.is_paused = False
-        self.resp_at, self.cluster_at, self.admin_at = free_port(), free_port(), free_port()
+        self.resp_at, self.admin_at = free_port(), free_port()
+        self.cluster_at = free_port_block() if has_workers(options) else free_port()
         resp = "off" if role == "storage" else self.resp_at
-        # A proxy's workers listen on the ports that follow a fixed one, which other tests may use.
-        listen = 0 if "--set=cluster.listen=0" in options else self.cluster_at
-        super().__init__(directory, f"--resp={resp}", f"--listen={listen}", f"--admin={self.admin_at}", *options)
+        super().__init__(directory, f"--resp={resp}", f"--listen={self.cluster_at}", f"--admin={self.admin_at}", *options)
 
     @property
     def is_alive(self) -> bool:

@@ -62,7 +62,7 @@ def cluster(tmp_path: Path, secret: Path) -> Iterator[ProcessCluster]:
     files = (f"resp.password_file={secret}/password", f"resp.second_password_file={secret}/second-password")
     with ProcessCluster(tmp_path, "node.name=m{number}", "node.zone={number}", *files) as cluster:
         cluster.form()
-        cluster.add("proxy.workers=2", "cluster.listen=0", role="proxy")
+        cluster.add("proxy.workers=2", role="proxy")
         yield cluster
 
 
