@@ -15,13 +15,16 @@ from tests.net.sockets import Sockets
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterator, Sequence
+    from pathlib import Path
 
 
 @pytest_twisted.async_yield_fixture
-async def sockets(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Sockets]:
+async def sockets(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Sockets]:
+    """It uses ``tmp_path``, which is therefore removed only after the Unix sockets in it have closed."""
     tls = None
     if getattr(request, "param", "") == "tls":
-        tls = PortTLS(TestAuthority(tmp_path_factory.mktemp("tls")).node(1).settings(), "resp_tls", clock=Clock(), dials=True)
+        (directory := tmp_path / "sockets").mkdir()
+        tls = PortTLS(TestAuthority(directory).node(1).settings(), "resp_tls", clock=Clock(), dials=True)
     opened = Sockets(tls)
     yield opened
     await opened.close()
