@@ -1,4 +1,12 @@
-"""Finds the slots that have lost their copies (docs/internals/control-plane.md)."""
+"""Finds the slots that have lost their copies (docs/internals/control-plane.md).
+
+If some holders are down when a slot is served without a copy, ``total`` is recorded when the last of them returns empty.
+``behind`` means that an absent holder has run on after this member was marked down or stepped down; after a loss, any absent
+holder counts. It becomes ``partial`` if that holder leaves the ring.
+
+A slot election drops the open epochs from a history. So a holder that returns without its data after one can report ``partial``
+although its copy was not the latest.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,9 @@
 
 There are three sources. A member reports what it has found in the history of its slots when it gets in sync
 (`hypercache.cluster_state._loss_findings`). A plan can end without any holder of a slot. And an operator can accept a loss.
+
+Operators see a loss only for stores that had held a key, which a node reports with ``ReportKeys``. The protection of other copies
+does not depend on that report.
 """
 
 from __future__ import annotations

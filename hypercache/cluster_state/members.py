@@ -1,4 +1,9 @@
-"""State transitions for members (docs/internals/control-plane.md)."""
+"""State transitions for members (docs/internals/control-plane.md).
+
+A new node holds no slots until it announces its configured weight. A weight that an operator has set survives restarts, until the
+setting changes. A dead member that is leaving leaves the Raft group at once. If it returns while it still has slots, it catches
+up and hands them over. The last 1,024 removed ids are remembered.
+"""
 
 from __future__ import annotations
 

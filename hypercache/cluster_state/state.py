@@ -1,4 +1,8 @@
-"""The replicated cluster state as immutable values, and its snapshot encoding. The data of `raft` stores is kept separately."""
+"""The replicated cluster state as immutable values, and its snapshot encoding. The data of `raft` stores is kept separately.
+
+While ``quorum`` stores exist, the ring version also increases with each change to such a store and with each restart of a member.
+The default replica count is the first node's ``replication.replicas``.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""How the members' zones (``node.zone``) affect the ring and the choice of voters."""
+"""How the members' zones (``node.zone``) affect the ring and the choice of voters.
+
+A ring records zones only if they have an effect and all cache nodes and proxies support them, so that all members compute the
+same replica lists.
+"""
 
 from __future__ import annotations
 

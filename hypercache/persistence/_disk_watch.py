@@ -1,4 +1,7 @@
-"""Judges a disk by the writes of one log (docs/internals/disk-faults.md)."""
+"""Judges a disk by the writes of one log (docs/internals/disk-faults.md).
+
+A write may take 0.1 s longer per MiB. A disk that is not healthy is tested with an empty batch at least once per second.
+"""
 
 from __future__ import annotations
 

@@ -10,6 +10,8 @@ snapshot into the state machine. Meanwhile the core may be stepped and further r
 
 Messages that depend on durable state (votes, vote requests, successful responses) appear in a Ready only after that state was
 advanced. The core holds them back, so a driver cannot send them too early.
+
+A torn write is safe, because the commit hint covers only data that was already durable.
 """
 
 from __future__ import annotations

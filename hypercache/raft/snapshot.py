@@ -2,6 +2,8 @@
 
 InstallSnapshot has no field for the configuration, so the stream starts with it (u32 length, msgpack), followed by the state
 machine's data.
+
+Chunks are sent one at a time. ``next_offset`` in the response resumes a transfer, and 2**64 - 1 ends it.
 """
 
 from __future__ import annotations

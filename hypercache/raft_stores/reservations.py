@@ -6,6 +6,9 @@ those keys, until the reservation is released or is no longer renewed. Reservati
 
 Reservations only affect when members propose. They are not part of the state, and the script's batch is still conditional. They are
 commands for store 0, which does not exist, so that all releases apply them identically.
+
+A script reserves its keys after 3 conflicts, or after one if the attempt took 10 ms. The command is ``hypercache.reserve token
+store key …``, and ``hypercache.release token`` ends the reservation. Without keys, it covers the store.
 """
 
 from __future__ import annotations

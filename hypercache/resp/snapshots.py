@@ -1,6 +1,10 @@
 """The state of HYPERCACHE.SNAPSHOT (docs/internals/durability.md#backups).
 
 The client's node or proxy has a `Backup`, and each primary has a `Lease` with the snapshots of its own slots.
+
+The client's node renews the leases every second, and a primary releases one after 30 s without renewal. A node takes a store's
+snapshot again only if that store's slots move before its own OPEN. For a ``raft`` store one node takes the snapshot, after a
+ReadIndex.
 """
 
 from __future__ import annotations

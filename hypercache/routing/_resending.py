@@ -1,4 +1,9 @@
-"""The writes that may be sent again if a failover has lost them: those with no effect that a failover would not discard."""
+"""The writes that may be sent again if a failover has lost them: those with no effect that a failover would not discard.
+
+Flushes, MOVE, SWAPDB, MIGRATE, a COPY or transaction that reaches another store, and the asynchronous commands of plug-ins have
+such effects. A script counts as having them if its source contains ``publish`` or ``'select'``, or if an argument is the name of
+such a command.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Scatter-gather for commands on a whole store: each node answers for its own slots, and the replies are merged."""
+"""Scatter-gather for commands on a whole store: each node answers for its own slots, and the replies are merged.
+
+A plug-in's share query is sent like the queries of KEYS, but goes to all primaries for Redis Cluster clients too. For a ``raft``
+store, one cache node answers after the read barrier.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The forwarded commands that wait at their sender, so that a slow primary slows down its clients instead of failing them."""
+"""The forwarded commands that wait at their sender, so that a slow primary slows down its clients instead of failing them.
+
+A write that is returned 64 times as the first command of its message gets ``-OOM``.
+"""
 
 from __future__ import annotations
 

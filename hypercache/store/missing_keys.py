@@ -3,6 +3,8 @@
 A missing key has no stamp, so WATCH gets a token instead. A write of the key revokes the token: EXEC then sees a change even if the
 key has been deleted again. Clients of all nodes share the tokens and do not release them. At the limit the oldest token is revoked,
 which aborts the transactions that depend on it.
+
+A token has the store's latest stamp. After a handover, the new primary accepts it for 30 s if the key has no later tombstone.
 """
 
 from __future__ import annotations

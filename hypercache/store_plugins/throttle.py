@@ -1,4 +1,10 @@
-"""Slows down the clients that write the keys of a subscription which has fallen behind (docs/internals/write-throttling.md)."""
+"""Slows down the clients that write the keys of a subscription which has fallen behind (docs/internals/write-throttling.md).
+
+While a backlog is closed, the node's commands run in Python. The check precedes routing, so it covers stores of every consistency
+level. A write waits if one of its keys has a prefix of a closed backlog, and EXEC waits if one of its commands would. A script
+that may write also waits if it declares no keys, or if its connection's scripts have written such keys since the backlog closed.
+Blocking commands never wait.
+"""
 
 from __future__ import annotations
 

@@ -8,6 +8,10 @@ It requests this with RedirectBarrier, whose response waits for nothing, so that
 
 A member that does not respond within `DELIVERY_MAX_SECONDS` is not waited for until it responds again, and gets further
 requests until then. It still gets all notifications, in order.
+
+While any member has tracking clients, a write sends its invalidations before its reply. In a ``raft`` store each cache node
+notifies its own clients when it applies the entry. So a write there waits for a barrier with its index, if another member tracks
+keys or keyspace events have subscribers.
 """
 
 from __future__ import annotations

@@ -5,6 +5,10 @@ member's earlier messages, such as its subscriptions. The request may also name 
 
 A barrier never fails. It stops waiting for a member when its link is lost or silent for as long as the failure detector tolerates,
 and later rounds skip that member until it sends a message. Members of earlier releases are not waited for.
+
+A command that has already run locally holds the output of its connection, so a message cannot overtake the confirmation of its
+subscription. Further subscriptions on that connection take effect at once, and other commands wait. A command that changes no
+subscription needs no barrier. After a stall, a barrier begins only when the node has rejoined.
 """
 
 from __future__ import annotations

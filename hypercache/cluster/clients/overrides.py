@@ -3,6 +3,8 @@
 Each parameter is a last-writer-wins register. A member sends its registers over each new link and after each change, and saves them
 in its data directory. They are not in the Raft log, because CONFIG SET must also work without a majority, on a proxy, and while
 members of an earlier release cannot apply a new kind of entry. Those members get the registers when they are upgraded.
+
+A register's stamp is the wall clock, raised above all stamps that the writer knows. A reset is a register without a value.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 A tracking client's read is forwarded with `CommandFlag.TRACKED`. The node that serves the key then sends an Invalidate message at
 the key's next change, and this module passes it to `hypercache.resp.pubsub.tracking`. Prefixes tracked in broadcast mode are sent
 to all nodes, like channel subscriptions. So is the fact that this node has tracking clients at all.
+
+Each primary reports a flush with its floor. A client gets one null per floor, and another only if it has run a command in
+between. In broadcast mode it gets the null after the last report, or after 0.5 s.
 """
 
 from __future__ import annotations

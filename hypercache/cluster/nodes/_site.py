@@ -5,6 +5,9 @@ seeds assumes that it is at a new *site*, and increases its site number. Nodes l
 only addresses that they have learned there. A node returns to an earlier site if its seeds lead to a member there, or if it has
 kept its address and a member reaches it. Copies that find only each other stay at the new site, and so does a cluster that has
 moved as a whole.
+
+The number is in the nonce of Hello, in the byte that earlier releases read as "has had other members". A new node takes the
+number of the member that admits it. A proxy or storage node that has just started takes that of its seeds.
 """
 
 from __future__ import annotations

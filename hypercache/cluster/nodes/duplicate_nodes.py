@@ -2,6 +2,9 @@
 
 The incumbent remains the member as long as it responds. The duplicate is notified and rejects writes, because no other node would
 see them.
+
+The duplicate sets ``hypercache_replaced`` in INFO. It refuses writes with ``-READONLY``, or all data commands with
+``-CLUSTERDOWN`` if there are other members.
 """
 
 from __future__ import annotations

@@ -1,6 +1,13 @@
 """State machine of a link (diagram in docs/internals/links.md).
 
 Each link has one machine. The link feeds events to it and is notified of each new state.
+
+`close`, `fail` and `lose` are allowed in every state, and do nothing if there is no transition. Any other input without one is a
+caller's bug, and raises `NoTransition`.
+
+CONNECTING ends after ``cluster.connect_timeout``, HANDSHAKING after ``cluster.hello_timeout``, and AUTHENTICATING after
+``cluster.auth_timeout``. CONNECTED ends after a silence of ``cluster.silence`` for members and ``cluster.idle_timeout`` for
+others, or when the credentials expire. CLOSING and ERROR end after 5 s.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 Each request has a number. Protocol version 0x02 carries the number, so responses may arrive in any order. A base peer (version 0x01
 only) responds in request order. Callbacks receive the number, so one callback can serve many requests. Each request completes
 exactly once, with a response or an error.
+
+Numbers are 32-bit and per node, so a replaced link cannot confuse them. They wrap around, and skip those in use. One timeout
+closes the link of a base peer.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""The memory of all clients together: ``maxmemory-clients``, and their share of the free memory (docs/internals/memory.md)."""
+"""The memory of all clients together: ``maxmemory-clients``, and their share of the free memory (docs/internals/memory.md).
+
+The *room* is the distance from the resident memory to the level at which all clients are paused. A client is paused once its
+unsent replies take 1/4 of the room. It may still send as much input, because many clients write a whole pipeline before they
+read. Large requests together may take 1/3 of the free memory, and one that cannot run alone within 20 s is refused.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,10 @@
 
 Large messages are sent one after another on a dedicated stream, under its flow control, so they do not block other traffic. If the
 link is lost, incomplete messages are discarded; the sender's request fails like any other and is retried.
+
+Copying a large value blocks the event loop, so fragments are sliced from the value and joined only once. A custom message of a
+stream is fragmented on that stream, and has no timeout. Until it is handled, the stream gets no credit. Refusing it aborts the
+stream.
 """
 
 from __future__ import annotations

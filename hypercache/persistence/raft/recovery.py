@@ -1,4 +1,9 @@
-"""Raft log recovery. Anything but a torn tail is reported as corruption (docs/internals/durability.md)."""
+"""Raft log recovery. Anything but a torn tail is reported as corruption (docs/internals/durability.md).
+
+The latest snapshot must be complete, and the segments must reach back to it. Each segment must continue the previous one, unless
+it was started when a snapshot replaced the log. A log that lacks the snapshot's last entry is dropped, and the term is raised to
+the snapshot's.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,10 @@
 
 Each record is a ReplicateData in a version 0x02 frame, as sent to a peer. Its number is its index in the batch. A LogBatch ends
 each batch, and a StoreFile starts each file.
+
+One APPLY has all of a batch's commands for a key. It applies only to the version that it builds on. So commands from before the
+latest snapshot get a record each, because the snapshot may have the value as it was between two of them. Recovery skips a
+relocation if the snapshot has its result.
 """
 
 from __future__ import annotations

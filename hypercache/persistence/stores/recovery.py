@@ -1,4 +1,7 @@
-"""Incremental recovery of the stores from their snapshot and log (docs/internals/durability.md)."""
+"""Incremental recovery of the stores from their snapshot and log (docs/internals/durability.md).
+
+The records of an unknown named store are kept until that store is defined or dropped.
+"""
 
 from __future__ import annotations
 

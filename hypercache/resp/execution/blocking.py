@@ -10,6 +10,10 @@ remove the data are deferred (`WaitQueues.run_after_waiters`). On an unsharded s
 
 HYPERCACHE.FETCH waits in the same queues for the end of a fill lease, after which its key has a value or can be leased again.
 The commands of plug-ins wait in them for any change of a key (`hypercache.resp.blocking`).
+
+In a ``raft`` store, a cache node serves its XREAD clients between the commands of the log that it applies. Its other waiters
+propose their attempts, so those of different nodes are served in the order of the log. A lane of stream readers, HYPERCACHE.FETCH
+or a plug-in's command on a remote key retries as many waiters at once as it has just served in a row.
 """
 
 from __future__ import annotations

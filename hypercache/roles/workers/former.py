@@ -1,4 +1,8 @@
-"""Removes a proxy's former workers from the cluster, after ``proxy.workers`` was lowered."""
+"""Removes a proxy's former workers from the cluster, after ``proxy.workers`` was lowered.
+
+If a whole proxy is removed, it stops its workers, and the leader removes them once they are down. A worker that is removed
+deletes its data directory and exits, and its successor joins as a new member.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The primary's end of forwarded waits: the blocked clients of other members stand in its wait queues like its own."""
+"""The primary's end of forwarded waits: the blocked clients of other members stand in its wait queues like its own.
+
+A reply is written to the link before the writer's reply, unless it waits for a majority or an fsync. The primary returns a
+member's waits instead of serving them while that member is silent or late, or has 64 MiB of unreleased replies.
+"""
 
 from __future__ import annotations
 

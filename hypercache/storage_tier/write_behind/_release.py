@@ -1,4 +1,9 @@
-"""Holds queued changes back until no failover can discard them (docs/internals/write-behind.md, "Release")."""
+"""Holds queued changes back until no failover can discard them (docs/internals/write-behind.md, "Release").
+
+Flushes of sharded stores and the changes of ``quorum`` stores need no release, but keep their place in the queue. A node that is
+catching up *parks* the changes in slots that it does not serve, so that they do not block the queue. If the primary discards a
+flush, the node removes all held changes of that store.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Back-pressure: blocks writes while the write-behind queue or memory is full of unacknowledged changes."""
+"""Back-pressure: blocks writes while the write-behind queue or memory is full of unacknowledged changes.
+
+Replicas can fill a node's memory, so the node may exceed ``maxmemory`` by 1/16 for its own slots. Beyond that, its commands wait
+until the other primaries have evicted.
+"""
 
 from __future__ import annotations
 

@@ -10,6 +10,9 @@ The tier may have a later version that the other nodes have evicted.
 A storage node that is new or has lost its backend lacks older data. Each one records its complete slots in its own backend, so that
 the marker is lost together with the data. For the other slots, the primary backfills from its own records and from the other
 storage nodes, which may have records that are not in any cache.
+
+If the tier has a later version, this copy was not in sync, so the node fetches it and logs a merge. Two nodes compare all their
+slots after a partition or a stall. Backfill stays within ``replication.rebalance_rate``, by default 32 MiB/s here.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 The queue is an LMDB table used by one thread. Each commit is synced and includes all changes that arrived during the previous one.
 A change's key is its number plus its checksum. The first release used the number alone, and does not start on a queue with the new
 keys.
+
+An entry that has only changed a deadline is flagged, and has the stamp of the queued value or 0. So an EXPIRE offers no old value
+after a failover.
 """
 
 from __future__ import annotations
