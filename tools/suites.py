@@ -11,6 +11,9 @@ tools/suites.py redis-py tests/test_lock.py  some files of redis-py's
 tools/suites.py --download                   only fetch the suites
 
 Several runs can share a checkout once the suites are downloaded. Each has a folder in build/suites/runs, which stays if it fails.
+
+A redis-py test counts only if it passes against redis-server, or tests JSON or search. The search tests are those for Redis 8.0,
+with ``search.relevance = true``. One of them may fail only with an error that names the missing feature that it is listed under.
 """
 
 from __future__ import annotations

@@ -10,6 +10,9 @@ arguments is a shape of its own. And as long as a shape has room for an inserted
 
 While a call recomputes a value whose proof does not cover it, the value stays, unless it has no TTL. If the function then receives
 the same arguments and raises, the caller gets the stored value.
+
+The observed computation leases the keys of all possible verdicts, so its result is stored in any case, and an invalidation still
+wins. A proof is stored as a trailer, or as the tag ``hypercache:proof:HEX``.
 """
 
 from __future__ import annotations

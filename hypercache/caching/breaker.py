@@ -2,6 +2,9 @@
 
 While it is open, calls skip the node, and a probe in the background waits for the timeouts instead. The probe also ends the leases
 that the outage has left without a holder: a frozen node still runs the requests that have timed out when it resumes.
+
+It sends ``PEXPIRE key 1 GT`` for each such key, which changes no value but ends the lease on a missing key. If another client
+holds that lease, the key is computed once more.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 A call that waits for another process creates a *notice*: an empty, expiring key next to the awaited one. A holder that fails
 overwrites the notice if it exists. A waiter that gets the next lease reads the notice before it computes.
+
+The notice is ``KEY:hypercache-failure``, and expires after two lease times.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 The server does not track HYPERCACHE.FETCH. So after a hit, a thread reads the key again on its own tracking connection. A value and
 its invalidation then arrive in order on one connection, and callers never wait for that connection.
+
+``BCAST`` would lack that order: a node could miss the writes of a primary that the client still reaches. The heartbeat is
+``SENTINEL ckquorum``.
 """
 
 from __future__ import annotations

@@ -1,4 +1,19 @@
-"""Encodes records as the RDB entries and commands that Redis 7.0, Redis 8 and Valkey 9 all accept."""
+"""Encodes records as the RDB entries and commands that Redis 7.0, Redis 8 and Valkey 9 all accept.
+
+An unknown command would abort a whole transaction. So HPEXPIREAT is called from a script that checks the server's version, unless
+the replica announces Valkey 9 or Redis 8. A hash is sent without its field TTLs first, because Valkey 9.1 cannot restore our DUMP
+of them.
+
+`tests/external_replicas/test_extremes.py` moves these values to and from real servers:
+
+- Stream ids that differ by 2**63 or more in one part begin a new node, because a listpack node holds signed differences.
+- Redis 8.8 and Valkey 9.1 changed the listpack encoding of a stream field or value of 16,378, 2,097,146 or 268,435,450 bytes, and
+  a server aborts when it reads the other form. Such a stream is sent up to that node, then with XADD and XSETID. DUMP and
+  ``redis-cli --rdb`` have no commands and no known reader, so they use the encoding of Redis 8.8.
+- Redis refuses a field TTL after the year 4199, which a dump of Valkey can have. It gets the latest that it accepts.
+- Redis 7.4 and Valkey refuse LREM with a count of -2**63. They get a count of 0.
+- The delivery count after XCLAIM with FORCE depends on the feature level, so it is sent as RETRYCOUNT.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Frames the RDB file of a full copy for one connection."""
+"""Frames the RDB file of a full copy for one connection.
+
+For a client without the capability ``eof``, the file is first collected in an unnamed temporary file in ``node.data_dir``.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The gateway's side of one replica: a full copy, and then the replication stream, over one connection after another."""
+"""The gateway's side of one replica: a full copy, and then the replication stream, over one connection after another.
+
+A full copy has the offset 1. After an end mark, the stream waits for the first acknowledgement, and RedisShake sends none for 0.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""GET handling in a proxy: near cache, cuckoo filters, coalescing, replica reads and hedging."""
+"""GET handling in a proxy: near cache, cuckoo filters, coalescing, replica reads and hedging.
+
+A proxy that only forwards does not coalesce pipelines of more than eight GETs, because indexing their keys costs as much as
+answering them.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""ADD, RESUME and REMOVE, each at the cluster that gets the command and at the other one."""
+"""ADD, RESUME and REMOVE, each at the cluster that gets the command and at the other one.
+
+A forced promotion without a complete copy counts as a loss.
+"""
 
 from __future__ import annotations
 

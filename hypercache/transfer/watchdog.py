@@ -1,4 +1,8 @@
-"""Cleans up after an import whose process has gone. It runs in the cluster (docs/internals/import.md)."""
+"""Cleans up after an import whose process has gone. It runs in the cluster (docs/internals/import.md).
+
+The clean-up takes several Raft commits, and must not overlap the start of an import. So each side takes its client name first,
+and then looks for the other's. A new leader starts the time limits again.
+"""
 
 from __future__ import annotations
 

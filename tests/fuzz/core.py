@@ -1,7 +1,12 @@
 """Coverage-guided fuzz targets for the compiled core.
 
 Run ``python core.py TARGET MODULE [libFuzzer options]`` with atheris' AddressSanitizer preloaded, as `test_fuzz_core.py` does. To
-reproduce a crash, pass the name of its input file.
+reproduce a crash, pass the name of its input file. A failed trial prints that input as base64::
+
+    CC=clang CFLAGS="-O1 -g1 -fsanitize=fuzzer-no-link,address" .venv/bin/python tools/build_core.py build/fuzzed
+    base64 -d >crash <<<BASE64
+    export ASAN_OPTIONS=detect_leaks=0 PYTHONPATH=. RUNTIME=$(echo .venv/lib/python3*/site-packages/asan_with_fuzzer.so)
+    LD_PRELOAD=$RUNTIME .venv/bin/python tests/fuzz/core.py requests build/fuzzed/_compiled*.so crash
 """
 
 from __future__ import annotations

@@ -3,6 +3,10 @@
 Such keys are released, and an invalidation must find them from any process. So they stay, and a value gets a *mark*: a hash of the
 function's *origin*. A function treats a value with another mark as a miss. If the origin includes a path, the value also gets a
 *copy mark*, in which the program's source and the function's settings replace the path, so that copies of a program share values.
+
+A function that is defined once in a package, or that has a ``name`` and is not bound, stores no mark. `pickle` and `json` ignore
+trailing white space, so for them the mark is 40 bytes of it. For other serializers and for absent ids, it is the tag
+``hypercache:origin:HASH``.
 """
 
 from __future__ import annotations

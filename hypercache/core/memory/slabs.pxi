@@ -6,9 +6,6 @@
 # - `should_move` chooses the slabs that defragmentation (defragmentation.pxi) drains.
 #
 # Memory from `hc_alloc`, `hc_calloc` and `hc_realloc` must never be passed to `free` or `realloc`.
-#
-# Under AddressSanitizer, free blocks are poisoned and each block has a red zone. There is no quarantine, so a use after free goes
-# unnoticed once the block is reused.
 
 cdef enum:
     BLOCK_MAX_BYTES = 1 << 18

@@ -9,6 +9,9 @@ All attributes are slot sets (`hypercache.slots.slots_in`). A new slot goes thro
 
 A query describes the source as of its unit. So a slot's changes are *recorded* from its query on. Repair runs the same queries on
 slots that stream. Those are exact, because the standby answers after it has applied all earlier changes.
+
+Missing slots wait for the others, so that deletions can make room. A slot with a large share of its store's keys is sent last, so
+that the source's evictions arrive before the keys for which they made room.
 """
 
 from __future__ import annotations

@@ -1,4 +1,12 @@
-"""Runs the commands of an importer, a connection with CLIENT IMPORT-SOURCE ON (docs/internals/import-mode.md)."""
+"""Runs the commands of an importer, a connection with CLIENT IMPORT-SOURCE ON (docs/internals/import-mode.md).
+
+The mode is a cluster-wide parameter that sets `Store.importing`. Replication, digests and persistence then treat expired records
+as live, and the compiled core leaves them to Python. `Store.shows_expired` is set while an importer's command runs. A forwarded
+Command has flag bit 4, and bypasses near caches.
+
+All members of a ``raft`` store must remove the same keys, so they follow the log. The leader sets bit 7 in the kind of each entry
+while its mode is on. An importer's command list has bit 6 in its protocol version.
+"""
 
 from __future__ import annotations
 

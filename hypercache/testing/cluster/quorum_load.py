@@ -2,6 +2,8 @@
 
 The clients' history must be linearizable per key: no acknowledged write is lost, and no former primary serves stale data. After all
 faults are repaired, every slot whose majority still has its data must be served again, with equal replicas.
+
+Base peers, eviction and tombstone collection are not simulated.
 """
 
 from __future__ import annotations

@@ -1,4 +1,19 @@
-"""Infers from a primary's INFO what its notifications do not report."""
+"""Infers from a primary's INFO what its notifications do not report.
+
+Redis 8.8 and Valkey 9.1 report these changes:
+
+| change | tracking | events | consequence |
+|---|---|---|---|
+| most writes, expiry, eviction | without the database | yes | with tracking, the key is read in each database that has had keys |
+| FLUSHALL, FLUSHDB | yes | no | the import starts again |
+| SWAPDB | no | no | the import starts again |
+| XGROUP, XSETID | no | yes | all streams are copied again |
+| XREADGROUP, XACK, XCLAIM | no | no | all streams are copied again |
+| FUNCTION | no | no | the libraries are copied again at the end |
+| some module commands, such as VADD | yes | no | all keys are compared at the end |
+
+The importer never writes to the source or runs CONFIG there, so it cannot test whether events are on.
+"""
 
 from __future__ import annotations
 

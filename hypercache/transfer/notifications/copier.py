@@ -1,4 +1,8 @@
-"""Makes keys and functions of the target equal to those of the source."""
+"""Makes keys and functions of the target equal to those of the source.
+
+A merge remembers a hash of each key that it has imported, and deletes only those keys. Otherwise tracking would delete a key of
+the same name in another database.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,8 @@
 That happens if the target lacks a command, refuses it, or fails before it has confirmed it. Such a key is *stale*, and so is every
 key that a later command names together with it. Stale keys are read from the source in one transaction with its replication offset,
 and written to the target when the stream has reached exactly that offset.
+
+Pipelines of DUMP commands are limited in size, because the source counts its output buffers toward ``maxmemory``.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""Gives each slot of a Redis Cluster to the follower of the primary that has it. docs/internals/import.md has the design."""
+"""Gives each slot of a Redis Cluster to the follower of the primary that has it. docs/internals/import.md has the design.
+
+A slot belongs to no stream once its primary no longer lists it in CLUSTER NODES, or sends TRIMSLOTS, SFLUSH or CLUSTER FLUSHSLOT.
+A checkpoint has no names of keys. So the next run starts again if slots have moved since, or if a migration that had begun before
+the checkpoint completes.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,10 @@
 """The importer's end of a replication connection. It keeps the source from buffering for the importer or relying on it.
 
 docs/internals/import.md lists what a server expects of a replica.
+
+The importer acknowledges 4 times per second, so that ``repl-timeout`` does not drop it. It checks the backlog in INFO before
+PSYNC, because a PSYNC outside the backlog starts a snapshot. It announces no node id, so it has no part in CLUSTER FAILOVER. Nor
+does it announce dual-channel or RDB-channel replication, so a server with these settings uses one connection for it.
 """
 
 from __future__ import annotations
