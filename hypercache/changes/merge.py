@@ -1,4 +1,8 @@
-"""Merges a remote change into a store that keeps version vectors (consistency.md, rule 7)."""
+"""Merges a remote change into a store that keeps version vectors (consistency.md, rule 7).
+
+A flush applies to a merged record as it would to the original writes. Entries of a vector that are older than
+``replication.tombstone_ttl``, and those of removed nodes, are pruned.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The supervisor's side of one worker: starts its process, watches it, copies its log and restarts it."""
+"""The supervisor's side of one worker: starts its process, watches it, copies its log and restarts it.
+
+If the supervisor dies, Linux kills the workers. On other systems they stop when their channel closes. A restarted worker gets the
+settings that the others have: those of the proxy's start, the reloadable changes since then, and the values from CONFIG SET.
+"""
 
 from __future__ import annotations
 
