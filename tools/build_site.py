@@ -21,9 +21,13 @@ ROOT: Final = Path(__file__).resolve().parents[1]
 CONFIGURATION: Final = ROOT / "tools" / "site"
 MERMAID: Final = Path(sys.prefix) / "node" / "node_modules" / "@mermaid-js" / "tiny" / "dist" / "mermaid.tiny.js"
 IMAGES: Final = frozenset({".png", ".svg"})
+SEARCH_FILTERS: Final = {"docs/guide": "User guide", "docs/reference": "Reference", "docs/internals": "Internals"}
+"""The search can be limited to the pages of one of these folders."""
 
-_FENCE: Final = re.compile(r"(^ *```.*?^ *```$)", re.MULTILINE | re.DOTALL)
-_CODE_OR_LINK: Final = re.compile(r"(?P<ticks>`+).+?(?P=ticks)|\]\((?!\w+:)(?P<path>[^)#\s]+)")
+_CODE: Final = r"^ *(?P<fence>```+)(?s:.*?)^ *(?P=fence)$|(?P<ticks>`+).+?(?P=ticks)"
+_CODE_OR_LINK: Final = re.compile(rf"{_CODE}|\]\((?!\w+:)(?P<path>[^)#\s]+)", re.MULTILINE)
+_CODE_SPAN: Final = re.compile(r"(`+).+?\1")
+_ITEM: Final = re.compile(r"(?:[-*+]|\d+\.) +")
 _HEADING: Final = re.compile(r"(##+) (.+)")
 _FIRST_CELL: Final = re.compile(r"\|([^|]*)\|")
 _PAGE_LINK: Final = re.compile(r"\[([^\]]+)\]\(([^)#]+\.md)\)")
@@ -66,7 +70,7 @@ def copy_pages(root: Path, to: Path) -> None:
             shutil.copy(source, copy)
             continue
         text, targets = _with_page_links(_markdown_of(source, root), _page_of(source).parent, root)
-        copy.write_text(text, encoding="utf-8")
+        copy.write_text(for_python_markdown(text), encoding="utf-8")
         waiting += targets
 
 
@@ -103,9 +107,45 @@ def _with_page_links(text: str, folder: Path, root: Path) -> tuple[str, list[Pat
             targets.append(target)
         return f"]({os.path.relpath(_page_of(target), folder)}"
 
-    parts = _FENCE.split(text)
-    parts[::2] = [_CODE_OR_LINK.sub(replace, prose) for prose in parts[::2]]
-    return "".join(parts), targets
+    return _CODE_OR_LINK.sub(replace, text), targets
+
+
+def for_python_markdown(text: str) -> str:
+    """Rewrite the syntax that Zensical's parser, Python-Markdown, reads differently from GitHub.
+
+    It needs 4 spaces for each level of a list, and a blank line before a list and after an item with several blocks. In a table,
+    it would print the backslash with which GitHub escapes a ``|`` in code.
+    """
+    lines: list[str] = []
+    columns: list[int] = []  # where the content of each open list item starts
+    starts_with_item = False  # whether the lines since the last blank one do
+    fence = ""
+    for line in text.splitlines():
+        content = line.lstrip(" ")
+        indent = len(line) - len(content)
+        if not content:
+            lines.append("")
+            starts_with_item = False
+            continue
+        item = None if fence else _ITEM.match(content)
+        follows_text = bool(lines and lines[-1])
+        if item and follows_text and not columns and content[0].isdigit() and not content.startswith("1."):
+            item = None  # a sentence that has wrapped before a number
+        if not fence and (item or not follows_text):
+            columns = [column for column in columns if column <= indent]
+        if item and follows_text and not starts_with_item:
+            lines.append("")
+        if not fence and content.startswith("|"):
+            content = _CODE_SPAN.sub(lambda code: code[0].replace(r"\|", "|"), content)
+        lines.append("    " * len(columns) + " " * (indent - max(columns, default=0)) + content)
+        if item:
+            columns.append(indent + item.end())
+            starts_with_item = True
+        elif content == fence:
+            fence = ""
+        elif not fence and content.startswith("```"):
+            fence = content[: len(content) - len(content.lstrip("`"))]
+    return "\n".join(lines) + "\n"
 
 
 def main() -> int:
@@ -114,6 +154,8 @@ def main() -> int:
     for folder in ("site", "site-pages", "site-theme"):
         shutil.rmtree(build / folder, ignore_errors=True)
     copy_pages(ROOT, build / "site-pages")
+    for folder, tag in SEARCH_FILTERS.items():
+        (build / "site-pages" / folder / ".meta.yml").write_text(json.dumps({"tags": [tag], "hide": ["tags"]}), encoding="utf-8")
     shutil.copytree(CONFIGURATION / "theme", build / "site-theme")
     shutil.copy(MERMAID, build / "site-theme" / "assets" / "mermaid.js")
     settings = {

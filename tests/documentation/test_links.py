@@ -1,4 +1,4 @@
-"""Every relative link has a target."""
+"""Every relative link has a target on GitHub. `make docs` checks the links of the site, but needs tools that `make test` lacks."""
 
 import re
 
@@ -7,7 +7,7 @@ import pytest
 from tests.documentation.pages import prose_of
 from tests.plugins.conftest import ROOT
 
-PAGES = [*sorted(ROOT.glob("*.md")), ROOT / "benchmarks" / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
+PAGES = [page for pattern in ("*.md", "benchmarks/*.md", "examples/*/*.md", "docs/**/*.md") for page in sorted(ROOT.glob(pattern))]
 LINK = re.compile(r"\]\((?!\w+:)([^)#\s]*)(?:#([^)\s]+))?\)")
 HEADING = re.compile(r"^#+ (.+)$", re.MULTILINE)
 

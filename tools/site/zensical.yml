@@ -13,7 +13,6 @@ theme:
   features:
     - content.code.copy
     - navigation.footer
-    - navigation.sections
     - navigation.tabs
     - navigation.top
     - search.highlight
@@ -26,12 +25,15 @@ theme:
       scheme: slate
       toggle: { icon: lucide/moon, name: Switch to light mode }
 
+plugins: [meta, search, tags]
+
 validation:
   invalid_links: true
   invalid_link_anchors: true
 
 # Only the syntax that GitHub has too.
 markdown_extensions:
+  - sane_lists
   - tables
   - toc:
       permalink: true
