@@ -112,7 +112,7 @@ class Writer:
 
     def _bases(self, value: Any) -> Iterator[str]:
         """Name the nearest public or built-in base classes."""
-        ancestors = getattr(value, "__iro__", None) or getattr(value, "__mro__", ())
+        ancestors: Any = getattr(value, "__iro__" if isinstance(value, InterfaceClass) else "__mro__", ())
         known = [each for each in ancestors[1:-1] if each in self._classes or each.__module__ == "builtins"]
         nearest = [each for each in known if not any(each in other.__bases__ for other in known)]
         if nearest:

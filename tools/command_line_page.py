@@ -9,7 +9,7 @@ import inspect
 import re
 from collections import Counter
 from importlib import import_module
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import click
 
@@ -113,7 +113,8 @@ def role_options(options: usage.Options) -> list[Option]:
 
 
 def _servers() -> Iterator[str]:
-    roles = {str(name): (role_options(options()), str(text)) for name, _, options, text in tap.Options.subCommands}  # type: ignore[operator,no-untyped-call]
+    declared: list[Any] = tap.Options.subCommands
+    roles = {name: (role_options(options()), text) for name, _, options, text in declared}
     common = role_options(tap.NodeOptions())
     yield "## Run a server"
     yield "### `twistd hypercache`"

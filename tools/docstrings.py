@@ -7,6 +7,7 @@ attributes have no docstrings at run time, and because annotations would print d
 from __future__ import annotations
 
 import ast
+import dataclasses
 import enum
 import functools
 import inspect
@@ -241,8 +242,8 @@ def _define_function(nodes: list[_Function], function: Any) -> Definition:
 
 def _constructor(cls: type, nodes: list[ast.ClassDef]) -> list[str] | None:
     """Return the parameters of a class, or None if it has the constructor of a built-in class."""
-    if issubclass(cls, msgspec.Struct):
-        return list(_struct_parameters(cls, nodes))
+    if _has_fields(cls):
+        return list(_field_parameters(cls, nodes))
     for node in nodes:
         for name in ("__init__", "__new__"):
             if functions := _functions(node.body, name):
@@ -250,7 +251,12 @@ def _constructor(cls: type, nodes: list[ast.ClassDef]) -> list[str] | None:
     return None
 
 
-def _struct_parameters(cls: type, nodes: list[ast.ClassDef]) -> Iterator[str]:
+def _has_fields(cls: type) -> bool:
+    """Return whether a class's constructor is generated from its annotated fields."""
+    return issubclass(cls, msgspec.Struct) or dataclasses.is_dataclass(cls) or hasattr(cls, "_fields")
+
+
+def _field_parameters(cls: type, nodes: list[ast.ClassDef]) -> Iterator[str]:
     keyword_only = False
     for name, parameter in inspect.signature(cls).parameters.items():
         if parameter.kind is parameter.KEYWORD_ONLY and not keyword_only:
@@ -266,10 +272,12 @@ def _struct_parameters(cls: type, nodes: list[ast.ClassDef]) -> Iterator[str]:
 
 def _define_class(cls: type, members: Sequence[str], *, constructed: bool) -> Definition:
     nodes = _class_nodes(cls.__mro__)
+    parameters = _constructor(cls, nodes) if constructed else None
     if issubclass(cls, enum.Enum) or vars(cls).get("_is_protocol"):
         members = [name for node in nodes for name in _names(node)]
-    elif constructed and issubclass(cls, msgspec.Struct):
-        members = [*cls.__struct_fields__, *members]
+        parameters = [base.__name__ for base in cls.__bases__]
+    elif constructed and _has_fields(cls):
+        members = [*inspect.signature(cls).parameters, *members]
     attributes, methods = [], []
     for name in dict.fromkeys(members):
         if method := _define_method(cls, nodes, name):
@@ -281,7 +289,6 @@ def _define_class(cls: type, members: Sequence[str], *, constructed: bool) -> De
     sections.pop("Attributes", None)
     if not constructed:
         sections.pop("Args", None)
-    parameters = _constructor(cls, nodes) if constructed else None
     signature = f"class {cls.__name__}" if parameters is None else _call(f"class {cls.__name__}", parameters)
     return Definition(cls.__name__, signature, Docstring(prose, sections), attributes, methods)
 

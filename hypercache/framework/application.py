@@ -152,6 +152,7 @@ class LinkService(Service):
     """A service that listens with a `LinkFactory`, and stops gracefully. ``endpoint`` is as the address of `hypercache.listen`.
 
     Attributes:
+        factory: the factory that it listens with.
         listening: the open port; None while there is none.
     """
 
