@@ -27,6 +27,8 @@ SIGNATURE_WIDTH: Final = 80
 
 _SECTION: Final = re.compile(r"^(Args|Attributes|Returns|Yields|Raises):\n((?:(?: {4}.*)?(?:\n|\Z))+)", re.MULTILINE)
 _ITEM: Final = re.compile(r"^(\S[^:\n]*):\s(.*(?:\n .*)*)", re.MULTILINE)
+_TYPED: Final = re.compile(r"(\w+(?: of \w+)?): (.+)")
+"""The text of an interface's attribute starts with its type."""
 
 _Function = ast.FunctionDef | ast.AsyncFunctionDef
 
@@ -334,6 +336,8 @@ def _define_interface(interface: Any) -> Definition:
         if functions := _functions(node.body, name):
             methods.append(_define_function(functions, None))
         else:
-            attributes.append(Attribute(name, "", " ".join(interface[name].getDoc().split())))
+            text = " ".join(interface[name].getDoc().split())
+            typed = _TYPED.fullmatch(text)
+            attributes.append(Attribute(name, typed[1], typed[2]) if typed else Attribute(name, "", text))
     signature = f"class {node.name}({', '.join(map(ast.unparse, node.bases))})"
     return Definition(node.name, signature, Docstring.parse(ast.get_docstring(node)), attributes, methods)
