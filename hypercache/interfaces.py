@@ -593,11 +593,15 @@ class IMemoryReporter(Interface):
     """The state of a store plug-in whose memory counts towards ``maxmemory``.
 
     It also counts towards the store's own limit, and ``INFO memory`` reports the sum as ``used_memory_plugins``. A replicated write
-    is indexed even if memory is full. The scan of existing keys pauses while eviction is behind.
+    is indexed even if memory is full, and without an eviction policy a replica never refuses it because of an index. The scan of
+    existing keys pauses while eviction is behind.
     """
 
     def used_bytes():
-        """Return the approximate size of the state. This is called after each batch of changes, so keep a running total."""
+        """Return the approximate size of the state.
+
+        This is called after each batch of changes and at least once per second, so keep a running total.
+        """
 
 
 class IModuleDeclaration(Interface):

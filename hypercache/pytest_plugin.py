@@ -34,7 +34,8 @@ class RunningNode:
     """The address of a node.
 
     Attributes:
-        host, port: the client port.
+        host: the host of the client port.
+        port: the number of the client port.
         ca: the file of the CA certificate if the port uses TLS.
         password: the default user's password, if it has one.
         pid: the process id, for tests that kill or pause the node.

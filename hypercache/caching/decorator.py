@@ -56,8 +56,9 @@ def cached(
 ) -> _Decorator:
     """Cache the results of a function or coroutine function. Of all callers in all processes, one computes a result.
 
-    Times are seconds or a ``timedelta``. Put ``@classmethod`` or ``@staticmethod`` above this decorator. `CachedFunction.key` has
-    the rules for keys. Forking servers need no hooks: a forked process starts with an empty local tier and new statistics.
+    Times are seconds or a ``timedelta``. Put ``@classmethod`` or ``@staticmethod`` above this decorator.
+    ``Users.name.invalidate(7)`` then takes the arguments of ``Users.name(7)``. `CachedFunction.key` has the rules for keys. Forking
+    servers need no hooks: a forked process starts with an empty local tier and new statistics.
 
     Waiting and exceptions:
 

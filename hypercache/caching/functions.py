@@ -311,10 +311,13 @@ class CachedFunction(SyncWrapper[_P], Generic[_P, _R]):
         What the key contains:
 
         - The value and the type of each argument, so ``1``, ``1.0`` and ``True`` differ. It does not matter whether an argument is
-          positional, named or left at its default. The order of a ``dict`` does not count.
+          positional, named or left at its default. The order of a ``dict`` or of named arguments does not count.
+        - A datetime's ``fold``, a ``defaultdict``'s factory, a ``memoryview``'s format, and what a subclass hides by overriding
+          ``__str__``, ``isoformat``, ``items`` or ``__iter__``.
         - ``self``, the class of a class method, and the object of a bound method if a key can be derived from it.
         - The extra attributes of a dataclass or a subclass, at any depth, unless it has ``__cache_key__``. Hidden state, such as a
-          connection, raises TypeError. Locks, loggers and the values of a ``cached_property`` do not count.
+          connection, raises TypeError. Functions count by their code, and plain objects by their attributes. Locks, loggers, the
+          values of a ``cached_property``, and what the class's own ``__reduce__`` rebuilds or drops do not count.
         - No global or context variables, and no later changes to a closure's variables or to a bound object that is not in the key.
 
         If an argument changes after the call has begun, the result is not stored, and a warning is logged. From then on the
@@ -323,12 +326,20 @@ class CachedFunction(SyncWrapper[_P], Generic[_P, _R]):
 
         Equal names:
 
-        - The default name is shared by closures over different values, by several definitions in one module, and by bound methods
-          of objects without ``__cache_key__``. If all objects give the same results, pass ``ignore="self"``.
+        - The default name is shared by closures over different values, by wrappers of one function for different values, and by
+          several definitions in one module. Other processes compare the values, and the plain attributes of other objects. Within a
+          process, such objects must also be identical.
+        - It is shared by bound methods of objects without ``__cache_key__``. Other processes compare the attributes at the first
+          call, and an object with a connection or other hidden state matches none. If all objects give the same results, pass
+          ``ignore="self"``.
         - It is also shared by the functions of scripts, of modules outside of a package, and of the packages ``app`` and ``src``.
           Copies of such a program in different directories share results only if their source is equal, and if the function reaches
-          only plain data that is equal too.
-        - With another serializer than ``pickle`` or ``json``, a hit of such a function takes a second round trip.
+          only plain data that is equal too. That includes global, class, closure and environment variables, and Django settings.
+        - Such copies share nothing if the function reaches a connection, an ORM model, a library such as ``requests``, ``open``, a
+          relative path, its own directory, a variable whose name it computes, or more than 10,000 objects. Nor do they share the
+          result of a call with an argument that has no key, such as an ignored session.
+        - With another serializer than ``pickle`` or ``json``, a hit of such a function takes a second round trip, unless it has a
+          ``name``.
         - Functions with the same explicit ``name`` share results. Only the positional arguments of a partial, and the plain
           attributes of a bound or callable object, still tell them apart.
         - Classes of the same name are told apart by their fields and constants, with a warning. Rename them, because another
@@ -340,6 +351,8 @@ class CachedFunction(SyncWrapper[_P], Generic[_P, _R]):
           ``function(*args, db=db, **kwargs)`` is treated as with ``supplied="db"``.
         - If it applies other defaults or edits named arguments, ``f(7)`` and ``f(7, page=1)`` have different keys. `invalidate`
           deletes them all.
+        - If it inserts an argument unless the caller has passed it, each value of the ignored argument is checked on its own. Once
+          it has moved the arguments of a call, the next rule applies.
         - If it moves positional arguments in another way, they all count, despite ``key`` and ``ignore``. A call runs without the
           cache if one of them has no key. ``tags`` and ``ids`` may get the wrong arguments.
         - A decorator that runs the function in another process may count as one that moves them. Pass ``supplied=()``.
@@ -348,6 +361,9 @@ class CachedFunction(SyncWrapper[_P], Generic[_P, _R]):
           So a tenacity callback must not move the arguments or change defaults.
         - Because of the check, ``f(7)`` recomputes a result that ``f(7, page=1)`` has stored, once per process. This method returns
           the key according to the checks so far.
+        - In Python 3.11, the check replaces the function's ``__code__`` by a stub until it starts, if a profiler is running or the
+          call reaches another thread through a queue. A process that has imported numba uses no stub, and treats such a decorator
+          like one that runs the function in another process.
         """
         return self._cache.key(self._with_instance(args), kwargs)
 

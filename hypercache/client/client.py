@@ -49,8 +49,8 @@ class Client(Commands):
         key: private key file; empty if the key is in the certificate file.
         timeout: time limit of a request in seconds, including retries.
         near_cache: maximum number of keys cached in the client to serve GET locally. Servers send invalidations.
-        repeat_writes: whether to retry unconditional SET, SETEX, PSETEX and MSET if the connection is lost before the reply. A
-            retry overwrites whatever other clients wrote in between.
+        repeat_writes: whether to retry unconditional SET, SETEX, PSETEX, MSET and HMSET if the connection is lost before the reply.
+            A retry overwrites whatever other clients wrote in between.
         reactor: the reactor to use; None for the global one.
         token_file: a file with a token, instead of a password. It is read every second. All connections use each new token.
         token_callback: a function or coroutine function that returns a token, instead of that file. It is called after half of

@@ -29,7 +29,7 @@ def until_changed(
 
     A new TTL, expiry, eviction and a flush count as changes too. A call that returns nil must not write, or the client gets an
     error. CLIENT UNBLOCK, CLIENT LIST and ``blocked_clients`` treat the client like one in BLPOP. If the store is dropped, the
-    client gets an error.
+    client gets an error. The function is not retried for a client that has disconnected.
 
     A change costs one failed attempt per group, however many clients wait. So if each request has its own token or name, as with a
     lock, pass ``group=lambda request: None``. If the reply depends on the user, requests of different users must not share a group.

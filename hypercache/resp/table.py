@@ -380,8 +380,8 @@ def command(
     - ``keys`` has the first key, the last key and the step. A negative last key counts from the end.
     - ``access`` has the key flags for ACLs, such as ``RM delete``, or per key ``RO access, OW update``, where the last entry
       repeats. The default is ``RO access`` or ``RW access update``. ``delete`` also clears the loader's state for the key.
-    - ``belongs`` has further ACL categories, such as ``keyspace dangerous``, in place of that of ``group``. An unknown name creates
-      a category.
+    - ``belongs`` has the ACL categories besides those of ``flags``, such as ``keyspace dangerous``. An unknown name creates a
+      category. The default is the category of ``group``, if that is one of Redis' groups.
     - ``needs`` says what a loader or the storage tier must fetch for a missing key. By default, that is its value.
     - ``joiner`` merges the replies of several nodes, so that the keys may span slots (`hypercache.resp.placement`).
     - ``blocks`` makes it a blocking command (`hypercache.resp.blocking.until_changed`).

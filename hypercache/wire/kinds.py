@@ -126,7 +126,7 @@ def fixed(name: str, size: int) -> Fixed:
 
 
 def length(of: str, size: int) -> Length:
-    """Return the announced length of a field."""
+    """Return a part of ``size`` bytes that holds the length of the later part ``of``."""
     return Length(of=of, size=size)
 
 
@@ -151,7 +151,7 @@ def rest(name: str) -> Rest:
 
 
 def count(of: str, size: int) -> Count:
-    """Return the number of entries of a list."""
+    """Return a part of ``size`` bytes that holds the number of entries of the later part ``of``."""
     return Count(of=of, size=size)
 
 

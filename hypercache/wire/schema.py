@@ -39,7 +39,7 @@ class Message(msgspec.Struct, frozen=True):
     message types, and compiling all would add 10% to a node's startup time.
 
     A later version may add or remove a named field that has a default, also in a nested value or after ``PARTS``. No field can
-    follow ``rest``, or be added to the class of ``entries``. It may also rename a part, or use ``reserved`` bytes.
+    follow ``rest``, or be added to the class of ``entries``. A later version may also rename a part, or use ``reserved`` bytes.
 
     Attributes:
         TYPE: the type byte; -1 for an entry.
