@@ -18,7 +18,7 @@ from hypercache.cluster_state.commands import AcceptLoss, BeginPlan, MemberLevel
 from hypercache.cluster_state.failovers import in_sync
 from hypercache.cluster_state.plans import target_of
 from hypercache.cluster_state.state import Absence, Level, Loss, LossKind, MemberState
-from hypercache.slots import to_bitmap
+from hypercache.slots import to_bitmap, without
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
@@ -42,7 +42,7 @@ def found_locally(state: ControlState, node_id: int, groups: Mapping[Holders, li
     sources, found = sources_among(state) - {node_id}, []
     for holders, names in groups.items():
         total = 0 if has_files else holders.held_only_by((node_id,))
-        partial = holders.held_by((node_id,)) & ~holders.held_by(sources) & ~total
+        partial = without(holders.held_by((node_id,)), holders.held_by(sources) | total)
         kinds = ((LossKind.TOTAL, total), (LossKind.PARTIAL, partial))
         found += [Loss(kind, tuple(names), to_bitmap(slots)) for kind, slots in kinds if slots]
     return found

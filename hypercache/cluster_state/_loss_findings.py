@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from hypercache.cluster_state._holders import async_stores, by_holders, sources_among, tables_of
 from hypercache.cluster_state.failovers import in_sync
 from hypercache.cluster_state.state import Loss, LossKind
-from hypercache.slots import to_bitmap
+from hypercache.slots import to_bitmap, without
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
@@ -55,9 +55,9 @@ def found_on_return(state: ControlState, own: Returning, groups: Mapping[Holders
 def _findings(state: ControlState, own: Returning, holders: Holders, names: list[str]) -> Iterator[tuple[str, _Finding]]:
     absence, sources = state.absences[own.node_id], sources_among(state, own.running) - {own.node_id}
     held = holders.held_by((own.node_id,))
-    at_risk = 0 if own.data_since <= absence.boot else held & ~holders.held_by(sources.intersection(absence.witnesses))
+    at_risk = 0 if own.data_since <= absence.boot else without(held, holders.held_by(sources.intersection(absence.witnesses)))
     # A holder that is in sync has made these checks for its slots.
-    unchecked = held & ~holders.held_by(sources & in_sync(state))
+    unchecked = without(held, holders.held_by(sources & in_sync(state)))
     others = [each.node_id for each in state.ring if each.node_id != own.node_id and each.node_id not in sources]
     shared = {
         node_id: slots for node_id in (others if unchecked or own.empty else ()) if (slots := held & holders.held_by((node_id,)))
@@ -68,18 +68,18 @@ def _findings(state: ControlState, own: Returning, holders: Holders, names: list
         continued = own.slots_with(name, absence.version - 1) & own.slots_with(name, absence.version)
         empty = own.empty.get(name, 0) & held
         gone = empty & all_reached
-        partial = (at_risk & ~continued | empty) & ~gone
+        partial = without(without(at_risk, continued) | empty, gone)
         yield name, (Loss(LossKind.TOTAL, ()), gone)
         yield name, (Loss(LossKind.PARTIAL, ()), partial)
         for node_id, slots in shared.items():
             other = state.absences.get(node_id)
             has_run_on = other is not None and 0 < absence.left_index < other.index
             only_there = 0 if node_id in own.reached else slots & empty & rest_awaited
-            rest = slots & unchecked & ~gone & ~only_there
+            rest = without(slots & unchecked, gone | only_there)
             behind = rest if has_run_on else rest & partial
             yield name, (Loss(LossKind.BEHIND, (), holder=node_id, is_empty=True), only_there)
             yield name, (Loss(LossKind.BEHIND, (), holder=node_id), behind)
-            yield name, (Loss(LossKind.UNCHECKED, (), holder=node_id), rest & ~behind)
+            yield name, (Loss(LossKind.UNCHECKED, (), holder=node_id), without(rest, behind))
 
 
 def lost_by_plan(before: ControlState, after: ControlState) -> tuple[Loss, ...]:
@@ -93,7 +93,7 @@ def lost_by_plan(before: ControlState, after: ControlState) -> tuple[Loss, ...]:
     found = []
     for holders, stores in by_holders(before, names, tables_of(before)).items():
         total = holders.held_only_by(removed)
-        partial = holders.held_only_by(missing) & ~total
+        partial = without(holders.held_only_by(missing), total)
         found += [((Loss(LossKind.TOTAL, ()), total), stores), ((Loss(LossKind.PARTIAL, ()), partial), stores)]
     return _as_losses(found)
 

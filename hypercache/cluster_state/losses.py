@@ -25,7 +25,7 @@ from hypercache.cluster_state.sharding import is_async, is_numbered
 from hypercache.cluster_state.state import Absence, Loss, LossKind
 from hypercache.limits import LOSS_RECORDS_MAX_COUNT, LOSS_REPORT_SECONDS
 from hypercache.releases import COPY_HISTORIES_LEVEL
-from hypercache.slots import from_bitmap, to_bitmap
+from hypercache.slots import from_bitmap, to_bitmap, without
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
@@ -190,7 +190,7 @@ def _after_return(awaited: list[Loss], report: MemberLevel) -> tuple[list[Loss],
         slots = from_bitmap(own.slots)
         for each in others:
             if each.is_empty and not set(each.stores).isdisjoint(own.stores):
-                slots &= ~from_bitmap(each.slots)
+                slots = without(slots, from_bitmap(each.slots))
         gone += [Loss(LossKind.TOTAL, own.stores, to_bitmap(slots))] if slots else []
     return gone, others
 
@@ -209,7 +209,7 @@ def _is_new(state: ControlState, name: str, loss: Loss, since: int) -> bool:
     slots = from_bitmap(loss.slots)
     for each in state.losses:
         if each.index > since and name in each.stores:
-            slots &= ~from_bitmap(each.slots)
+            slots = without(slots, from_bitmap(each.slots))
     return bool(slots)
 
 

@@ -20,7 +20,7 @@ from hypercache.cluster_state.state import LossKind
 from hypercache.limits import LOSS_RECORDS_MAX_COUNT, LOSS_REPORT_SECONDS, LOSS_WARNING_SECONDS
 from hypercache.listeners import Listeners
 from hypercache.releases import COPY_HISTORIES_LEVEL
-from hypercache.slots import SLOTS, from_bitmap
+from hypercache.slots import SLOTS, from_bitmap, without
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable
@@ -194,7 +194,7 @@ def _row(state: ControlState, losses: list[Loss], expected: Collection[int]) -> 
     if lost_ms:
         losses, restarted_ms = unexpected, 0
     slots = {kind: _union(each for each in losses if each.kind is kind) for kind in _FIELDS}
-    slots[LossKind.PARTIAL] &= ~slots[LossKind.TOTAL]
+    slots[LossKind.PARTIAL] = without(slots[LossKind.PARTIAL], slots[LossKind.TOTAL])
     return {
         **{field: slots[kind].bit_count() for kind, field in _FIELDS.items()},
         "lost_at": lost_ms // 1000,

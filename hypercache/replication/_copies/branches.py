@@ -13,7 +13,7 @@ from hypercache.replication._copies.rule import Role
 from hypercache.replication._copies.table import OTHER_STORES
 from hypercache.replication.sync._screening import merges_all_writes
 from hypercache.ring import NO_NODE
-from hypercache.slots import ALL_SLOTS, SLOTS, slot_of
+from hypercache.slots import ALL_SLOTS, SLOTS, slot_of, without
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
@@ -92,9 +92,9 @@ class BranchWatch(Sink):
             committed = each.placement
             suspected = Placement(self._replicator.ring.view, name, committed.count)
             # It also serves its committed slots without waiting for their handover.
-            taken = (suspected.moved_since(committed) | each.unserved) & committed.held & ~suspected.served_by(NO_NODE)
+            taken = without((suspected.moved_since(committed) | each.unserved) & committed.held, suspected.served_by(NO_NODE))
             self._taken[name] = self._taken.get(name, 0) | taken
-            if unmarked := self._taken[name] & ~each.with_role(Role.BRANCH, Role.PRIMARY):
+            if unmarked := without(self._taken[name], each.with_role(Role.BRANCH, Role.PRIMARY)):
                 self._unmarked[name] = unmarked.to_bytes(SLOTS)
         if not was_watching:
             changes.add(self, received=False)

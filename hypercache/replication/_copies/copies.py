@@ -178,7 +178,7 @@ class Copies:
         if self.is_settled or committed.own_id not in committed.live:
             return 0
         copies = self.of(store)
-        return copies.with_role(Role.DETACHED) & copies.placement.held & ~copies.placement.view.has(copies.placement.count)
+        return without(copies.with_role(Role.DETACHED) & copies.placement.held, copies.placement.view.has(copies.placement.count))
 
     def is_unattached(self) -> bool:
         """Return True if this node may have writes that the primaries would discard."""
@@ -197,7 +197,7 @@ class Copies:
         """Return True if this node must step down, or is the primary of a branch that no running failover keeps from clients."""
         if not self._failing or self._ring.view is not self._ring.committed:
             return self.must_step_down()
-        return any(each.own_branches & ~self._in_failover(name, each) for name, each in self.stores.items())
+        return any(without(each.own_branches, self._in_failover(name, each)) for name, each in self.stores.items())
 
     def unmet(self, group: str) -> int | None:
         """Return the slots that the stores of a sync group must compare with their primaries; None below the feature level."""
@@ -289,7 +289,7 @@ class Copies:
             # It also ends the handovers that were waiting for that node.
             slots = before.served_by(node_id) | each.pending.get(node_id, 0)
             if is_agreed:
-                each.failed_over(node_id, slots, slots & ~self._in_failover(name, each), self._agreed)
+                each.failed_over(node_id, slots, without(slots, self._in_failover(name, each)), self._agreed)
             else:
                 each.update(slots, Copy.diverged)
         self.refresh()
@@ -419,7 +419,7 @@ class Copies:
             return
         for name, each in self.stores.items():
             if each.unserved:
-                if not self._failing and (branches := each.own_branches & ~self._blocked(name)):
+                if not self._failing and (branches := without(each.own_branches, self._blocked(name))):
                     # The old primary's last changes may have reached a branch after its own.
                     self._log_unclean(name, each, branches)
                     each.adopt(branches)
@@ -428,7 +428,7 @@ class Copies:
         for name, each in self.stores.items():
             awaited = self._groups.of(name).handover.awaited
             slots = 0 if awaited and each.placement.view.unsharded else without(each.unserved, awaited)
-            if slots and (slots := slots & ~each.own_branches & ~self._in_failover(name, each)):
+            if slots and (slots := without(slots, each.own_branches | self._in_failover(name, each))):
                 self._log_election(name, each, *each.serve(slots))
             if not each.unserved:
                 self._logged.discard(name)

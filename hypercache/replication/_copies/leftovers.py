@@ -11,7 +11,7 @@ from xxhash import xxh64_intdigest
 
 from hypercache.replication._copies.rule import Role
 from hypercache.replication.sync.diff import keys_of
-from hypercache.slots import flags_of, slots_in
+from hypercache.slots import flags_of, slots_in, without
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -35,7 +35,7 @@ class Leftovers:
 
     def _copies_changed(self) -> None:
         self._served = {
-            name: (self._served.get(name, 0) | each.with_role(Role.PRIMARY)) & ~(each.unserved | each.with_role(Role.BRANCH))
+            name: without(self._served.get(name, 0) | each.with_role(Role.PRIMARY), each.unserved | each.with_role(Role.BRANCH))
             for name, each in self._copies.stores.items()
         }
 
@@ -48,7 +48,7 @@ class Leftovers:
         if not self.may_exist(store) or self._ring.view is not self._ring.committed:
             return False
         if is_handover:
-            return not flags_of(slots) & ~self._served.get(store.name, self._served.get("", 0))
+            return not without(flags_of(slots), self._served.get(store.name, self._served.get("", 0)))
         return not flags_of(slots) & self._copies.of(store.name).unserved
 
     def drop(

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from hypercache.cluster_state._holders import Holders
 from hypercache.ring.view import moved_slots
+from hypercache.slots import without
 
 if TYPE_CHECKING:
     from hypercache.ring import View
@@ -34,7 +35,7 @@ class Placement:
         """The slots of other primaries that this node holds, unless catch-up, which uses whole lists, would ask another node."""
         view = self.view
         agrees = [own == whole != 0 for own, whole in zip(view.acting(self.count), view.acting(view.table.length), strict=True)]
-        return self.held & ~self.owned & view.table.slots_where(agrees)
+        return without(self.held & view.table.slots_where(agrees), self.owned)
 
     @property
     def has_replicas(self) -> bool:

@@ -22,7 +22,7 @@ from hypercache.replication.sync._packed_pull import KnownRecords
 from hypercache.replication.sync._screening import IndependentKeys
 from hypercache.replication.sync.diff import keys_of, listed_records, slot_pull
 from hypercache.replication.sync.transfer import RecordTransfer
-from hypercache.slots import ALL_SLOTS, SLOTS, flags_of, slot_of
+from hypercache.slots import ALL_SLOTS, SLOTS, flags_of, slot_of, without
 from hypercache.wire import Extension, Message, More, Status
 from hypercache.wire.messages import Offer, OfferedWrite, OfferResponse, SlotPullResponse
 
@@ -300,7 +300,7 @@ class Replacement:
 
     def _require_replaced(self, node_id: int, store: Store, slots: int) -> None:
         is_current = self._keyspace.stores.get(store.name) is store and not self._changes.script_suspended()
-        if not is_current or slots & ~self._copies.replaced_by(node_id, store):
+        if not is_current or without(slots, self._copies.replaced_by(node_id, store)):
             raise _InterruptedError("the copies have changed")
 
     async def _request(self, node_id: int, request: Message, expected: type[_Response]) -> _Response:

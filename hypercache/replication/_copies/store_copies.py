@@ -99,7 +99,7 @@ class StoreCopies:
 
     def forget(self, slots: int) -> None:
         """Forget the histories of those of some empty slots that this node does not hold."""
-        self.update(slots & ~self.placement.held, lambda _: NO_COPY)
+        self.update(without(slots, self.placement.held), lambda _: NO_COPY)
 
     def ring_changed(self, after: Placement) -> int:
         """Follow a change of the committed ring. Return the slots whose comparisons in progress prove nothing now."""
@@ -111,7 +111,7 @@ class StoreCopies:
         elif own not in new.syncing:
             cut = ALL_SLOTS
         elif own in old.live:
-            cut = ALL_SLOTS ^ (after.owned & ~moved)
+            cut = ALL_SLOTS ^ without(after.owned, moved)
         else:
             # It takes no part in a failover.
             cut = moved | before.served_by(*old.live - new.live)
@@ -125,12 +125,12 @@ class StoreCopies:
         for node_id in set(old.acting(after.count)) if moved & after.owned else ():
             self.pending[node_id] = self.pending.get(node_id, 0) | old.served_by((node_id,), after.count) & moved
         self.pending = {node_id: some for node_id, slots in self.pending.items() if (some := slots & after.owned)}
-        return cut | moved | after.held & ~before.held
+        return cut | moved | without(after.held, before.held)
 
     def settle(self, node_id: int, slots: int) -> None:
         """Record that this node has all writes of an old primary in some slots."""
         if node_id in self.pending:
-            self.pending[node_id] &= ~slots
+            self.pending[node_id] = without(self.pending[node_id], slots)
 
     def failed_over(self, node_id: int, slots: int, closable: int, epoch: int) -> None:
         """Record the agreement on a failed primary's last write in its slots, and close the epochs up to one in ``closable``."""
@@ -145,12 +145,12 @@ class StoreCopies:
         """Begin to serve some slots. Return those that lack an agreed history, and those of them that have none at all."""
         version, followed = self.placement.view.version, slots & self.with_role(Role.FOLLOWER)
         for pending in self.pending.values():
-            followed &= ~pending
-        elected = slots & ~followed
+            followed = without(followed, pending)
+        elected = without(slots, followed)
         empty = elected & self.table.where(lambda copy: not copy.history)
         self.update(followed, lambda copy: copy.promoted(version))
         self.update(elected, lambda copy: copy.elected(version))
-        self.pending = {node_id: some for node_id, pending in self.pending.items() if (some := pending & ~slots)}
+        self.pending = {node_id: some for node_id, pending in self.pending.items() if (some := without(pending, slots))}
         return elected, empty
 
     def primary_reported(self, primaries: Iterable[tuple[Copy, int]]) -> None:
@@ -189,7 +189,7 @@ class StoreCopies:
 
     def not_awaited(self, theirs: SlotCopies, others: Sequence[SlotCopies], slots: int) -> int:
         """Return those of some slots that this node can serve without a member. ``others`` are the reachable copies."""
-        found = slots & ~self.placement.owned
+        found = without(slots, self.placement.owned)
         for own, own_slots in self.table.among(slots & self.placement.owned):
             for other, some in theirs.among(own_slots):
                 for third, shared in ((own, some), *(each for table in others for each in table.among(some))):

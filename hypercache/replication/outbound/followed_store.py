@@ -8,7 +8,7 @@ from hypercache.errors import FeedError
 from hypercache.limits import FEED_FLUSH_WAIT_SECONDS, FEED_RESEND_MAX_COUNT
 from hypercache.replication.outbound._limits import FEED_UNIT_KEYS_COUNT
 from hypercache.replication.outbound.messages import Move
-from hypercache.slots import ALL_SLOTS, SLOTS, slot_of, to_numbered
+from hypercache.slots import ALL_SLOTS, SLOTS, slot_of, to_numbered, without
 from hypercache.store.changed_keys import add_feed, new_changed_keys, remove_feed
 
 if TYPE_CHECKING:
@@ -90,8 +90,8 @@ class FollowedStore:
         """Note the slots that have moved. It must be called before commands run under the new ring."""
         placement = self._placement
         before, self.assigned = self.assigned, self.assigned if self._is_whole else placement.assigned(self.name)
-        gained, lost = self.assigned & ~before, before & ~self.assigned
-        if gained & self._claimed or lost & ~self._claimed:
+        gained, lost = without(self.assigned, before), without(before, self.assigned)
+        if gained & self._claimed or without(lost, self._claimed):
             raise FeedError("slots have moved twice in a short time")
         if lost and placement.has_unconfirmed_writes(self.name):
             raise FeedError(f"slots of store {self.name} have moved while writes waited for a majority")
@@ -124,7 +124,7 @@ class FollowedStore:
             if gain.given_up != self._placement.groups.given_up:
                 raise FeedError("a primary has not handed its slots over in time")
             unserved = self._placement.unserved(self.name, gain.slots)
-            if served := gain.slots & ~unserved:
+            if served := without(gain.slots, unserved):
                 self._claimed |= served
                 moves.append(self._move(gain.ring_version, served, is_claim=True))
             if unserved:
@@ -167,7 +167,7 @@ class FollowedStore:
         losses, self._losses = self._losses, []
         moves = [self._move(ring_version, slots, is_claim=False) for ring_version, slots in losses]
         for _, slots in losses:
-            self._claimed &= ~slots
+            self._claimed = without(self._claimed, slots)
             self._follow_slots()
         return moves
 

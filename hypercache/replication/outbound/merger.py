@@ -17,7 +17,7 @@ import msgspec
 from hypercache.errors import FeedError
 from hypercache.limits import MIB
 from hypercache.replication.outbound.messages import Commit, Move, Section
-from hypercache.slots import SLOTS, from_numbered
+from hypercache.slots import SLOTS, from_numbered, without
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -122,11 +122,11 @@ class Merger:
             self._released.setdefault(key, []).append((slots, move.history))
         elif move.ring_version:
             releases = self._released.get(key, [])
-            if slots & ~sum(released for released, _ in releases):
+            if without(slots, sum(released for released, _ in releases)):
                 return False
             if any(released & slots and history != move.history for released, history in releases):
                 raise FeedError(f"store {move.store} was flushed while its slots were handed over")
-            self._released[key] = [(released & ~slots, history) for released, history in releases if released & ~slots]
+            self._released[key] = [(rest, history) for released, history in releases if (rest := without(released, slots))]
             if not self._released[key]:
                 del self._released[key]
             stream.generations = stream.generations | {move.store: move.history[1]}

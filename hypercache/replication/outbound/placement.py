@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from hypercache.changes.dispatcher import Sink
 from hypercache.replication.outbound._limits import FEED_CONFIRM_SECONDS
+from hypercache.slots import without
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -79,7 +80,7 @@ class Placement:
     def unserved(self, name: str, slots: int) -> int:
         """Return those of some assigned slots whose commands wait here, because their data may be incomplete."""
         if (primary := self._quorum_primary(name)) is not None:
-            return slots & ~int.from_bytes(primary.owned)
+            return without(slots, int.from_bytes(primary.owned))
         waiting = self.groups.waiting_of(name)
         return 0 if waiting is None else slots & int.from_bytes(waiting)
 

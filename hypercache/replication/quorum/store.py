@@ -13,7 +13,7 @@ from hypercache.replication.quorum.model.views import Acting, SlotViews
 from hypercache.replication.quorum.primary import QuorumPrimary
 from hypercache.replication.quorum.replica import QuorumReplica
 from hypercache.ring import NO_NODE, moved_slots
-from hypercache.slots import ALL_SLOTS, SLOTS, slots_in
+from hypercache.slots import ALL_SLOTS, SLOTS, slots_in, without
 
 if TYPE_CHECKING:
     from hypercache.replication.quorum.contracts import QuorumNode
@@ -149,8 +149,8 @@ class QuorumStore:
         mine = int.from_bytes(view.owned_by(count)) if registered else 0
         # A slot has an epoch exactly if it is marked as served or unserved.
         had = int.from_bytes(primary.owned) | int.from_bytes(primary.unserved)
-        stays = had & mine & ~changed
-        primary.step_down(slots_in(had & ~stays))
+        stays = without(had & mine, changed)
+        primary.step_down(slots_in(without(had, stays)))
         for slot in slots_in(int.from_bytes(self.replica.in_takeover) & (mine | ~view.slots_of(count))):
             self.replica.in_takeover[slot] = 0
         self._continue_epochs(before, view)
@@ -161,7 +161,7 @@ class QuorumStore:
         takeovers: dict[tuple[Acting, float, tuple[int, int] | None], list[int]] = {}
         lists = _Lists(view, count)
         primaries = before.primaries_by(count) if before is not None else ()
-        for slot in slots_in(mine & ~stays):
+        for slot in slots_in(without(mine, stays)):
             was = primaries[slot] if primaries else NO_NODE
             former = (was, former_since[slot]) if former_since is not None and was not in (NO_NODE, view.own_id) else None
             if former is not None and former[1] == self._flush_epoch and now < self._flush_leases_end:
@@ -196,7 +196,7 @@ class QuorumStore:
         """
         if before is not None:
             count = self.replicas
-            kept = int.from_bytes(self.synced.proven) & view.slots_of(count) & ~moved_slots(before, view, count)
+            kept = without(int.from_bytes(self.synced.proven) & view.slots_of(count), moved_slots(before, view, count))
             for node_id in view.other_nodes():
                 self.replica.queue_pulls(node_id, slots_in(kept & view.served_by((node_id,), count)))
         self.synced.clear()
@@ -207,7 +207,7 @@ class QuorumStore:
         With ``planned``, the slots that it is about to hold count as held.
         """
         held = view.slots_of(self.replicas) if planned else view.has(self.replicas)
-        for slot in slots_in(int.from_bytes(self.synced.proven) & ~held):
+        for slot in slots_in(without(int.from_bytes(self.synced.proven), held)):
             self.synced.discard(slot)
 
     # Status
@@ -219,7 +219,7 @@ class QuorumStore:
         if self._node.seconds() - self.replica.takeover_seen_at > QUORUM_STUCK_LEASES_COUNT * self._lease:
             # The primary has no majority and so nothing to send. That must not keep this node from serving other stores.
             full |= int.from_bytes(self.replica.in_takeover)
-        return (view.has(count) & ~full & view.served_by(view.live - {view.own_id}, count)).bit_count()
+        return without(view.has(count) & view.served_by(view.live - {view.own_id}, count), full).bit_count()
 
     def unready(self, view: View, plan: int) -> int:
         """Return how many slots block the pending plan, counting this node's slots and those without a primary.

@@ -17,7 +17,7 @@ from hypercache.changes.units import UNIT_GAP_COUNT, Part
 from hypercache.limits import WAIT_INTERRUPTED_MAX_COUNT
 from hypercache.listeners import Listeners
 from hypercache.replication.stream._limits import COPIED_KEYS_MAX_COUNT, UNIT_BACKLOG_MAX_BYTES
-from hypercache.slots import flags_of, slot_of
+from hypercache.slots import flags_of, slot_of, without
 from hypercache.wire import Capability, Operation
 from hypercache.wire.messages import SlotRecords
 
@@ -304,7 +304,7 @@ class InboundStreams:
         """Record that copies have begun to follow a member. ``copying`` returns a store's slots that are still being copied."""
         for sender, stream in self.by_node.items():
             if sender == node_id or any(
-                flags_of({slot_of(key) for name, key in stream.copied if name == store}) & ~copying(store)
+                without(flags_of({slot_of(key) for name, key in stream.copied if name == store}), copying(store))
                 for store in {name for name, _ in stream.copied}
             ):
                 stream.copied = {}

@@ -35,7 +35,7 @@ from hypercache.replication.sync.job import READS_PER_WRITE, Replacer, SyncJob
 from hypercache.replication.sync.rate_limit import RateLimit
 from hypercache.replication.sync.scheduler import SliceScheduler
 from hypercache.replication.sync.transfer import RecordTransfer
-from hypercache.slots import SLOTS, flags_of, numbers_in, slot_of
+from hypercache.slots import SLOTS, flags_of, numbers_in, slot_of, without
 from hypercache.store.keyspace import store_name
 from hypercache.wire import ErrorCode, Status
 from hypercache.wire.messages import DigestResponse, GenericError, SlotPullResponse
@@ -265,7 +265,11 @@ class AntiEntropy:
 
         def is_waiting(each: Store) -> bool:
             view, count = ring.of(each.name), self.replicator.replicas_of(each)
-            return each.owned is not None and 1 not in each.owned and not view.has(count) & ~view.served_by((ring.own_id,), count)
+            return (
+                each.owned is not None
+                and 1 not in each.owned
+                and not without(view.has(count), view.served_by((ring.own_id,), count))
+            )
 
         return all(is_waiting(each) for each in self.keyspace.stores.values() if each.has_victims)
 

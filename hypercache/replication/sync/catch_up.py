@@ -137,7 +137,7 @@ class CatchUp:
     @property
     def is_in_sync(self) -> bool:
         """Whether this boot has all data that the active ring assigns to it."""
-        return self._started and (not self._syncing or not any(slots & ~self._gained for slots in self._missing.values()))
+        return self._started and (not self._syncing or not any(without(slots, self._gained) for slots in self._missing.values()))
 
     is_level = is_in_sync  # the name used by earlier releases
 
@@ -168,7 +168,7 @@ class CatchUp:
     def _moved_up(self, view: View, unmet: int | None) -> int:
         """Return the slots that a plan gives this node only in the stores with fewer replicas, by moving it up in their lists."""
         counts = range(1, view.table.length) if unmet is not None else self._anti_entropy.replica_counts(self._stores())
-        slots = reduce(or_, (view.slots_of(count) & ~view.has(count) for count in counts), 0)
+        slots = reduce(or_, (without(view.slots_of(count), view.has(count)) for count in counts), 0)
         return slots if unmet is None else slots & unmet
 
     def _all_missing(self) -> int:
@@ -190,21 +190,21 @@ class CatchUp:
         before, self._inputs = self._inputs, inputs
         has_failed_again = syncing and before is not None and inputs.ends_outage(before)
         unmet = self._unmet()
-        if before is not None and inputs.is_as(before) and not (has_failed_again or (unmet or 0) & ~self._all_missing()):
+        if before is not None and inputs.is_as(before) and not (has_failed_again or without(unmet or 0, self._all_missing())):
             self._request_missing()
             return
         for job in self._jobs.values():
             job.retry_soon()
         length = view.table.length
         held, kept = view.has(length), {count: view.slots_of(count) for count in range(1, length + 1)}
-        gained = view.slots_of(length) & ~held | view.slots_to_own(length)
+        gained = without(view.slots_of(length), held) | view.slots_to_own(length)
         # A slot misses changes while this node does not keep it, in any store.
         lost = reduce(or_, (self._kept.get(count, 0) ^ kept.get(count, 0) for count in {*self._kept, *kept}), 0)
         self._kept = kept
         orphans = agreed.served_by(agreed.syncing | {NO_NODE})
         # A replica that got in sync meanwhile may have received more since this node compared with it. If it has restarted, its
         # disk may have writes that it never sent to the new replicas of a plan.
-        self._forget_moved(before, inputs, lost | self._orphans & ~orphans & (self._all_missing() | gained))
+        self._forget_moved(before, inputs, lost | without(self._orphans & (self._all_missing() | gained), orphans))
         self._orphans = orphans
         in_sync = self._in_sync
         if has_failed_again:
@@ -219,15 +219,15 @@ class CatchUp:
         self._syncing = syncing
         wanted = gained | self._moved_up(view, unmet) | (held | inputs.former if syncing else 0)
         for node_id in in_sync if unmet else ():
-            in_sync[node_id] &= ~(unmet or 0)
-        missing = wanted & ~orphans
+            in_sync[node_id] = without(in_sync[node_id], unmet or 0)
+        missing = without(wanted, orphans)
         for slots in in_sync.values():
-            missing &= ~slots
+            missing = without(missing, slots)
         self._missing = self._by_source(view, missing)
         # No other replica is up, so no node has more data.
         in_sync[NO_NODE] = in_sync.get(NO_NODE, 0) | self._missing.pop(NO_NODE, 0)
         for node_id in sorted(unsynced) if wanted & orphans else ():
-            slots = wanted & orphans & view.shared_with(node_id, length) & ~in_sync.get(node_id, 0)
+            slots = without(wanted & orphans & view.shared_with(node_id, length), in_sync.get(node_id, 0))
             # With histories, only the primary merges copies.
             self._add_missing(node_id, slots if unmet is None else slots & agreed.served_by((node_id, view.own_id)))
         for node_id, slots in agreed.by_primary(unmet).items() if unmet else ():
@@ -243,7 +243,7 @@ class CatchUp:
         """Return the slots that may have stale writes, and that this node neither holds nor is about to hold."""
         if not self._has_failed():
             return 0
-        return reduce(or_, map(self._anti_entropy.slots_of, self._stores()), 0) & ~view.slots_of(view.table.length)
+        return without(reduce(or_, map(self._anti_entropy.slots_of, self._stores()), 0), view.slots_of(view.table.length))
 
     def _forget_moved(self, before: _Inputs | None, now: _Inputs, lost: int) -> None:
         """Invalidate the sync of slots with a new primary, which may have more data, and of dropped slots, which missed changes."""
@@ -254,16 +254,16 @@ class CatchUp:
                 moved |= moved_slots(before.agreed, now.agreed)
         for source in self._in_flight:
             # If a plan is aborted and restarted, a comparison for the previous plan may still be running.
-            self._in_flight[source] &= ~(moved | lost)
+            self._in_flight[source] = without(self._in_flight[source], moved | lost)
         for node_id, slots in self._in_sync.items():
             # Slots for which that node is still, or again, the primary stay in sync.
-            invalid = slots & moved and slots & moved & ~now.view.served_by((node_id,))
+            invalid = slots & moved and without(slots & moved, now.view.served_by((node_id,)))
             if invalid and now.agreed is now.view:
                 # If this node is the primary, or there is none, no other node has more data.
-                invalid &= ~now.view.served_by((NO_NODE, now.view.own_id))
+                invalid = without(invalid, now.view.served_by((NO_NODE, now.view.own_id)))
             elif invalid:
                 invalid = flags_of(slot for slot in slots_in(invalid) if self._source(slot) not in (NO_NODE, node_id))
-            self._in_sync[node_id] = slots & ~(invalid | lost)
+            self._in_sync[node_id] = without(slots, invalid | lost)
 
     def _by_source(self, view: View, slots: int) -> dict[int, int]:
         """Group slots by the node that has their complete data."""
@@ -308,18 +308,18 @@ class CatchUp:
     def _retry(self) -> None:
         # A node that is no longer a slot's primary refuses this node's records of it, so such a job would retry for good.
         for source, job in list(self._jobs.items()):
-            if job.has_retried and job.slot_set & ~self._missing.get(source, 0):
+            if job.has_retried and without(job.slot_set, self._missing.get(source, 0)):
                 job.abort()
         self._refresh(self._ring.view)
 
     def _job_done(self, job: SyncJob, in_sync: bool) -> None:
         source = job.node_id
         self._jobs.pop(source, None)
-        requested = self._in_flight.pop(source, 0) & ~(self._unmet() or 0)
+        requested = without(self._in_flight.pop(source, 0), self._unmet() or 0)
         missing = self._missing.get(source, 0)
         if in_sync and missing:
             self._in_sync[source] = self._in_sync.get(source, 0) | missing & requested
-            self._missing[source] = missing & ~requested
+            self._missing[source] = without(missing, requested)
             if not self._missing[source]:
                 del self._missing[source]
             self._request_missing()

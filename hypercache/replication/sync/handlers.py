@@ -12,7 +12,7 @@ from hypercache.interfaces import IMessageHandler
 from hypercache.replication.sync._packed_pull import PackedPull
 from hypercache.replication.sync._screening import versions_of
 from hypercache.replication.sync.record_packer import PackedRecords
-from hypercache.slots import flags_of, slot_of
+from hypercache.slots import flags_of, slot_of, without
 from hypercache.wire import ErrorCode
 from hypercache.wire.messages import (
     DigestRequest,
@@ -94,7 +94,7 @@ def sync_handlers(
         stream = inbound.of(link)
         if stream is not None and not _repeats_removals(anti_entropy.keyspace.stores.get(message.store), message):
             slots, copied = copying(message.store), None
-            if slots and not flags_of({slot_of(each.key) for each in message.records}) & ~slots:
+            if slots and not without(flags_of({slot_of(each.key) for each in message.records}), slots):
                 copied = {(message.store, key): stamp for key, stamp in versions_of(message)}
             stream.applied_records(link.boot, (extension and extension.exchange) or 0, copied)
             inbound.outside_unit(link.node_id)

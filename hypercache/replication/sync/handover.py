@@ -42,7 +42,7 @@ from hypercache.replication._limits import HANDOVER_MAX_SECONDS, MARK_DOWN_SUSPI
 from hypercache.replication.sync._limits import HANDOVER_RETRY_SECONDS
 from hypercache.replication.sync.handover_source import STILL_SENDING, lagging_in, unfinished_in
 from hypercache.ring import NO_NODE
-from hypercache.slots import SLOTS, first_of, flags_of
+from hypercache.slots import SLOTS, first_of, flags_of, without
 from hypercache.wire import Extension, More
 from hypercache.wire.messages import HandoverLagRequest, HandoverLagResponse, HandoverRequest, HandoverResponse
 
@@ -162,7 +162,7 @@ class Handover:
 
     def succeeds(self, source: int) -> bool:
         """Return True if this node waits for slots that the ring has moved here from a member."""
-        return bool(self._by_source.get(source, 0) & ~self._reclaimed or self._suspended.get(source))
+        return bool(without(self._by_source.get(source, 0), self._reclaimed) or self._suspended.get(source))
 
     def unfinished(self, successor: int) -> set[int]:
         """Return the nodes that this node was still waiting for when it lost slots that a member has now."""
@@ -222,7 +222,7 @@ class Handover:
         has_offers = self._has_histories() and len(view.table.members) > 2
         candidates = view.live if has_offers else view.live | view.syncing
         linked = {node for node in candidates if node != view.own_id and link_to(node) is not None}
-        reclaimed = view.by_first_of(int.from_bytes(view.owned) & ~self.awaited, linked)
+        reclaimed = view.by_first_of(without(int.from_bytes(view.owned), self.awaited), linked)
         for source, slots in reclaimed.items():
             self._by_source[source] = self._by_source.get(source, 0) | slots
             self._reclaimed |= slots
@@ -236,14 +236,14 @@ class Handover:
         failed = self._failover.pending_views() if new is self._ring.committed else {}
         own, up = new.own_id, (new.live | new.syncing) - self._failover.pending | failed.keys()
         owned, before = new.served_by((own,)), self._by_source
-        gained = owned and owned & ~old.served_by((own,))
-        self._reclaimed &= ~gained
+        gained = owned and without(owned, old.served_by((own,)))
+        self._reclaimed = without(self._reclaimed, gained)
         added = self._old_primaries(old, new, gained) if gained else {}
         if gained or own not in new.live:
             self._followed = _followed_primary(old) if new.unsharded and own in new.live else NO_NODE
         known = _unsynced_replicas(old)
         for source, slots in _unsynced_replicas(new).items():
-            added[source] = added.get(source, 0) | slots & ~known.get(source, 0)
+            added[source] = added.get(source, 0) | without(slots, known.get(source, 0))
         for source, view in failed.items():
             # They may have had another primary since, or none. The failed node may not have handed over its other slots either.
             last = view.of(self._store)
@@ -256,12 +256,14 @@ class Handover:
                 added[source] = added.get(source, 0) | slots & owned
         elif self._has_histories():
             for source in before.keys() - up:
-                self._suspended[source] = self._suspended.get(source, 0) | before[source] & ~self._reclaimed
+                self._suspended[source] = self._suspended.get(source, 0) | without(before[source], self._reclaimed)
         sources = (before.keys() | added.keys()) & up - {own}
         self._by_source = {source: slots for source in sources if (slots := before.get(source, 0) & owned | added.get(source, 0))}
-        lost = {source: (self._unfinished.get(source, 0) | before.get(source, 0)) & ~owned for source in up}
+        lost = {source: without(self._unfinished.get(source, 0) | before.get(source, 0), owned) for source in up}
         self._unfinished = {source: slots for source, slots in lost.items() if slots}
-        self._named = {source: slots & ~(gained | added.get(source, 0)) for source, slots in self._named.items() if source in up}
+        self._named = {
+            source: without(slots, gained | added.get(source, 0)) for source, slots in self._named.items() if source in up
+        }
         if self._by_source != before or new.unsharded != old.unsharded:
             self._refresh()
         for source in sorted(sources):
@@ -341,7 +343,7 @@ class Handover:
         others = (view.live | view.syncing) - {view.own_id, *self._failover.failed} if view.own_id in view.live else set()
         for source in sorted(sources & others):
             awaited, named = self._by_source.get(source, 0), self._named.get(source, 0)
-            if added := slots & ~(awaited | named):
+            if added := without(slots, awaited | named):
                 self._by_source[source], self._named[source] = awaited | added, named | added
                 self._begin(source)
 
@@ -419,7 +421,7 @@ class Handover:
 
     def _has_substitute(self, source: int) -> bool:
         """Return True if this node can step down, and a slot that waits for an old primary has another replica in sync."""
-        view, slots = self._ring.view, self._by_source.get(source, 0) & ~self._reclaimed
+        view, slots = self._ring.view, without(self._by_source.get(source, 0), self._reclaimed)
         if view is not self._ring.committed or view.own_id not in view.live:
             return False
         # Below feature level 6, two new primaries could step down for each other.

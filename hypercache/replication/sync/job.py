@@ -26,7 +26,7 @@ from hypercache.replication.sync._limits import (
 from hypercache.replication.sync.diff import REMOVED_AT_PRIMARY, REMOVED_BEFORE_HANDOVER, listed_records, slot_pull
 from hypercache.replication.sync.pulls import Pulls, batch
 from hypercache.replication.sync.transfer import RecordTransfer, send_in_unit
-from hypercache.slots import flags_of, slots_in
+from hypercache.slots import flags_of, slots_in, without
 from hypercache.wire import ErrorCode, Extension, More, Status
 from hypercache.wire.messages import DigestRequest, DigestResponse, GenericError, SlotDigest, SlotPullResponse
 
@@ -325,7 +325,7 @@ class SyncJob:
         """Queue a comparison of the slots that both nodes have, and a pull of those that only one has."""
         own = self._anti_entropy.slots_of(name) & self.slot_set
         remote = int.from_bytes(remote_slots) & self.slot_set
-        if remote & ~own and not self._urgent:
+        if without(remote, own) and not self._urgent:
             # Other slots would get no changes here. A handover takes them all, for a store whose only replica is stopping.
             remote &= own | self._anti_entropy.kept_slots(name)
         if own != remote:

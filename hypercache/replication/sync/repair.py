@@ -39,7 +39,7 @@ from hypercache.replication.sync._limits import (
 from hypercache.replication.sync.anti_entropy import is_synced, settle
 from hypercache.replication.sync.deletion_horizon import DeletionHorizon
 from hypercache.ring import NO_NODE
-from hypercache.slots import SLOTS, flags_of, numbered, slot_of, slots_in
+from hypercache.slots import SLOTS, flags_of, numbered, slot_of, slots_in, without
 from hypercache.wire import Extension, More
 from hypercache.wire.messages import DigestRequest, DigestResponse, JointDigest, SlotDigest
 
@@ -467,7 +467,7 @@ class Repair:
 
     def _former_slots(self, store: Store, view: View) -> int:
         """Return the slots in which a store has data although this node does not hold them (`slots_in`)."""
-        return store.nonempty_slots() & ~view.slots_of(self._replicator.replicas_of(store))
+        return without(store.nonempty_slots(), view.slots_of(self._replicator.replicas_of(store)))
 
     def _may_reload_dropped_slots(self, unsaved_since_ms: int) -> bool:
         """Return whether the snapshot, the log or the write-behind queue may have keys of a slot that was dropped."""
