@@ -28,7 +28,7 @@ _FEATURE_BITS: Final = {2: _TYPES | _FIELDS | _USERS, 3: 1 << 14}
 
 
 class Announcement(msgspec.Struct, frozen=True):
-    """What one boot of a node says about its release in Hello."""
+    """The release that one boot of a node announces in Hello."""
 
     boot: int
     capabilities: int

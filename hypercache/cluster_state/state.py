@@ -275,7 +275,7 @@ class Absence(msgspec.Struct, frozen=True):
 
 
 class LossKind(StrEnum):
-    """What is known about the copies of some slots."""
+    """The known state of the copies of some slots."""
 
     TOTAL = "total"
     """No copy is left."""
@@ -311,7 +311,7 @@ class PluginMetadata(msgspec.Struct, frozen=True):
 
 
 class Role(StrEnum):
-    """What this cluster is to a remote."""
+    """This cluster's role towards a remote."""
 
     SOURCE = "source"
     STANDBY = "standby"
@@ -352,7 +352,7 @@ class Remote(msgspec.Struct, frozen=True):
 
 
 class Definitions(msgspec.Struct, frozen=True):
-    """What a standby copies from the cluster state of its source."""
+    """The part of its source's cluster state that a standby copies."""
 
     stores: tuple[StoreDefinition, ...] = ()
     sharding: tuple[StoreSharding, ...] = ()

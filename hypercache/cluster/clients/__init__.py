@@ -1,1 +1,1 @@
-"""What clients see of the cluster: topology, pub/sub, tracking, and commands that act on all members."""
+"""The clients' view of the cluster: topology, pub/sub, tracking, and commands that act on all members."""

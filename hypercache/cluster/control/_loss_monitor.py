@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 _log = Logger()
 _LOG_DELAY_MAX_SECONDS: Final = 2.0
-"""The log waits this long for the other members that are catching up, because their reports complete the figures."""
+"""The log waits this long for the other members that are catching up, because their reports complete the counts of lost slots."""
 _FIELDS: Final = {LossKind.TOTAL: "lost_slots", LossKind.PARTIAL: "outdated_slots", LossKind.BEHIND: "awaiting_slots"}
 
 

@@ -26,8 +26,8 @@ _ROUNDS_COUNT: Final = 2
 class OwnWrites(Sink):
     """A record's stamp shows which node has written it, and when. So a node that reaches its replicas keeps one stamp per store.
 
-    A stamp does not show whether only the deadline has changed, and it ends with the key's expiry. So a node that has not heard
-    from a majority for ``silence`` seconds also lists the keys whose deadlines it sets, until its copies are attached again. The
+    A stamp does not show whether only the deadline has changed, and it ends with the key's expiry. So a node without contact
+    to a majority for ``silence`` seconds also lists the keys whose deadlines it sets, until its copies are attached again. The
     list begins with the unacknowledged deadline changes.
     """
 
@@ -74,7 +74,7 @@ class OwnWrites(Sink):
 
     @property
     def may_be_cut_off(self) -> bool:
-        """Whether this node has not heard from a majority, or its replicas have yet to acknowledge its writes of such a time."""
+        """Whether this node has no contact to a majority, or its replicas have yet to acknowledge its writes of such a time."""
         return self._is_listing
 
     def keep_deletions(self, store: Store) -> None:

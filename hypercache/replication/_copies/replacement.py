@@ -281,7 +281,7 @@ class Replacement:
     def free_memory(self) -> bool:
         """Begin to drop what the primaries lack, in all slots. Return True until that has ended.
 
-        Otherwise the primaries would evict their recent keys to make room beside this node's old ones.
+        Otherwise the primaries would evict their recent keys to make room while this node keeps its old ones.
         """
         for store in () if self._copies.is_settled else list(self._keyspace.stores.values()):
             for node_id in self._copies.reports.by_node:

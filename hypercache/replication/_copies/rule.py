@@ -96,7 +96,7 @@ class Copy(msgspec.Struct, frozen=True, array_like=True, cache_hash=True):
         """Return it once it may get writes of an epoch although it is not attached."""
         return self if self.is_attached else replace(self, open=(self.open | Epochs.of(epoch)).padded())
 
-    def told_by(self, primary: Copy) -> Copy:
+    def reported_by(self, primary: Copy) -> Copy:
         """Return it after a report of a primary. A follower may have writes that a primary lacks after its election."""
         has_diverged = self.role is not Role.PRIMARY and not primary.history.includes(self.open.until(primary.served))
         return (self.diverged() if has_diverged else self).written_in(primary.served)

@@ -156,7 +156,7 @@ class StoreCopies:
     def primary_reported(self, primaries: Iterable[tuple[Copy, int]]) -> None:
         """Learn from a member's report which slots it serves, and with which history."""
         for primary, slots in primaries:
-            self.update(slots & self.placement.held, partial(Copy.told_by, primary=primary))
+            self.update(slots & self.placement.held, partial(Copy.reported_by, primary=primary))
 
     def compared(self, node_id: int, theirs: SlotCopies, slots: int) -> None:
         """Record that some slots are equal on this node and on a member with these copies."""

@@ -37,7 +37,7 @@ class Unit(msgspec.Struct):
 
 
 class _Stream(msgspec.Struct):
-    """What has arrived from one feed."""
+    """The data that has arrived from one feed."""
 
     sections: dict[str, list[bytes]] = {}  # of the unit that is incomplete
     queue: deque[Unit | Move] = msgspec.field(default_factory=deque)  # from a claim that waits

@@ -1,4 +1,4 @@
-"""What a subscriber and its feeds exchange. FeedRequest and FeedResponse carry these structs as MessagePack."""
+"""The messages between a subscriber and its feeds. FeedRequest and FeedResponse carry these structs as MessagePack."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class Poll(msgspec.Struct, frozen=True):
 
     token: bytes  # identifies the feed
     received: int = 0  # the number of the last page that has arrived
-    is_ready: bool = False  # False if only the figures of a page are wanted
+    is_ready: bool = False  # False if only a page's statistics are needed
     generations: dict[str, int] = {}  # the highest generation of each store that any feed has reported
     subscription: Subscription | None = None  # repeated until the feed has answered
     ends: bool = False

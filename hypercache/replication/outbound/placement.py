@@ -1,4 +1,4 @@
-"""What the outbound feeds need to know about their node."""
+"""The outbound feeds' view of their node."""
 
 from __future__ import annotations
 

@@ -50,7 +50,7 @@ class _Member(msgspec.Struct):
 
     token: bytes  # new each time that a node is added. Its earlier feed would repeat its last page
     subscription: Subscription | None  # None once the feed has answered
-    heard_at: float
+    responded_at: float
     received: int = 0
     polls: int = 0  # only the response to the latest poll counts
     is_polling: bool = False
@@ -108,8 +108,8 @@ class Subscriber:
         times = [each.since for each in self._merger.waiting_units]
         times += [each.pending_since for each in self._members.values() if each.pending_since is not None]
         # A silent node without slots may have got some, if this node is the one that is cut off.
-        times += [each.heard_at for each in self._members.values() if each.heard_at < overdue]
-        times += [each.heard_at for node, each in self._members.items() if each.has_failed and self._merger.needs(node)]
+        times += [each.responded_at for each in self._members.values() if each.responded_at < overdue]
+        times += [each.responded_at for node, each in self._members.items() if each.has_failed and self._merger.needs(node)]
         return min([*times, self._unblocked_at] if self._merger.is_waiting else times, default=None)
 
     @property
@@ -138,9 +138,9 @@ class Subscriber:
         elif now - self._unblocked_at > FEED_SILENCE_SECONDS:
             self._fail("the nodes have not completed a handover or a flush")
         for node_id, member in list(self._members.items()):
-            if node_id not in alive or (now - member.heard_at > FEED_SILENCE_SECONDS and self._needs(node_id)):
+            if node_id not in alive or (now - member.responded_at > FEED_SILENCE_SECONDS and self._needs(node_id)):
                 self._drop(node_id, "a primary has failed")
-            elif not member.is_polling and (member.has_failed or now - member.heard_at >= FEED_POLL_SECONDS):
+            elif not member.is_polling and (member.has_failed or now - member.responded_at >= FEED_POLL_SECONDS):
                 self._poll(node_id)
         self._add_missing(alive)
 
@@ -193,7 +193,7 @@ class Subscriber:
             self._ask(node_id, poll, partial(self._on_page, node_id, member, member.polls))
 
     def _progress(self) -> tuple[dict[str, int], bool]:
-        """Return what all feeds must be told when it changes: `Poll.generations` and `Poll.is_merging`."""
+        """Return `Poll.generations` and `Poll.is_merging`. All feeds must get a poll when they change."""
         return dict(self._merger.generations), self._merger.is_waiting
 
     def _on_page(self, node_id: int, member: _Member, poll: int, page: Page | None) -> None:
@@ -215,7 +215,7 @@ class Subscriber:
     def _take(self, node_id: int, member: _Member, page: Page) -> None:
         now, progress = self._now(), self._progress()
         since = now - max(0, page.age_ms) / 1000
-        member.subscription, member.heard_at, member.received = None, now, max(member.received, page.number)
+        member.subscription, member.responded_at, member.received = None, now, max(member.received, page.number)
         member.pending_keys, member.left_out = page.pending_keys, page.left_out
         member.pending_since = since if page.has_more else None
         for event in page.events:

@@ -125,7 +125,7 @@ def _served_steps(s):
         yield f"flush at {p}", s.spending("flushes").receiving(p, Node(floor=s.stamp))
     for n in sorted(s.up - {p}):
         if (t := s.receiving(n, s.nodes[p])) != s:
-            yield f"replicate to {n}", t.changing([n], lambda copy: copy.told_by(s.nodes[p].copy))
+            yield f"replicate to {n}", t.changing([n], lambda copy: copy.reported_by(s.nodes[p].copy))
         if not s.nodes[n].copy.is_attached:
             yield f"{n} meets {p}", _met(s, n)
         elif n not in s.live:
@@ -255,7 +255,7 @@ def _elected(s):
 
 def _reported(s):
     primary = s.nodes[s.primary].copy
-    return s._replace(has_elected=True).changing(s.up, lambda copy: copy.told_by(primary))
+    return s._replace(has_elected=True).changing(s.up, lambda copy: copy.reported_by(primary))
 
 
 def _met(s, n):
