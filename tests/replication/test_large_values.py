@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from hypercache.slots import SLOTS
+from hypercache.slots import ALL_SLOTS
 from tests.replication.test_ring import ReplicaRing
 
 if TYPE_CHECKING:
@@ -73,5 +73,5 @@ def test_sync_transfers_large_values_in_both_directions(two: ReplicaRing) -> Non
     other.store().put(b"l", LONG)
     two.quiet()
     two.ring.become([one, other])
-    one.replication.anti_entropy.sync(other.identity.node_id, range(SLOTS), lambda job, level: None)
+    one.replication.anti_entropy.sync(other.identity.node_id, ALL_SLOTS, lambda job, level: None)
     two.net.until(lambda: all(node.store().peek(key) == LONG for node in two.nodes for key in (b"k", b"l")), 30)

@@ -34,6 +34,7 @@ from hypercache.roles.wiring.notifications import connect_notifications
 from hypercache.roles.wiring.routing import RoutingWiring
 from hypercache.roles.wiring.sharding import ShardingWiring
 from hypercache.roles.wiring.stats import ProcessStats
+from hypercache.slots import flags_of
 from tests.resp.exchange import EngineClient
 
 
@@ -143,6 +144,14 @@ def test_sync_groups_on_a_custom_ring_report_awaited_slots_by_default(given, awa
     groups.sharded.handover.waiting = b"\1"
     assert anti_entropy.awaited("0") == awaited
     assert ring.changed[0] is print
+
+
+def test_sync_accepts_the_former_keywords_and_listed_slots():
+    keyspace, clock, ring = EngineClient().keyspace, Clock(), FullMesh(1)
+    replicator = RingReplicator(keyspace, Changes(keyspace, clock=clock), ring, clock=clock, wall=clock.seconds, make_feed=print)
+    anti_entropy = AntiEntropy(keyspace, replicator, clock=clock, wall=clock.seconds, rate=1, relays_merges=bool)
+    SyncGroups(ring, anti_entropy, SimpleNamespace(finished=[]), clock=clock, requests_lag=bool)
+    assert anti_entropy.sync(2, [3, 7], lambda job, in_sync: None).slot_set == flags_of([3, 7])
 
 
 @pytest.mark.parametrize("as_list", [False, True])

@@ -27,7 +27,7 @@ class Poll(msgspec.Struct, frozen=True):
 
     token: bytes  # identifies the feed
     received: int = 0  # the number of the last page that has arrived
-    is_ready: bool = False  # False if only a page's statistics are needed
+    is_ready: bool = False  # False if the subscriber needs only a page's status, without its data
     generations: dict[str, int] = {}  # the highest generation of each store that any feed has reported
     subscription: Subscription | None = None  # repeated until the feed has answered
     ends: bool = False

@@ -12,7 +12,7 @@ from hypercache.cluster_state.failovers import is_undecided
 from hypercache.replication._legacy.recorded_failovers import RecordedFailovers
 from hypercache.replication._legacy.switch import GateSwitch
 from hypercache.replication.sync.failover import Outcome
-from hypercache.slots import SLOTS, slot_of
+from hypercache.slots import ALL_SLOTS, slot_of
 from tests.conftest import below_level_6
 from tests.replication.sync.bank import Bank, await_balances, await_in_sync, both, fail_with_a_stale_write, restart
 
@@ -269,7 +269,7 @@ def test_a_sync_of_a_former_ring_sends_nothing_to_a_node_that_does_not_hold_the_
     """That node would take a valid write for stale, because it lacks it, and refuse it for ever."""
     bank, results = five_nodes("off"), []
     other = bystanders(bank)[0]
-    replication(bank, bank.first).anti_entropy.sync(other, range(SLOTS), lambda job, in_sync: results.append(in_sync))
+    replication(bank, bank.first).anti_entropy.sync(other, ALL_SLOTS, lambda job, in_sync: results.append(in_sync))
     bank.wait(lambda: results, step=0.001)
     assert (results, bank.balances(other)) == ([True], [0, 0, 0])
 
