@@ -129,7 +129,7 @@ def _update_member_state(state: ControlState, view: GroupView, policy: Policy) -
         if not suspected and may_return and _serves(view, policy, member) and not _must_wait(state, view, policy, member):
             if _must_catch_up(state, member):
                 return MemberLevel(node_id, member.boot, level=False)
-            return SetMemberState(node_id, MemberState.LEAVING if leaves else MemberState.UP, "heard", member.state)
+            return SetMemberState(node_id, MemberState.LEAVING if leaves else MemberState.UP, "it is reachable", member.state)
     return None
 
 

@@ -426,7 +426,7 @@ def test_leader_waits_until_earlier_terms_are_applied() -> None:
     assert group.commands == []
     group.settle()
     clock.advance(BEAT_SECONDS / 10)
-    assert group.commands == [SetMemberState(1, UP, "heard", MemberState.JOINING)]
+    assert group.commands == [SetMemberState(1, UP, "it is reachable", MemberState.JOINING)]
     reconciler.stop()
 
 

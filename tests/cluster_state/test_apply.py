@@ -426,7 +426,7 @@ def test_one_plan_at_a_time() -> None:
         node(3, fresh=True),
         FoundCluster(1 << 63, node((1 << 64) - 1)),
         UpdateMember(3, name=""),
-        SetMemberState(3, MemberState.UP, "heard", MemberState.DOWN),
+        SetMemberState(3, MemberState.UP, "it is reachable", MemberState.DOWN),
         RemoveMember(3),
         CreateStore("bank", "raft"),
         DropStore("bank"),

@@ -354,14 +354,14 @@ def test_leader_is_never_marked_down() -> None:
 def test_reachable_caught_up_member_is_marked_up(states: str, view_fields: dict[str, Any], up: bool) -> None:
     found = action_for(states, "12" if states[2] == "B" else "123", changing=True, **view_fields)
     if up:
-        assert found == SetMemberState(3, MemberState.UP, "heard", STATES.get(states[2], MemberState.JOINING))
+        assert found == SetMemberState(3, MemberState.UP, "it is reachable", STATES.get(states[2], MemberState.JOINING))
     else:
         assert found is None
 
 
 def test_a_leader_is_up() -> None:
-    assert action_for("j", "1") == SetMemberState(1, MemberState.UP, "heard", MemberState.JOINING)
-    assert action_for("du", "12") == SetMemberState(1, MemberState.UP, "heard", MemberState.DOWN)
+    assert action_for("j", "1") == SetMemberState(1, MemberState.UP, "it is reachable", MemberState.JOINING)
+    assert action_for("du", "12") == SetMemberState(1, MemberState.UP, "it is reachable", MemberState.DOWN)
 
 
 # Property test
@@ -441,7 +441,7 @@ def test_a_member_is_unfenced_and_stays_down_until_half_of_all_voters_confirm(ki
         state = confirm_fence(state, command).state
         assert not isinstance(next_action(state, view, Policy()), SetMemberState)
     state = confirm_fence(state, ConfirmFence(3, 4, since)).state
-    assert next_action(state, view, Policy()) == SetMemberState(3, MemberState.UP, "heard", MemberState.DOWN)
+    assert next_action(state, view, Policy()) == SetMemberState(3, MemberState.UP, "it is reachable", MemberState.DOWN)
 
 
 def test_a_confirmation_counts_only_in_its_voter_epoch() -> None:
