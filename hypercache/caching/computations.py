@@ -1,4 +1,9 @@
-"""Lets the calls of one process share what the server cannot pass on: a result that was not stored, or an exception."""
+"""Lets the calls of one process share what the server cannot pass on: a result that was not stored, or an exception.
+
+A computation lists the keys that its nested calls wait for. Before a call waits, it follows these lists from the key's holder, and
+computes the value itself if it reaches a computation that it is part of. A chain that leads to another process cannot be followed.
+A cycle then requires a batch or recursion, so only such callers stop waiting after 1 s.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""This node's view of the ring, computed from the committed cluster state and the nodes that it suspects."""
+"""This node's view of the ring, computed from the committed cluster state and the nodes that it suspects.
+
+A node that installs a Raft snapshot gives all slots that snapshot's ring version. So its view numbers may be too high, but never
+reach that of the next change.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Command router: runs a command locally, forwards it, or splits it across nodes and merges the replies."""
+"""Command router: runs a command locally, forwards it, or splits it across nodes and merges the replies.
+
+A read at a replica requires that the replica is torn for no member that is up. The node checks all those members, because its copy
+can have the writes of a former or a new primary.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,9 @@
 """The reasons why a node does not serve: the events that set and clear each, and the requests that it holds or refuses.
 
 The values of the enums are the words of the table in docs/internals/consistency.md, which a test compares with `REASONS`.
+
+A hold of script writes delays the start of each script that may write. A script that is already running cannot wait, so its first
+write is refused.
 """
 
 from __future__ import annotations

@@ -9,6 +9,8 @@ and later rounds skip that member until it sends a message. Members of earlier r
 A command that has already run locally holds the output of its connection, so a message cannot overtake the confirmation of its
 subscription. Further subscriptions on that connection take effect at once, and other commands wait. A command that changes no
 subscription needs no barrier. After a stall, a barrier begins only when the node has rejoined.
+
+For a flush, a proxy with a near cache responds only after a barrier of its own, which collects the invalidations from all nodes.
 """
 
 from __future__ import annotations

@@ -8,6 +8,9 @@ shows whether it is still the primary. Busy voters make no promises, so that wai
 The node watches the majority only while an unsharded, ``quorum`` or ``raft`` store exists. During a pause the primary stays
 ready. It holds all commands on an exclusive store, and only the scripts that may write on a store that is unsharded for its
 scripts. It sends Busy while scripts wait, so that forwarded scripts do not time out.
+
+A primary that follows the log keeps serving during a change of the voters, because its earlier promises stay valid. One that cannot
+apply the change stops until it can.
 """
 
 from __future__ import annotations

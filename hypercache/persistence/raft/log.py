@@ -1,6 +1,6 @@
 """Durable Raft storage: log, hard state and snapshots (`hypercache.raft_driver.contracts.Storage`).
 
-docs/internals/durability.md describes the files, their records, and the handling of each failure.
+docs/internals/durability.md describes the files, their records, and how a torn write is told from corruption.
 """
 
 from __future__ import annotations

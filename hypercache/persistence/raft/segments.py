@@ -1,4 +1,8 @@
-"""Raft log segments. Each batch is durable before the next is appended (docs/internals/durability.md)."""
+"""Raft log segments. Each batch is durable before the next is appended (docs/internals/durability.md).
+
+To start a segment, the node creates the next file and syncs the directory, truncates and syncs the old file, and then writes and
+syncs the new header. So recovery can ignore a last segment whose header is torn.
+"""
 
 from __future__ import annotations
 

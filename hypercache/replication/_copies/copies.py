@@ -1,4 +1,7 @@
-"""Keeps the histories of this node's copies up to date: it passes the node's events to the rule (docs/internals/copies.md)."""
+"""Keeps the histories of this node's copies up to date: it passes the node's events to the rule (docs/internals/copies.md).
+
+A node gets in sync by attaching its copies. Its report of that counts only in the ring version that it names.
+"""
 
 from __future__ import annotations
 

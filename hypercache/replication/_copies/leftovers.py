@@ -1,6 +1,8 @@
 """Keeps a follower that has missed a deletion from bringing the key back once its tombstone is gone (docs/internals/copies.md).
 
 A follower has only what its primary has sent. So a key that the primary lacks is a *leftover*, and the follower drops it.
+
+A node that has taken a non-member's write drops only evictable keys, because that write may have reached no other node.
 """
 
 from __future__ import annotations

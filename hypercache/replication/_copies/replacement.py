@@ -2,6 +2,8 @@
 
 It offers its own writes. It then pulls the other keys that the primary does not have in its version, as if it lacked them, and
 keeps each until the primary's version has arrived or there is none.
+
+A full node drops its versions first, so that no primary evicts for them. Its copy is then *incomplete*, and has no closed epochs.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""One store of an outbound feed: its changed keys, and the slots that the feed answers for."""
+"""One store of an outbound feed: its changed keys, and the slots that the feed answers for.
+
+In a handover, the old primary removes its expired keys before its last change set, and the new primary sends the keys that it has
+expired or evicted while it waited. A ``quorum`` store with feeds expires no keys during the pause before a handover, so that no
+write is pending.
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
 """A replica's state of the units that it receives from each member (`hypercache.changes.units`).
 
-A replica is torn from a change that it gets outside a unit until the next unit that was built after that change, or until a
-sender that was no primary gets in sync. Records of slots that it only copies for a plan do not prevent its promotion. A failover
-drops those that have arrived since the last unit.
+A replica is torn once it gets a change that it lacks outside a unit. That lasts until the next unit that was built after the
+change, or until a sender that was no primary gets in sync. Records of slots that it only copies for a plan do not prevent its
+promotion. A failover drops those that have arrived since the last unit.
 """
 
 from __future__ import annotations

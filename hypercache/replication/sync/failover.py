@@ -12,6 +12,9 @@ A node that steps down hands its slots over instead. If it fails or restarts bef
 begins the failover, and the other replicas join on its request.
 
 A failover has no time limit. A silent replica may have confirmed writes, so it is awaited until it responds or is marked down.
+
+A replica cannot send the keys of its branches. So another replica that lacks a change to such a key from before the branch is too
+far behind. Its report that it is not in sync waits until the others have replaced their branches of its own slots.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@
 The Raft log never contains a plug-in's command: another member may lack the plug-in or have another version, and the command need
 not be deterministic. One member runs it on a scratch copy of its keys (`hypercache.resp.lua.optimistic_run.Draft`), and the log
 gets the values that it wrote.
+
+A member keeps a value of a plug-in's type serialized as the log has it, so digests agree whichever plug-ins it has.
 """
 
 from __future__ import annotations

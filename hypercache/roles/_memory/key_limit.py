@@ -1,4 +1,8 @@
-"""The rule that derives a limit on the stores from the resident memory. It does no I/O."""
+"""The rule that derives a limit on the stores from the resident memory. It does no I/O.
+
+The memory of other consumers, and what defragmentation can free, does not lower the limit. After a save was cancelled for lack of
+memory, the keys leave as much room as that save held, until one succeeds.
+"""
 
 from __future__ import annotations
 

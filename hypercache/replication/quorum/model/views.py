@@ -3,6 +3,9 @@
 A slot's *view* is a number that grows with every committed change of its replica lists or its primary. Its *epoch* is the view in
 which its primary took over; it stays the same if only the lists change. A replica is *in sync* with an epoch once it holds all that
 the epoch's primary began with, and nothing unknown to that primary. Messages call a synced epoch `level`.
+
+A synced epoch is logged after the records that it covers, and its reset before the records that follow. So a crash can only
+understate it.
 """
 
 from __future__ import annotations
