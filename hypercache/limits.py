@@ -46,7 +46,7 @@ UNLIMITED_BYTES: Final = 1 << 62
 REPLY_ESTIMATE_FIRST_BYTES: Final = 128 * KIB
 REPLY_ESTIMATE_DECAY_FACTOR: Final = 16
 OUTPUT_PIECE_BYTES: Final = 256 * KIB
-# An incremental command runs for this long at a time; other clients are served in between.
+# One slice of a background task or an incremental command (`hypercache._tasks`), and the rest between two slices of a command.
 STEP_SECONDS: Final = 0.001
 STEP_PAUSE_SECONDS: Final = 0.001
 # Up to this much of a large string is processed on the event loop; more goes to a thread.
@@ -158,8 +158,6 @@ FORWARD_REPLIES_BYTES: Final = 4 * MIB
 BEGUN_WINDOW_COUNT: Final = 1 << 28
 TAG_MAX_BYTES: Final = 256
 KEY_TAGS_MAX_COUNT: Final = 32
-# The pause between two rounds of a scatter-gather command. It is not 0, because the reactor runs such calls without polling.
-SCATTER_PAUSE_SECONDS: Final = 1e-6
 
 FORWARDS_MAX_COUNT: Final = 65_536
 # Bytes in flight of the forwarded commands that fit into a batch. A single command may exceed the limit.

@@ -16,10 +16,10 @@ from twisted.internet.defer import CancelledError, Deferred, maybeDeferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from hypercache._tasks import Task, scheduler_of
 from hypercache.access._limits import ATTEMPT_SECONDS, ATTEMPTS_MAX_COUNT, CREDENTIALS_MAX_BYTES, LOGIN_MAX_SECONDS
 from hypercache.access._login import Credentials, Login, RefusedLoginError
 from hypercache.errors import AuthenticationError
-from hypercache.limits import STEP_SECONDS
 from hypercache.masking import has_token
 from hypercache.net.log_limiter import LogLimiter
 from hypercache.net.tls.port import peer_certificate
@@ -36,8 +36,6 @@ if TYPE_CHECKING:
 
 _log = Logger()
 _UNKNOWN_OWNER: Final = Login("")
-_NEXT_ITERATION_SECONDS: Final = 1e-6
-"""Without a delay, several steps would run before the sockets are read again."""
 
 
 class _Attempt(msgspec.Struct, eq=False):
@@ -85,9 +83,8 @@ class Authenticators:
         self._clients = clients
         self._clock = clock
         self._wall = wall
-        self._timer = timer
         self._due: deque[Callable[[], None]] = deque()  # results and expiries, which go before further calls
-        self._next_step: Any = None
+        self._task = Task(scheduler_of(clock, timer), "authentication", self._run_slice)
         self._refusals = LogLimiter(_log, clock, "refused logins")
         self._failures = LogLimiter(_log, clock, "failures of authenticators")
 
@@ -109,9 +106,7 @@ class Authenticators:
                 self._withdraw(lane, attempt)
             maybeDeferred(lane.authenticator.close).addErrback(partial(self._report, lane))
         self._due.clear()
-        if self._next_step is not None:
-            self._next_step.cancel()
-            self._next_step = None
+        self._task.cancel()
 
     def _queue(self, attempt: _Attempt) -> None:
         if attempt.position >= len(self._lanes):
@@ -143,13 +138,11 @@ class Authenticators:
 
     def _schedule(self, *work: Callable[[], None]) -> None:
         self._due.extend(work)
-        if self._next_step is None:
-            self._next_step = self._clock.callLater(0, self._step)
+        self._task.schedule()
 
-    def _step(self) -> None:
-        end = self._timer() + STEP_SECONDS
+    def _run_slice(self) -> None:
         try:
-            while self._timer() <= end:
+            while not self._task.is_slice_over():
                 if self._due:
                     self._due.popleft()()
                 elif ready := self._ready_lanes():
@@ -158,9 +151,8 @@ class Authenticators:
                 else:
                     break
         finally:
-            self._next_step = None
             if self._due or self._ready_lanes():
-                self._next_step = self._clock.callLater(_NEXT_ITERATION_SECONDS, self._step)
+                self._task.schedule()
 
     def _ready_lanes(self) -> list[_Lane]:
         return [lane for lane in self._lanes if lane.waiting and len(lane.running) < ATTEMPTS_MAX_COUNT]

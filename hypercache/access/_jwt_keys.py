@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import time
-from collections import deque
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger
 
+from hypercache._tasks import WorkQueue, scheduler_of
 from hypercache.access._limits import (
     KEYS_FILE_SECONDS,
     KEYS_MISSING_SECONDS,
@@ -43,7 +44,7 @@ class Keys:
         self.failure = ""  # why the last reading has failed; empty if it has not
         self._outage = Outage(_log, reactor, "the keys for tokens cannot be read", f"{source.setting} can be read again")
         self._waiting: list[Deferred[None]] = []  # for the next reading that begins
-        self._resuming: deque[Deferred[None]] = deque()
+        self._resuming = WorkQueue(scheduler_of(reactor), "authentication")  # each waiting token verifies a signature
         self._earliest = 0.0  # the time before which no token causes a reading
         self._unchanged_until = 0.0
         self._is_closed = False
@@ -121,14 +122,5 @@ class Keys:
         elif waiting:
             self._unchanged_until = now + KEYS_UNCHANGED_SECONDS
         self._schedule()
-        is_resuming = bool(self._resuming)
-        self._resuming.extend(waiting)
-        if waiting and not is_resuming:
-            self._resume_one()
-
-    def _resume_one(self) -> None:
-        """Resume one token per iteration of the event loop, because each verifies a signature."""
-        waiter = self._resuming.popleft()
-        if self._resuming and not self._is_closed:
-            self._reactor.callLater(0, self._resume_one)
-        waiter.callback(None)
+        for waiter in waiting:
+            self._resuming.add((), partial(waiter.callback, None))

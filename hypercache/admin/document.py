@@ -40,6 +40,7 @@ _TITLES: Final = {
         "plugins": metrics.PLUGINS,
         "loop": metrics.LOOP,
         "pauses": metrics.PAUSES,
+        "tasks": metrics.TASKS,
     },
 }
 

@@ -7,12 +7,12 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import unquote
 
-from twisted.internet.task import deferLater
 from twisted.protocols.policies import ProtocolWrapper, WrappingFactory
 from twisted.web.resource import Resource
 from twisted.web.server import Request, Site
 
 from hypercache.admin._limits import ADMIN_BODY_MAX_BYTES, METRICS_STEP_BYTES
+from hypercache.admin._slices import next_slice
 from hypercache.admin.responses import error_page, json_body, respond_later, with_string_ids
 from hypercache.limits import OPERATORS_MAX_COUNT
 
@@ -125,7 +125,7 @@ class AdminResource(Resource):
             body += piece
             if len(body) >= step_end and self._clock is not None:
                 step_end = len(body) + METRICS_STEP_BYTES
-                await deferLater(self._clock, 0)
+                await next_slice(self._clock)
         request.setHeader("content-type", content_type)
         return bytes(body)
 

@@ -210,6 +210,13 @@ LOOP: Final = Section(
         ),
     )
 )
+TASKS: Final = Section(
+    (
+        MetricSpec("slices", "hypercache_task_slices", _COUNTER, "Time slices of background work and of incremental commands."),
+        MetricSpec("seconds", "hypercache_task_seconds", _COUNTER, "Duration of those slices."),
+    ),
+    "task",
+)
 PAUSES: Final = Section(
     (
         MetricSpec("count", "hypercache_pauses", _COUNTER, "Cycles of the event loop of 10 ms or more, by their LATENCY event."),
@@ -537,6 +544,7 @@ SECTIONS: Final = {
     "plugins": PLUGINS,
     "loop": LOOP,
     "pauses": PAUSES,
+    "tasks": TASKS,
     "replication": REPLICATION,
     "raft": RAFT,
     "storage": STORAGE,

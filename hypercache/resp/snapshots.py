@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from hypercache._tasks import WorkQueue, scheduler_of
 from hypercache.errors import CommandError
 from hypercache.resp._limits import BACKUP_LEASE_SECONDS, BACKUPS_MAX_COUNT
 from hypercache.resp.replies import array, bulk, integer
@@ -90,14 +91,18 @@ class Snapshots:
         self.clock = clock
         self.backups: dict[Session, Backup] = {}
         self.leases: dict[bytes, Lease] = {}
-        self._preparing: Any = None  # the timer of `prepare`
+        self._preparing = WorkQueue(scheduler_of(clock), "backup", rest=_PREPARE_REST_SECONDS, steps_max=1)
 
     def prepare(self, stores: Sequence[StoreLike]) -> bool:
         """Return True if a snapshot of the stores takes little time now. Otherwise work towards that in the background."""
-        if all(each.prepare_freeze() for each in stores):
+
+        def is_prepared() -> bool:
+            return all(each.prepare_freeze() for each in stores)
+
+        if is_prepared():
             return True
-        if self._preparing is None or not self._preparing.active():
-            self._preparing = self.clock.callLater(_PREPARE_REST_SECONDS, self.prepare, stores)
+        if not self._preparing:
+            self._preparing.add(iter(is_prepared, True), bool)
         return False
 
     def lease(self, token: bytes) -> Lease:

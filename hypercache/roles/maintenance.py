@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from twisted.application.service import Service
 
+from hypercache._tasks import Task, scheduler_of
 from hypercache.limits import EXPIRY_TICK_SECONDS, FAILOVER_AFTER_SECONDS, REST_TICK_SECONDS
 from hypercache.listeners import Listeners
 from hypercache.net.reactor.idle import idle_detector_of
@@ -13,8 +14,6 @@ from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.roles._limits import MAINTENANCE_PAUSE_SECONDS, MAINTENANCE_STEP_SECONDS
 
 if TYPE_CHECKING:
-    from twisted.internet.interfaces import IDelayedCall
-
     from hypercache.cluster.control.control_plane import ControlPlane
     from hypercache.net.peers.factory import PeerFactory
     from hypercache.net.resp_server.factory import ClientFactory
@@ -39,7 +38,7 @@ class Maintenance(Service):
         self._peers = peers
         self._task = PeriodicTask(self._maintain, env.reactor, rests=True)
         self._idle_detector = idle_detector_of(env.reactor)
-        self._next_step: IDelayedCall | None = None
+        self._slices = Task(scheduler_of(env.reactor, env.timer), "expire-cycle", self._maintain_some)
 
     def startService(self) -> None:
         """Start the periodic task."""
@@ -54,14 +53,12 @@ class Maintenance(Service):
         """Stop the periodic task and its remaining steps."""
         super().stopService()
         self._task.stop()
-        if self._next_step is not None:
-            self._next_step.cancel()
-            self._next_step = None
+        self._slices.cancel()
 
     def _maintain(self) -> None:
         self.tick()
-        if self._next_step is None:
-            self._maintain_some()
+        if not self._slices.is_scheduled:
+            self._slices.run_now()
         self._idle_detector.poll()
 
     def _activity(self) -> object:
@@ -69,7 +66,7 @@ class Maintenance(Service):
         consensus, server = self._control.consensus, self._clients.server
         if consensus is None or not consensus.raft.leader:
             return None
-        if server.admission.pause_until_ms or server.scheduler.suspended or self._next_step is not None:
+        if server.admission.pause_until_ms or server.scheduler.suspended or self._slices.is_scheduled:
             return None
         due_ms = (self._env.wall() + 2 * REST_TICK_SECONDS) * 1000
         changes = 0
@@ -82,7 +79,6 @@ class Maintenance(Service):
         return requests, changes, raft.term, raft.log.last_index, raft.commit, *self._peers.links
 
     def _maintain_some(self) -> None:
-        self._next_step = None
         if self._clients.server.scheduler.suspended:
             # A suspended script is using the stores.
             return
@@ -100,4 +96,4 @@ class Maintenance(Service):
         self._changes.dispatch_if_changed()
         if self._env.timer() > end and self.running:
             # The budget ran out before the work was finished.
-            self._next_step = self._env.reactor.callLater(MAINTENANCE_PAUSE_SECONDS, self._maintain_some)
+            self._slices.schedule(MAINTENANCE_PAUSE_SECONDS)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
+from hypercache._tasks import Task, scheduler_of
 from hypercache.limits import FORWARD_TIMEOUT_SECONDS
 from hypercache.resp.execution.local_run import run_here
 from hypercache.resp.replies import OK, error, integer
@@ -44,13 +45,13 @@ class OwnSlotsFlush:
         done: Callable[[bytes], None],
     ) -> None:
         self._router = router
-        self._clock = clock
+        self._task = Task(scheduler_of(clock), "command", self._delete_next_batch)
         self._is_backlogged = is_backlogged
         self._delete = delete
         self._done = done
         self._waited = 0.0  # seconds spent waiting for a held slot, without the stall that caused the hold
         self._batches = self._key_batches(stores)
-        self._delete_next_batch()
+        self._task.run_now()
 
     def _key_batches(self, stores: Iterable[Store]) -> Iterator[tuple[Store, list[bytes]]]:
         for store in stores:
@@ -81,7 +82,7 @@ class OwnSlotsFlush:
         if not keys:
             self._waited += FORWARD_RETRY_FIRST_SECONDS
             if self._waited < FORWARD_TIMEOUT_SECONDS:
-                self._clock.callLater(FORWARD_RETRY_FIRST_SECONDS, self._delete_next_batch)
+                self._task.schedule(FORWARD_RETRY_FIRST_SECONDS)
             else:
                 self._done(error(_INCOMPLETE))
             return
@@ -98,4 +99,4 @@ class OwnSlotsFlush:
         if replies[0].startswith(b"-"):
             self._done(replies[0])
         else:
-            self._clock.callLater(FORWARD_RETRY_FIRST_SECONDS if self._is_backlogged() else 0, self._delete_next_batch)
+            self._task.schedule(FORWARD_RETRY_FIRST_SECONDS if self._is_backlogged() else 0.0)

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections import deque
 from typing import TYPE_CHECKING
 
+from hypercache._tasks import WorkQueue, scheduler_of
 from hypercache.routing._limits import FORWARD_RETRY_PAUSE_SECONDS, FORWARD_RETRY_SLICE_COUNT
 
 if TYPE_CHECKING:
@@ -18,10 +18,8 @@ class RetryQueue:
 
     def __init__(self, clock: IReactorTime, slice_count: int = FORWARD_RETRY_SLICE_COUNT) -> None:
         self._clock = clock
-        self._slice_count = slice_count
         self._timers: dict[Callable[[], None], IDelayedCall] = {}  # the retries that are not due yet, oldest first
-        self._due: deque[Callable[[], None]] = deque()
-        self._is_scheduled = False
+        self._due = WorkQueue(scheduler_of(clock), "command", rest=FORWARD_RETRY_PAUSE_SECONDS, steps_max=slice_count)
 
     def add(self, delay: float, retry: Callable[[], None]) -> None:
         """Call ``retry`` after ``delay`` seconds, or after `wake`."""
@@ -35,16 +33,4 @@ class RetryQueue:
 
     def _make_due(self, retry: Callable[[], None]) -> None:
         del self._timers[retry]
-        self._due.append(retry)
-        if not self._is_scheduled:
-            self._is_scheduled = True
-            self._clock.callLater(0, self._run_slice)
-
-    def _run_slice(self) -> None:
-        try:
-            for _ in range(min(len(self._due), self._slice_count)):
-                self._due.popleft()()
-        finally:
-            self._is_scheduled = bool(self._due)
-            if self._due:
-                self._clock.callLater(FORWARD_RETRY_PAUSE_SECONDS, self._run_slice)
+        self._due.add((), retry)

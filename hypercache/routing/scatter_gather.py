@@ -12,10 +12,11 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
 
+from hypercache._tasks import WorkQueue, scheduler_of
 from hypercache.changes.stamps import milliseconds_of
 from hypercache.errors import CommandError
 from hypercache.levels import QUORUM
-from hypercache.limits import CLOCK_SKEW_MAX_SECONDS, FORWARD_RETRY_MAX_SECONDS, SCATTER_PAUSE_SECONDS
+from hypercache.limits import CLOCK_SKEW_MAX_SECONDS, FORWARD_RETRY_MAX_SECONDS
 from hypercache.resp.commands.cluster import shard_queries
 from hypercache.resp.commands.keys.keyspace import check_flush
 from hypercache.resp.execution.call import INTERNAL_ERROR
@@ -102,6 +103,8 @@ class ScatterGather:
         self._clock = clock
         self._forwarding = Forwarding(link_to, _give_up)
         self._options = flush
+        # A round may take a time slice on this node, as in an invalidation of tags.
+        self._rounds = WorkQueue(scheduler_of(clock), "command")
 
     def run(self, session: Session, task: CommandTask) -> None:
         """Run a store-wide command and deliver its reply."""
@@ -149,7 +152,7 @@ class ScatterGather:
                 task.reply(joined)
             elif not session.closing or "write" in joined.entry.flags:
                 task.sink.deadline = self._clock.seconds() + timeout
-                self._clock.callLater(SCATTER_PAUSE_SECONDS, self.run_round, session, task, joined, timeout)
+                self._rounds.add((), partial(self.run_round, session, task, joined, timeout))
 
         self._query_primaries(session, task, shares.entry, shares.arguments, on_replies)
 

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from hypercache._tasks import Task, scheduler_of
 from hypercache.errors import CommandError
 from hypercache.limits import STEP_PAUSE_SECONDS, STEP_SECONDS
 from hypercache.store_plugins._limits import CHANGED_KEYS_STEP_MAX_SECONDS, INDEXING_BACKLOG_COUNT, INDEXING_BACKLOG_SECONDS
@@ -19,7 +20,7 @@ from hypercache.store_plugins.view import StoreView
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from twisted.internet.interfaces import IDelayedCall, IReactorTime
+    from twisted.internet.interfaces import IReactorTime
 
     from hypercache.resp.contracts import Metadata
     from hypercache.resp.session import Session
@@ -97,12 +98,11 @@ class StorePlugins:
         self._keyspace = keyspace
         self._metadata = metadata
         self._throttle = throttle
-        self._clock = clock
         self._timer = timer
         self._is_suspended = is_suspended
         self._calls = {name: PluginCalls(name, clock, partial(timed, name)) for name in factories}
         self._stores: dict[str, _AttachedStore] = {}
-        self._next_step: IDelayedCall | None = None
+        self._task = Task(scheduler_of(clock, timer), "plugin-index", self._deliver)
         self._is_stopped = False
         self._is_behind = False  # whether the last time slice has left changes to deliver
         self._turn = 0  # rotates the subscription that goes first
@@ -131,9 +131,8 @@ class StorePlugins:
             return
         self._follow_stores()
         # Otherwise two full time slices could run in one cycle of the event loop.
-        if self._next_step is None or not self._is_behind:
-            self._cancel_step()
-            self._deliver()
+        if not (self._task.is_scheduled and self._is_behind):
+            self._task.run_now()
 
     def is_indexing(self) -> bool:
         """Return whether a working observer has not got the existing keys yet, or lags far behind."""
@@ -150,14 +149,9 @@ class StorePlugins:
     def stop(self) -> None:
         """Stop delivering changes."""
         self._is_stopped = True
-        self._cancel_step()
+        self._task.cancel()
         if self._throttle is not None:
             self._throttle.stop()
-
-    def _cancel_step(self) -> None:
-        if self._next_step is not None:
-            self._next_step.cancel()
-            self._next_step = None
 
     def _follow_stores(self) -> None:
         for name in dict.fromkeys((*self._stores, *self._keyspace.stores, *self._keyspace.logged)):
@@ -203,8 +197,8 @@ class StorePlugins:
         feed.store.report_plugin_bytes(0, is_current=True)
 
     def _schedule(self) -> None:
-        if self._next_step is None and not self._is_stopped:
-            self._next_step = self._clock.callLater(STEP_PAUSE_SECONDS, self._deliver)
+        if not self._is_stopped:
+            self._task.schedule(STEP_PAUSE_SECONDS)
 
     def _collect(self) -> list[Subscription]:
         """Queue the latest changes, and return the subscriptions that have work."""
@@ -218,7 +212,6 @@ class StorePlugins:
 
         Indexing is faster than eviction. So while eviction is behind, scans pause until a later `maintain`.
         """
-        self._next_step = None
         if self._is_suspended():
             return
         busy = self._collect()

@@ -49,6 +49,7 @@ def test_member_restarts_during_an_outage_and_is_ready_only_with_keys(cluster, t
         if role == "proxy":
             cluster.add()
         member = cluster.add(*SETTINGS, f"jwt.keys={provider.url}", f"jwt.keys_ca={provider.ca}", role=role)
+        wait_until(member.is_ready)
         provider.status = 503
         cluster.stop(member.number)
         cluster.start(member.number)

@@ -17,6 +17,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from twisted.internet.defer import maybeDeferred
 from twisted.internet.task import Clock
 
+from hypercache._tasks import NEXT_ITERATION_SECONDS
 from hypercache.access import Credentials, Login
 from hypercache.access._factories import PYJWT_MIN_VERSION, TokenAuthenticatorFactory, authenticator_warnings, check_authenticators
 from hypercache.access._limits import ATTEMPT_SECONDS, KEYS_MAX_BYTES, KEYS_WAITERS_MAX_COUNT
@@ -35,6 +36,11 @@ class Reactor(Clock):
         self.callLater(0, function, *args)
 
     callFromThread = callInThread
+
+    def advance(self, amount):
+        """Also run the next iteration, in which the tokens resume that have waited for keys."""
+        super().advance(amount)
+        super().advance(NEXT_ITERATION_SECONDS)
 
 
 class Verifier:

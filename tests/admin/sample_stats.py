@@ -65,6 +65,7 @@ SAMPLE_STATS: dict[str, Any] = {
     },
     "plugins": {"greeter": {"slow_calls": 81, "slowest_seconds": 0.25}},
     "loop": {"seconds": 2.5, "within": {"0.00105": 700, "+Inf": 702}},
+    "tasks": {"snapshot": {"slices": 300, "seconds": 0.375}},
     "pauses": {"snapshot": {"count": 2, "seconds": 0.75, "cpu_seconds": 0.375, "slowest_seconds": 0.625}},
     "replication": {
         "hypercache_members": 31,

@@ -167,6 +167,6 @@ def test_the_event_loop_runs_between_the_pieces_of_the_metrics() -> None:
     AdminResource(Exposition(MessageMetrics(SCHEMA), lambda: SAMPLE_STATS), dict, clock=clock).render(request)
     steps = 0
     while not request.finished:
-        clock.calls.pop().func(None)
+        clock.calls.pop().func()
         steps += 1
     assert len(b"".join(request.written)) / steps <= 2 * METRICS_STEP_BYTES

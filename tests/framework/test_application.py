@@ -130,7 +130,7 @@ react(main)
 ALLOWED = {
     *("framework", "net", "wire", "config", "interfaces", "plugins", "core", "values", "former_names", "cluster_state"),
     *("version", "errors", "limits", "releases", "backoff", "token_bucket", "listeners", "waiters", "masking", "levels", "slots"),
-    "_hook_results",
+    *("_hook_results", "_tasks"),
 }
 """The compiled core is one module, and imports ``values``. Of ``cluster_state``, certificates need the ids of workers."""
 

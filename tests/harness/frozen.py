@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import sys
+from itertools import chain
 from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.changes._encoding_queue import EncodingQueue
+from hypercache._tasks import WorkQueue
 from hypercache.external_replicas import encoder
 from hypercache.replication.outbound import _large_change
 from hypercache.store import _frozen_record
@@ -39,12 +40,32 @@ class Encodings:
             monkeypatch.setattr(module, "FROZEN_MIN_BYTES", LARGE_BYTES)
         monkeypatch.setattr(_large_change, "FEED_STEP_PIECES_COUNT", 4)
         self._monkeypatch = monkeypatch
-        self._before(EncodingQueue, "_schedule", lambda queue: setattr(queue, "_pause", STEP_SECONDS))
-        self._before(EncodingQueue, "_step", lambda _: setattr(self, "steps", self.steps + 1))
+        self._slow_down_queues()
         self._before(FrozenRecord, "__init__", lambda *_: setattr(self, "begun", self.begun + 1))
         self._before(FrozenRecord, "data", lambda record: self._note(record._data is None, record.size))
         self._before(Record, "value", lambda record: self._note(is_slow_to_encode(record), record.size))
         self._before(encoder, "encode_value", lambda value: self._note(measured(value) >= LARGE_BYTES, measured(value)))
+
+    def _slow_down_queues(self) -> None:
+        """Give the queues of encodings one step per slice, and a rest before each."""
+        add, run_slice, queues = WorkQueue.add, WorkQueue._run_slice, set()
+
+        def slow_add(queue: WorkQueue, steps: Any, done: Any) -> None:
+            was_idle = not queue._is_busy
+            add(queue, steps, done)
+            if isinstance(steps, chain):
+                queues.add(queue)
+                queue._rest, queue._steps_max = STEP_SECONDS, 1
+                if was_idle:
+                    queue._task.cancel()
+                    queue._task.schedule(STEP_SECONDS)
+
+        def counted_slice(queue: WorkQueue) -> None:
+            self.steps += queue in queues
+            run_slice(queue)
+
+        self._monkeypatch.setattr(WorkQueue, "add", slow_add)
+        self._monkeypatch.setattr(WorkQueue, "_run_slice", counted_slice)
 
     def _note(self, is_at_once: bool, size: int) -> None:
         # The simulated disk encodes all records when its node ends.

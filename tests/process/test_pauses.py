@@ -46,6 +46,7 @@ def test_plug_in_that_blocks_in_a_timer_is_named_in_all_reports(start_node, tmp_
         assert stats["eventloop_duration_sum"] >= 400_000
         metrics = page("metrics")
         assert 'hypercache_pauses_total{event="plugin-napping"} 1.0' in metrics
+        assert 'hypercache_task_seconds_total{task="expire-cycle"}' in metrics
         assert 'hypercache_loop_cycle_seconds_bucket{le="+Inf"}' in metrics
         findings = json.loads(CliRunner().invoke(main, ["doctor", "--admin", node.admin, "--json"]).output)["findings"]
         assert [each["advice"].partition(":")[0] for each in findings if "paused for" in each["text"]] == ["it was mostly waiting"]

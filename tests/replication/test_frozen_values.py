@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 import pytest
 
-from hypercache.changes._encoding_queue import EncodingQueue
+from hypercache._tasks import WorkQueue
 from hypercache.remote._buffers import Buffers
 from hypercache.remote.messages import LargeRecord, Query, Section, Unit
 from hypercache.remote.source.sender import Sender
@@ -192,19 +192,19 @@ def test_other_slots_of_a_quorum_store_do_not_wait_for_a_large_value(encodings: 
 @pytest.mark.parametrize("name", ["default", "safe"])
 def test_a_value_whose_encoding_has_failed_is_sent_again(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
     cluster, _ = quorum_cluster()
-    failures, buffer, step = [MemoryError()], _frozen_record.BytesIO, EncodingQueue._step
+    failures, buffer, step = [MemoryError()], _frozen_record.BytesIO, WorkQueue._run_slice
 
     def allocate(data: bytes) -> Any:
         if failures:
             raise failures.pop()
         return buffer(data)
 
-    def logged_step(queue: EncodingQueue) -> None:
+    def logged_step(queue: WorkQueue) -> None:
         with suppress(MemoryError, _frozen_record.EncodingError):
             step(queue)
 
     monkeypatch.setattr(_frozen_record, "BytesIO", allocate)
-    monkeypatch.setattr(EncodingQueue, "_step", logged_step)
+    monkeypatch.setattr(WorkQueue, "_run_slice", logged_step)
     assert cluster.client(1, name).ask("ZADD", NEW, *PAIRS) == COUNT
     holders = lambda: sum(store_of(cluster, each, name).peek(NEW) is not None for each in (1, 2, 3))  # noqa: E731
     assert name == "default" or holders() >= 2

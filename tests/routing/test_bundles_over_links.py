@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from hypercache._tasks import NEXT_ITERATION_SECONDS
 from hypercache.core import COMPILED, REASON
 from hypercache.limits import FORWARD_MAX_BYTES, FORWARD_TIMEOUT_SECONDS, FORWARDS_MAX_COUNT
 from hypercache.resp.replies import OK, bulk
@@ -116,7 +117,7 @@ def test_bundles_of_a_bulk_load_are_split_in_slices(cluster: Linked, cause: str,
     events: list[Any] = cluster.wire.events()
     for each in events:
         cluster.answer(each.extension.exchange, b"-NOTYET\r\n")
-    cluster.net.clock.advance(0)
+    cluster.net.clock.pump([0, NEXT_ITERATION_SECONDS])
     assert 0 < len(sent) < 20
     cluster.net.clock.pump([0.001] * 5)
     assert len(sent) == 20

@@ -7,6 +7,7 @@ from functools import partial
 import pytest
 from twisted.internet.task import Clock
 
+from hypercache._tasks import NEXT_ITERATION_SECONDS
 from hypercache.ring import View
 from hypercache.routing._limits import FORWARD_RETRY_PAUSE_SECONDS, FORWARD_RETRY_SLICE_COUNT
 from hypercache.routing.retry_queue import RetryQueue
@@ -23,7 +24,7 @@ def test_the_end_of_an_election_releases_the_waiting_clients_in_slices() -> None
         client.send(request("APPEND", key, "x"))
     node.ring.view = node.ring.committed_view
     node.router.on_ring_changed()
-    net.clock.advance(0)
+    net.clock.advance(NEXT_ITERATION_SECONDS)
     assert len(node.store.peek(key)) == FORWARD_RETRY_SLICE_COUNT
     net.clock.advance(FORWARD_RETRY_PAUSE_SECONDS)
     assert [client.replies() for client in clients] == [b":%d\r\n" % (number + 1) for number in range(len(clients))]
@@ -35,6 +36,6 @@ def test_a_retry_that_fails_does_not_strand_the_others() -> None:
     queue.add(1.0, lambda: 1 / 0)
     queue.add(1.0, partial(ran.append, "second"))
     with pytest.raises(ZeroDivisionError):
-        clock.advance(1.0)
+        clock.pump([1.0, NEXT_ITERATION_SECONDS])
     clock.advance(FORWARD_RETRY_PAUSE_SECONDS)
     assert (ran, clock.getDelayedCalls()) == (["second"], [])

@@ -6,6 +6,7 @@ import time
 from typing import TYPE_CHECKING
 
 import pytest
+from twisted.internet.task import Clock
 
 from hypercache.resp.execution.blocking import WaitQueues
 from hypercache.store.operation_log import OperationLog
@@ -29,7 +30,7 @@ def awaited(count: int) -> None:
     """Serve batches of ``count`` ready keys to blocked clients."""
     node = EngineClient()
     store = node.session.store
-    waiting = WaitQueues(node.server, None)
+    waiting = WaitQueues(node.server, Clock())
     for _ in range(MANY // count):
         for number in range(count):
             waiting._ready[store, b"%d" % number] = None

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from twisted.internet.task import deferLater
 
+from hypercache.admin._slices import next_slice
 from hypercache.admin.dashboard._limits import (
     BIG_KEYS_SECONDS,
     BIG_KEYS_STEP_SECONDS,
@@ -113,7 +114,7 @@ class BigKeys:
             for start in range(0, len(keys), _STEP_KEYS_COUNT):
                 biggest = self._merge(biggest, user, local, keys[start : start + _STEP_KEYS_COUNT])
                 if time.perf_counter() >= pause_at:
-                    await deferLater(self._clock, BIG_KEYS_STEP_SECONDS)
+                    await next_slice(self._clock, BIG_KEYS_STEP_SECONDS)
                     pause_at = time.perf_counter() + BIG_KEYS_STEP_SECONDS
             if self._clock.seconds() >= deadline:
                 break

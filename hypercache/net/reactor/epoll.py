@@ -15,6 +15,7 @@ import math
 import os
 import select
 import threading
+import time
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final, cast
 
@@ -29,6 +30,7 @@ from twisted.protocols.tls import TLSMemoryBIOFactory
 from twisted.python.failure import Failure
 from zope.interface import directlyProvides, implementer, providedBy
 
+from hypercache._tasks import TaskScheduler
 from hypercache.core import COMPILED
 from hypercache.listeners import Listeners
 from hypercache.net._limits import LOOP_FAILURES_MAX_COUNT
@@ -52,7 +54,7 @@ EVENTS_PER_ITERATION: Final = 512
 NESTED_CALLS_MAX_COUNT: Final = 4
 """The maximum depth of nested zero-delay calls in one iteration. Deeper calls run in the next one."""
 NESTED_CALLS_SECONDS: Final = 0.003
-"""So do those after this time. Otherwise background work that continues in a zero-delay call would get several slices in a row."""
+"""So do those after this time."""
 FREQUENT_REQUESTS_SECONDS: Final = 0.005
 """While requests arrive at shorter intervals than this, the loop waits for the next one itself.
 
@@ -123,6 +125,7 @@ class EpollReactor:
         rest: the idle detector. Any read may end the idle state.
         event_loop: the compiled event loop, which serves the connections registered with it; None without the compiled core.
         loop_monitor: times the cycles. They include the wrapped reactor's timers only if the process runs nothing but this role.
+        task_scheduler: runs the slices of background work.
         on_failure: called if the loop fails permanently, before it closes all its sockets.
     """
 
@@ -145,6 +148,7 @@ class EpollReactor:
         self._cycles = self.loop_monitor.clock
         if self.event_loop is not None:
             self.event_loop.cycles = self._cycles
+        self.task_scheduler = TaskScheduler(cast("IReactor", self), time.perf_counter)
         self.on_failure: Listeners[[]] = Listeners()
         # Consecutive iterations that ended with an exception.
         self._failures = 0

@@ -5,9 +5,11 @@ Other frames overtake fragments anyway, so to its sender and its handler the mes
 
 from __future__ import annotations
 
-from collections import deque
+from functools import partial
+from itertools import takewhile
 from typing import TYPE_CHECKING
 
+from hypercache._tasks import WorkQueue, scheduler_of
 from hypercache.wire.events import Extended
 
 if TYPE_CHECKING:
@@ -29,7 +31,7 @@ class PreparedMessages:
 
     def __init__(self, link: PeerLink) -> None:
         self._link = link
-        self._queue: deque[tuple[Extended, Iterator[None]]] = deque()
+        self._queue = WorkQueue(scheduler_of(link.factory.clock), "replication")
 
     def __len__(self) -> int:
         return len(self._queue)
@@ -42,22 +44,11 @@ class PreparedMessages:
         message, steps = factory.prepare(event.message)
         if steps is None and not self._queue:
             return False
-        if not self._queue:
-            factory.clock.callLater(0, self._step)
-        self._queue.append((Extended(message, event.extension, event.size), steps or iter(())))
+        link, prepared = self._link, Extended(message, event.extension, event.size)
+        self._queue.add(takewhile(lambda _: not link.ended, steps or ()), partial(self._deliver, prepared))
         factory.parts.held += event.size
         return True
 
-    def _step(self) -> None:
-        link, (event, steps) = self._link, self._queue[0]
-        is_done = True
-        try:
-            is_done = link.ended or next(steps, True) is True
-        finally:
-            if is_done:
-                self._queue.popleft()
-                link.factory.parts.held -= event.size
-            if self._queue:
-                link.factory.clock.callLater(0, self._step)
-            if is_done:
-                link.receive_prepared(event)
+    def _deliver(self, event: Extended) -> None:
+        self._link.factory.parts.held -= event.size
+        self._link.receive_prepared(event)

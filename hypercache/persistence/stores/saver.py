@@ -9,10 +9,11 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from twisted.logger import Logger
 
+from hypercache._tasks import Task, scheduler_of
 from hypercache.changes.dispatcher import Sink
 from hypercache.errors import ConfigurationError
 from hypercache.persistence.stores._high_water_mark import NO_FILES
-from hypercache.persistence.stores._limits import PERSIST_REST_SECONDS, PERSIST_SLICE_SECONDS
+from hypercache.persistence.stores._limits import PERSIST_REST_SECONDS
 from hypercache.persistence.stores.snapshot import SnapshotFile, frozen_chunks, snapshot_error
 
 if TYPE_CHECKING:
@@ -88,7 +89,7 @@ class Saver(Sink):
         self._levels = levels
         self.copies = b""  # the histories of the copies, which each snapshot includes
         self._journal = journal
-        self._clock = clock
+        self._task = Task(scheduler_of(clock, timer), "snapshot", self._run_slice)
         self._wall = wall
         self._timer = timer  # monotonic clock, in seconds
         self._now_hlc = now_hlc
@@ -171,7 +172,7 @@ class Saver(Sink):
         if done is not None:
             self._callbacks.append(done)
         self._began_at = self._timer()
-        self._settle()
+        self._task.run_now()
 
     @property
     def held_bytes(self) -> int:
@@ -219,17 +220,24 @@ class Saver(Sink):
 
     # Writing
 
+    def _run_slice(self) -> None:
+        if self._file is None:
+            self._settle()
+        else:
+            self._encode(self._file)
+
+    def _rest(self) -> None:
+        self._task.schedule(0.0 if self._hurried else PERSIST_REST_SECONDS)
+
     def _settle(self) -> None:
         """Start once the stores have incrementally finished their lazy flushes, and the scans for their backups.
 
         Freezing them would do that in one blocking step.
         """
-        settling = [store for store in self._stores() if store.settles or store.open_snapshots()]
-        end = self._timer() + PERSIST_SLICE_SECONDS if settling else 0.0
-        for store in settling:
+        for store in [each for each in self._stores() if each.settles or each.open_snapshots()]:
             while (store.settles and store.release_one()) or any(each.detach_step() for each in store.open_snapshots()):
-                if self._timer() >= end:
-                    self._clock.callLater(0 if self._hurried else PERSIST_REST_SECONDS, self._settle)
+                if self._task.is_slice_over():
+                    self._rest()
                     return
         if self._log is not None:
             self._log.rotate(self._on_rotated)
@@ -262,22 +270,19 @@ class Saver(Sink):
         if error is not None:
             self._abort(error)
         else:
-            self._step()
+            self._task.schedule()
 
-    def _step(self) -> None:
+    def _encode(self, file: SnapshotFile) -> None:
         """Encode for one time slice, or until there is data to write."""
-        file = self._file
-        assert file is not None, "a snapshot is under way"
         if self._cancelled:
             self._abort(MemoryError(self._cancelled))
             return
-        end = self._timer() + PERSIST_SLICE_SECONDS
         for chunk in self._chunks:
             if chunk is not None:
                 self._journal.run(partial(file.add, chunk), self._on_written)
                 return
-            if self._timer() >= end:
-                self._clock.callLater(0 if self._hurried else PERSIST_REST_SECONDS, self._step)
+            if self._task.is_slice_over():
+                self._rest()
                 return
         self._journal.run(partial(file.finish, self._now_hlc()), self._finished)
 

@@ -18,8 +18,9 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from hypercache import limits
+from hypercache._tasks import Task, WorkQueue, scheduler_of
 from hypercache.backoff import Backoff
-from hypercache.changes._encoding_queue import EncodingQueue
+from hypercache.changes._encoding_steps import encoding_steps
 from hypercache.cluster_state.remotes import covered_stores, needs_one_primary, store_identity
 from hypercache.errors import RemoteError
 from hypercache.remote import _limits
@@ -94,13 +95,13 @@ class Sender:
         self._stores: dict[str, CopiedStore] = {}
         self._ring_version = 0
         self._task: Deferred[None] | None = None
-        self._timer: Any = None
+        self._slices = Task(scheduler_of(self._clock), "standby", self._run_slice)
         self._channel: Channel | None = None  # None between sessions
         self._ended: Deferred[None] = Deferred()
         self._session = self._number = self._failures = 0
         self._in_flight: deque[_InFlight] = deque()
         self._encoding: _InFlight | None = None  # the last unit that was cut, while its large values are encoded
-        self._encoder = EncodingQueue(self._clock, _limits.REMOTE_STEP_PAUSE_MIN_SECONDS)
+        self._encoder = WorkQueue(scheduler_of(self._clock), "standby", rest=_limits.REMOTE_STEP_PAUSE_MIN_SECONDS)
         self._in_flight_bytes = 0
         self._requeued_bytes = 0  # those that were in flight when the last session ended
         self._incarnation: Incarnation | None = None
@@ -127,9 +128,7 @@ class Sender:
         self._connection.close()
         for each in self._stores.values():
             each.detach()
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
+        self._slices.cancel()
 
     # Events of the node
 
@@ -146,10 +145,10 @@ class Sender:
             self._ring_version, self._complete_ms, self._repair_at = version, 0, 0.0
         for name, each in self._stores.items():
             each.is_whole = needs_one_primary(state, name)
-        self._schedule(0)
+        self._slices.schedule(0)
 
     def _follow_slots(self, identities: dict[str, int], equal_stores: Container[str], *, has_gap: bool) -> None:
-        placement, changed = self._cluster.placement, partial(self._schedule, limits.FEED_INTERVAL_SECONDS)
+        placement, changed = self._cluster.placement, partial(self._slices.schedule, limits.FEED_INTERVAL_SECONDS)
         for name in [name for name, each in self._stores.items() if identities.get(name) != each.identity]:
             self._stores.pop(name).detach()
         for name, identity in identities.items():
@@ -254,7 +253,7 @@ class Sender:
         self._check_expiry()
         self._meet(receipt.incarnation)
         self._channel, self._ended = channel, Deferred()
-        self._schedule(0)
+        self._slices.schedule(0)
         await self._ended
 
     def _meet(self, now: Incarnation) -> None:
@@ -316,18 +315,11 @@ class Sender:
 
     # Units
 
-    def _schedule(self, seconds: float) -> None:
-        if self._timer is None:
-            self._timer = self._clock.callLater(seconds, self._on_timer)
-        elif self._timer.getTime() > self._clock.seconds() + seconds:
-            self._timer.reset(seconds)
-
-    def _on_timer(self) -> None:
-        self._timer = None
+    def _run_slice(self) -> None:
         # A planned promotion waits for the next unit.
-        self._schedule(limits.FEED_INTERVAL_SECONDS if self.remote.stop_token else _limits.REMOTE_IDLE_SECONDS)
+        self._slices.schedule(limits.FEED_INTERVAL_SECONDS if self.remote.stop_token else _limits.REMOTE_IDLE_SECONDS)
         if self._scripts.suspended:
-            self._schedule(limits.FEED_INTERVAL_SECONDS)
+            self._slices.schedule(limits.FEED_INTERVAL_SECONDS)
             self._send_if_idle()
             return
         with self._ending_session_on_error():
@@ -366,7 +358,7 @@ class Sender:
             for each in stores:
                 each.slots.repair()
         if channel.is_busy or self._encoding is not None or now < self._next_cut_at:
-            self._schedule(limits.FEED_INTERVAL_SECONDS)
+            self._slices.schedule(limits.FEED_INTERVAL_SECONDS)
         elif self._in_flight_bytes < _limits.REMOTE_WINDOW_BYTES and self._cluster.is_current:
             self._cut(now)
         self._send_if_idle()
@@ -393,7 +385,7 @@ class Sender:
             unit = _InFlight(sent_by_store, self._cluster.now_ms(), is_complete=not any(each.slots.syncing for each in stores))
             if frozen := frozen_among(large.data for section in sections for large in section.large):
                 self._encoding = unit
-                self._encoder.add(frozen, partial(self._on_encoded, unit, sections))
+                self._encoder.add(encoding_steps(frozen), partial(self._on_encoded, unit, sections))
             else:
                 self._send(unit, sections)
             self._cluster.placement.dispatch_changes()
@@ -414,7 +406,7 @@ class Sender:
         self._next_copy_at = min(max(now, self._next_copy_at) + pause, now + _limits.REMOTE_STEP_PAUSE_MAX_SECONDS)
 
     def _schedule_copying(self) -> None:
-        self._schedule(max(_limits.REMOTE_STEP_PAUSE_MIN_SECONDS, self._next_copy_at - self._clock.seconds()))
+        self._slices.schedule(max(_limits.REMOTE_STEP_PAUSE_MIN_SECONDS, self._next_copy_at - self._clock.seconds()))
 
     def _is_idle(self) -> bool:
         return bool(self.remote.stop_token) or self._clock.seconds() >= self._sent_at + _limits.REMOTE_IDLE_SECONDS / 2
@@ -461,7 +453,7 @@ class Sender:
             if not self._scripts.suspended:
                 self._process_receipts()
         if any(each.has_changes for each in unit.sections):
-            self._schedule(limits.FEED_INTERVAL_SECONDS)
+            self._slices.schedule(limits.FEED_INTERVAL_SECONDS)
         if any(each.has_copying for each in self._stores.values()):
             self._schedule_copying()
 
@@ -470,7 +462,7 @@ class Sender:
             began, has_findings = self._clock.seconds(), self._in_flight[0].has_query
             if has_findings and began < self._next_findings_at:
                 # The receipts of a whole window of queries can arrive together.
-                self._schedule(_limits.REMOTE_STEP_PAUSE_MIN_SECONDS)
+                self._slices.schedule(_limits.REMOTE_STEP_PAUSE_MIN_SECONDS)
                 return
             unit = self._in_flight.popleft()
             self._in_flight_bytes -= unit.size

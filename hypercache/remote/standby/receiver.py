@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from twisted.internet.defer import Deferred, succeed
 
+from hypercache._tasks import Task, scheduler_of
 from hypercache.changes import apply
 from hypercache.changes._large_values import LargeValues
 from hypercache.changes.message_builder import FLUSH_COMMAND
@@ -84,6 +85,7 @@ class Receiver:
         self._positions: dict[int, tuple[int, int]] = {}  # by source node: its session, and the last unit with a part for this node
         # With the time of arrival and the steps that decode large values. The senders' windows limit it.
         self._waiting: deque[tuple[Part, float, Iterator[None], Deferred[Any]]] = deque()
+        self._task = Task(scheduler_of(cluster.clock), "standby", self._apply_waiting)
 
     def receive(self, part: Part) -> Deferred[Receipt]:
         """Apply a part. The Deferred fails with RemoteError."""
@@ -93,20 +95,20 @@ class Receiver:
         turn.addCallback(lambda _: self._apply(part, changes))
         self._waiting.append((part, self._cluster.clock.seconds(), values.steps() or iter(()), turn))
         if len(self._waiting) == 1:
-            self._apply_waiting()
+            self._task.run_now()
         return turn
 
     def _apply_waiting(self) -> None:
         while self._waiting:
             part, arrived_at, steps, turn = self._waiting[0]
-            if next(steps, True) is None:
-                self._cluster.clock.callLater(0, self._apply_waiting)
+            if not self._task.exhaust(steps):
+                self._task.schedule()
                 return
             if self._scripts.suspended:
-                self._scripts.after(self._apply_waiting)
+                self._scripts.after(self._task.run_now)
                 return
             if any(map(self._is_unserved, part.unit.sections)) and self._may_wait(part.ring_version, arrived_at):
-                self._cluster.clock.callLater(_FENCE_CHECK_SECONDS, self._apply_waiting)
+                self._task.schedule(_FENCE_CHECK_SECONDS)
                 return
             turn.callback(None)
             self._waiting.popleft()

@@ -11,7 +11,8 @@ from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
-from hypercache.changes._encoding_queue import EncodingQueue
+from hypercache._tasks import WorkQueue, scheduler_of
+from hypercache.changes._encoding_steps import encoding_steps
 from hypercache.errors import FeedError
 from hypercache.limits import FEED_INTERVAL_SECONDS, FEED_RESEND_BYTES_PER_SECOND
 from hypercache.replication.outbound._large_change import LargeChange, sections_of
@@ -96,7 +97,7 @@ class OutboundFeed:
         }
         self._snapshots: deque[tuple[int, RdbSnapshot]] | None = None  # None once they have ended
         self._queue: deque[tuple[Event | LargeChange, float]] = deque()  # each with the time of its oldest change
-        self._encodings = EncodingQueue(clock)
+        self._encodings = WorkQueue(scheduler_of(clock), "external-replica")
         self._queued_bytes = self._queued_keys = 0
         self._snapshot_bytes = 0  # the part of the queued bytes that completes the snapshots; the buffer does not limit it
         self._unconfirmed = 0  # the number of waits for a majority, during which nothing is sent
@@ -257,7 +258,7 @@ class OutboundFeed:
                 else:
                     change = LargeChange(followed.name, data, self._clock.seconds, self.end)
                     self._queue.append((change, since))
-                    self._encodings.add([change], partial(self._on_encoded, change))
+                    self._encodings.add(encoding_steps([change]), partial(self._on_encoded, change))
             self._await_majority(followed.name)
         if count or is_flushed:
             generations = {name: each.generation for name, each in self._stores.items() if each.generation}

@@ -8,7 +8,8 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.logger import Logger
 
-from hypercache.changes._encoding_queue import EncodingQueue
+from hypercache._tasks import WorkQueue, scheduler_of
+from hypercache.changes._encoding_steps import encoding_steps
 from hypercache.changes.dispatcher import Sink
 from hypercache.cluster_state.state import Level
 from hypercache.core import COMPILED
@@ -148,7 +149,7 @@ class QuorumStores(Sink):
         # Since when this node has been cut off from the majority of one of its slots; None if it is not.
         self._cut_off_since: float | None = None
         self._tombstones = TombstoneRetention(2 * self._mark_down_seconds)
-        self._encoder = EncodingQueue(clock)
+        self._encoder = WorkQueue(scheduler_of(clock), "replication")
         self._send_scheduled = False
         self._watching = False
         self._ticking = PeriodicTask(self._tick, clock)
@@ -349,7 +350,7 @@ class QuorumStores(Sink):
 
     def encode(self, records: Iterable[FrozenRecord], done: Callable[[], object]) -> None:
         """Encode frozen records in steps, and then call ``done``."""
-        self._encoder.add(records, done)
+        self._encoder.add(encoding_steps(records), done)
 
     def notify(self, node_id: int, message: Message) -> None:
         """Send a one-way message, best effort."""

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from twisted.logger import Logger
 
+from hypercache.changes._encoding_steps import encoding_steps
 from hypercache.changes.message_builder import FrozenPayload
 from hypercache.errors import RequestError
 from hypercache.net.streams.stream import FINISHED
@@ -18,7 +19,7 @@ from hypercache.wire.messages import ReplicateData, ReplicateResponse
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
-    from hypercache.changes._encoding_queue import EncodingQueue
+    from hypercache._tasks import WorkQueue
     from hypercache.net.peers.factory import PeerLink
     from hypercache.net.streams.stream import Stream
     from hypercache.replication.stream.feed import Feed
@@ -55,7 +56,7 @@ class PeerFeed:
         settled: Callable[[Feed], None],
         now_ms: Callable[[], int],
         withholds: Callable[[], bool] = lambda: False,
-        encoder: EncodingQueue | None = None,
+        encoder: WorkQueue | None = None,
     ) -> None:
         self.node_id = node_id
         self.feed = feed
@@ -177,7 +178,7 @@ class PeerFeed:
             return
         self._waiting_changes += stream is None
         self._waiting_background += stream is not None
-        self._encoder.add(frozen, partial(self._on_encoded, link, first, payloads, stream))
+        self._encoder.add(encoding_steps(frozen), partial(self._on_encoded, link, first, payloads, stream))
 
     def _on_encoded(self, link: PeerLink, first: int, payloads: Sequence[Payload], stream: Stream | None) -> None:
         self._waiting_changes -= stream is None

@@ -17,7 +17,7 @@ from twisted.internet.interfaces import IPushProducer
 from twisted.logger import Logger
 from zope.interface import implementer
 
-from hypercache.changes._encoding_queue import EncodingQueue
+from hypercache._tasks import WorkQueue, scheduler_of
 from hypercache.changes.dispatcher import Sink
 from hypercache.changes.message_builder import deletion_of
 from hypercache.changes.outbox import Change, KeyBatch, Outbox
@@ -180,7 +180,7 @@ class RingReplicator(Sink):
         # The members whose queued keys may be missing here because this node has dropped their slot.
         self._queued_before_drop: set[int] = set()
         self._retry: Any = None
-        self._encoder = EncodingQueue(clock)
+        self._encoder = WorkQueue(scheduler_of(clock), "replication")
         self.progress = Waiters(clock)
         self._active = False
         self._is_in_sync = False  # as of the last ring change

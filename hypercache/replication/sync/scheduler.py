@@ -1,4 +1,4 @@
-"""Runs anti-entropy work in slices, so that clients are served in between.
+"""The task of anti-entropy: which work runs in its next slice, and when.
 
 A slice ends after a fixed number of records, across all jobs. The next slice waits as long as the previous one took, plus the time
 by which other work delayed it. Anti-entropy therefore uses half of an idle event loop and little of a busy one. A node
@@ -8,8 +8,9 @@ that serves no slots makes only the shortest pause.
 from __future__ import annotations
 
 from collections import deque
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
+from hypercache._tasks import Task, scheduler_of
 from hypercache.replication.sync._limits import (
     ANTI_ENTROPY_REST_MAX_SECONDS,
     ANTI_ENTROPY_REST_MIN_SECONDS,
@@ -42,9 +43,8 @@ class SliceScheduler:
         self._urgent: deque[Work] = deque()
         self._waiting: deque[Work] = deque()
         self._running = False
-        # The timer of the next slice, and its due time.
-        self._call: Any = None
-        self._due = 0.0
+        self._task = Task(scheduler_of(clock), "repair", self._run)
+        self._due = 0.0  # the time of the next slice
         # No non-urgent work runs before this time.
         self._paused_until = 0.0
 
@@ -57,25 +57,19 @@ class SliceScheduler:
         """Drop all queued work."""
         self._urgent.clear()
         self._waiting.clear()
-        if self._call is not None:
-            self._call.cancel()
-            self._call = None
+        self._task.cancel()
 
     def _schedule(self) -> None:
         if self._running or not (self._urgent or self._waiting):
             return
         now = self._clock.seconds()
         due = now if self._urgent else max(now + self._pace.wait(now), self._paused_until)
-        if self._call is not None:
-            if self._due <= due:
-                return
-            self._call.cancel()
-        self._due = due
-        self._call = self._clock.callLater(due - now, self._run)
+        if due < self._due or not self._task.is_scheduled:
+            self._due = due
+            self._task.schedule(due - now)
 
     def _run(self) -> None:
         """Run one slice."""
-        self._call = None
         self._running = True
         began = self._clock.seconds()
         late = max(0.0, began - self._due)

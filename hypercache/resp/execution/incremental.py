@@ -14,8 +14,9 @@ from typing import TYPE_CHECKING, Any, cast
 
 import msgspec
 
+from hypercache._tasks import NEXT_ITERATION_SECONDS, Task, scheduler_of
 from hypercache.errors import CommandError
-from hypercache.limits import SCATTER_PAUSE_SECONDS, STEP_PAUSE_SECONDS, STEP_SECONDS
+from hypercache.limits import STEP_PAUSE_SECONDS
 from hypercache.resp.execution._limits import STEPS_PER_SLICE_MAX_COUNT
 from hypercache.resp.execution.call import INTERNAL_ERROR, note_if_large
 from hypercache.resp.execution.import_source import visibility_of
@@ -78,7 +79,7 @@ def _note_and_reply(session: Session, request: list[bytes], done: Done, reply: b
 
 
 class StepScheduler:
-    """Round-robin scheduler for walks. The reactor provides threads; ``timer`` returns monotonic seconds.
+    """Gives the slices of one task to the walks in turn. The reactor provides threads; ``timer`` returns monotonic seconds.
 
     ``wall`` returns Unix seconds. ``after_commands`` starts the replication of what a walk's nested requests have written.
     """
@@ -95,7 +96,7 @@ class StepScheduler:
         self.after_commands = after_commands
         self._wall = wall
         self._threads = cast("IReactorThreads", clock)  # only a command that hands work to a thread needs a real reactor
-        self._timer = timer
+        self._task = Task(scheduler_of(clock, timer), "command", self._run_slice)
         self._cancellers: dict[Session, list[Callable[[], None]]] = {}
         self._running: deque[_Run] = deque()  # the walks that wait for their next time slice
         self._current: _Run | None = None  # the one that is executing
@@ -187,7 +188,7 @@ class StepScheduler:
         self._running.append(run)
         if len(self._running) == 1:
             # Start now, so that a short walk replies synchronously.
-            self._run_slice()
+            self._task.run_now()
 
     def _run_slice(self) -> None:
         """Run the first walk for one time slice, and requeue it if it is unfinished."""
@@ -195,7 +196,7 @@ class StepScheduler:
         session = run.session
         if session.server.scheduler.suspended:
             # A suspended script's partial writes must not be visible.
-            session.server.scheduler.after(self._run_slice)
+            session.server.scheduler.after(self._task.run_now)
             return
         reply: bytes | Pieces | None = None
         work: Any = None
@@ -221,7 +222,7 @@ class StepScheduler:
             self._running.append(run)
         if self._running:
             # A full pause after each short walk would limit them to 1,000 per second.
-            self.clock.callLater(STEP_PAUSE_SECONDS if is_preempted else SCATTER_PAUSE_SECONDS, self._run_slice)
+            self._task.schedule(STEP_PAUSE_SECONDS if is_preempted else 0.0)
         if reply is not None:
             run.done(reply)
         elif work is not None and not run.is_over:
@@ -229,14 +230,14 @@ class StepScheduler:
 
     def _advance(self, run: _Run) -> Any:
         """Resume a walk until its time slice ends or it yields work, which is returned."""
-        end, session, walk = self._timer() + STEP_SECONDS, run.session, run.walk
+        session, walk = run.session, run.walk
         result, failure, run.result, run.failure = run.result, run.failure, None, None
         for _ in range(STEPS_PER_SLICE_MAX_COUNT):
             if session.closing or run.is_over:
                 break
             work = walk.send(result) if failure is None else walk.throw(failure)
             result = failure = None
-            if self._timer() > end or work is not None:
+            if work is not None or self._task.is_slice_over():
                 return work
         return None
 
@@ -246,7 +247,7 @@ class StepScheduler:
             return
         try:
             # The result may arrive in the middle of another operation, so the walk resumes in the next iteration.
-            work.start(lambda result: self.clock.callLater(SCATTER_PAUSE_SECONDS, self._add, run, result))
+            work.start(lambda result: self.clock.callLater(NEXT_ITERATION_SECONDS, self._add, run, result))
         except Exception as failure:  # noqa: BLE001 - the client must still get a reply
             self._add(run, None, failure)
 

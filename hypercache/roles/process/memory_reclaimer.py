@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING
 
 from twisted.application.service import Service
 
+from hypercache._tasks import Task, scheduler_of
 from hypercache.core import COMPILED
-from hypercache.limits import DEFRAG_CPU_MAX_PERCENT
-from hypercache.roles._limits import MAINTENANCE_STEP_SECONDS
+from hypercache.limits import DEFRAG_CPU_MAX_PERCENT, STEP_SECONDS
 from hypercache.roles.process._limits import (
     HEAP_TRIM_INTERVAL_SECONDS,
     HEAP_TRIM_MIN_BYTES,
@@ -20,7 +20,7 @@ from hypercache.roles.process._limits import (
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator
 
-    from twisted.internet.interfaces import IDelayedCall, IReactorTime
+    from twisted.internet.interfaces import IReactorTime
 
     from hypercache.store import Keyspace
 
@@ -58,7 +58,7 @@ class MemoryReclaimer(Service):
         self._is_suspended = is_suspended
         self._clients_count = clients_count
         self._steps: Generator[None] | None = None
-        self._next_step: IDelayedCall | None = None
+        self._task = Task(scheduler_of(clock, timer), "active-defrag-cycle", self._run_some)
         self._check_at = self._trim_at = 0.0
         # The size of the data and the number of clients at the last check, and until when their last change justifies trimming.
         self._load = (0, 0)
@@ -71,13 +71,13 @@ class MemoryReclaimer(Service):
 
     def tick(self) -> None:
         """Start or resume the work that is due. The node's maintenance calls this, so an idle node needs no further timer."""
-        if not COMPILED or not self.running or self._next_step is not None:
+        if not COMPILED or not self.running or self._task.is_scheduled:
             return
         if self._steps is None:
             if self._clock.seconds() < self._check_at:
                 return
             self._steps = self._work()
-        self._run_some()
+        self._task.run_now()
 
     def hurry(self, seconds: float, min_bytes: int) -> None:
         """Defragment for some time without a pause, if that can free ``min_bytes``. Then return the free slabs."""
@@ -96,23 +96,19 @@ class MemoryReclaimer(Service):
         defragmenter.purge_slabs()
 
     def _abandon(self) -> None:
-        if self._next_step is not None:
-            self._next_step.cancel()
+        self._task.cancel()
         if self._steps is not None:
             self._steps.close()
-        self._steps = self._next_step = None
+        self._steps = None
 
     def _run_some(self) -> None:
-        self._next_step = None
         if self._steps is None or self._is_suspended():
             return
-        end = self._timer() + MAINTENANCE_STEP_SECONDS
-        for _ in self._steps:
-            if self._timer() > end:
-                percent = self._keyspace.defragmenter.cpu_percent or DEFRAG_CPU_MAX_PERCENT
-                self._next_step = self._clock.callLater(MAINTENANCE_STEP_SECONDS * (100 / percent - 1), self._run_some)
-                return
-        self._steps, self._check_at = None, self._clock.seconds() + MEMORY_CHECK_SECONDS
+        if self._task.exhaust(self._steps):
+            self._steps, self._check_at = None, self._clock.seconds() + MEMORY_CHECK_SECONDS
+        else:
+            percent = self._keyspace.defragmenter.cpu_percent or DEFRAG_CPU_MAX_PERCENT
+            self._task.schedule(STEP_SECONDS * (100 / percent - 1))
 
     def _work(self) -> Generator[None]:
         yield from self._keyspace.defragmenter.steps(self._keyspace.tables, self._clock.seconds)

@@ -10,6 +10,9 @@ import time
 from itertools import chain
 from typing import TYPE_CHECKING, Any
 
+import msgspec
+
+from hypercache._tasks import scheduler_of
 from hypercache.admin.external_replicas import external_replica_stats
 from hypercache.admin.remotes import remote_stats
 from hypercache.admin.traffic import Traffic
@@ -27,6 +30,8 @@ from hypercache.version import __version__
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
+
+    from twisted.internet.interfaces import IReactorTime
 
     from hypercache.cluster.control.control_plane import ControlPlane
     from hypercache.net.resp_server.factory import ClientFactory
@@ -150,12 +155,16 @@ def traffic_counters(server: ServerContext) -> Traffic:
     return Traffic(requests, hits, misses, durations, server.stats.error_replies, 0 if router is None else router.forwarding.sent)
 
 
-def loop_stats(clock: object) -> dict[str, Any]:
+def loop_stats(clock: IReactorTime) -> dict[str, Any]:
     """Return the sections of /stats about a reactor's event loop."""
     if (loop := loop_monitor_of(clock)) is None:
         return {}
     cycles = loop.durations()
-    return {"loop": {"seconds": cycles.total_ns / 1e9, "within": cycles.within()}, "pauses": loop.pause_stats()}
+    return {
+        "loop": {"seconds": cycles.total_ns / 1e9, "within": cycles.within()},
+        "pauses": loop.pause_stats(),
+        "tasks": msgspec.to_builtins(scheduler_of(clock).totals),
+    }
 
 
 def longest_pause(clock: object) -> dict[str, Any] | None:

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from hypercache.roles.workers.process import WorkerProcess
     from hypercache.wire.schema import Schema
 
-SUMMED_SECTIONS: Final = ("clients", "commands", "proxy", "plugins", "plugin_metrics", "links", "loop", "pauses")
+SUMMED_SECTIONS: Final = ("clients", "commands", "proxy", "plugins", "plugin_metrics", "links", "loop", "pauses", "tasks")
 """The sections of `/stats` that a worker reports."""
 
 _MESSAGES: Final = "messages"

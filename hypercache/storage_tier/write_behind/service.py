@@ -23,7 +23,8 @@ from twisted.internet.defer import Deferred, fail
 from twisted.logger import Logger, LogLevel
 from twisted.python.failure import Failure
 
-from hypercache.changes._encoding_queue import EncodingQueue
+from hypercache._tasks import WorkQueue, scheduler_of
+from hypercache.changes._encoding_steps import encoding_steps
 from hypercache.changes.dispatcher import Changes, Sink
 from hypercache.errors import BackendUnavailableError, BusyError
 from hypercache.limits import STORAGE_RETRY_SECONDS
@@ -128,7 +129,7 @@ class WriteBehind(Sink):
         self._buffered: dict[Name, QueuedChange] = {}
         self._deltas: dict[Name, QueuedChange] = {}
         self._commit_waiters: list[Done] = []
-        self._encoder = EncodingQueue(clock)
+        self._encoder = WorkQueue(scheduler_of(clock), "storage-tier")
         self._committing = False
         self._running_commit_waiters: list[Done] = []
         self._running_commit: list[QueuedChange] = []
@@ -480,7 +481,7 @@ class WriteBehind(Sink):
             self._run(work).addBoth(self._committed, buffered, deltas, dropped, number)
 
         if frozen := frozen_among(queued.record.value for queued in added):
-            self._encoder.add(frozen, write)
+            self._encoder.add(encoding_steps(frozen), write)
         else:
             write()
 

@@ -15,6 +15,8 @@ from twisted.internet.error import AlreadyCalled, AlreadyCancelled
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from zope.interface import implementer
 
+from hypercache._tasks import TaskScheduler
+
 _PENDING: Final = 0
 _CALLED: Final = 1
 _CANCELLED: Final = 2
@@ -188,6 +190,7 @@ class NodeClock:
         self._since = clock.seconds()
         self._timers: dict[int, Timer] = {}
         self._stopped = False
+        self.task_scheduler = TaskScheduler(self, self.seconds)
 
     def seconds(self) -> float:
         """Return the clock's reading."""

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.internet.task import Clock
 
+from hypercache._tasks import NEXT_ITERATION_SECONDS
 from hypercache.changes.dispatcher import Changes
 from hypercache.config import load_settings
 from hypercache.persistence.stores.records import StoreReader
@@ -159,10 +160,10 @@ class StoreNode:
         self.clock.advance(0)
 
     def work(self) -> None:
-        """Run all queued disk jobs."""
-        self.clock.advance(0)
+        """Run all queued disk jobs, and the slices that follow them without a rest."""
+        self.clock.pump([0, NEXT_ITERATION_SECONDS])
         while self.journal.work() or self.own_journal.work():
-            self.clock.advance(0)
+            self.clock.pump([0, NEXT_ITERATION_SECONDS])
 
     def settle(self) -> None:
         self.turn()

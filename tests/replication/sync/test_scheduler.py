@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from twisted.internet.task import Clock
 
+from hypercache._tasks import NEXT_ITERATION_SECONDS
 from hypercache.changes.apply import Applier
 from hypercache.changes.record_batches import count_in_batch
 from hypercache.replication.sync._limits import (
@@ -106,7 +107,7 @@ def test_failing_task_does_not_stop_others(loop: Loop) -> None:
     slices.add(lambda: 1 // 0)
     done = loop.pieces(slices, 1, 1)
     with pytest.raises(ZeroDivisionError):
-        loop.advance(0)
+        loop.advance(NEXT_ITERATION_SECONDS)
     loop.until(lambda: done)
 
 

@@ -103,6 +103,8 @@ def test_latency_records_one_sample_per_second_above_the_threshold() -> None:
     for name, microseconds, passed_ms in ((b"KEYS", 50_000, 0), (b"KEYS", 30_000, 1000), (b"SORT", 20_000, 0), (b"GET", 15_000, 0)):
         observed.note_slow(client.session, [name, b"k"], microseconds)
         client.session.last_ms += passed_ms
+    # On a busy machine, the following commands could add samples of their own.
+    observed.latency_threshold, observed.slow.threshold = 0, -1
     assert client.run("LATENCY", "HISTORY", "command") == b"*2\r\n*2\r\n:%d\r\n:50\r\n*2\r\n:%d\r\n:20\r\n" % (
         seconds,
         seconds + 1,
