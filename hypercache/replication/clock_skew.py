@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING, Any, Final
 from twisted.logger import Logger
 
 from hypercache.changes.stamps import make_stamp, milliseconds_of
-from hypercache.levels import ASYNC
+from hypercache.levels import ASYNC, level_of
+from hypercache.replication.write_history import failed_between
 from hypercache.serving.reasons import CLOCK_AHEAD
 
 if TYPE_CHECKING:
@@ -21,7 +22,7 @@ if TYPE_CHECKING:
     from hypercache.changes.dispatcher import Changes
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.ring import View
-    from hypercache.store import Keyspace, Store
+    from hypercache.store import Keyspace
 
 _log = Logger()
 _HLC_BITS: Final = 16
@@ -73,7 +74,7 @@ class ClockSkewMonitor:
 
     def ring_changed(self, old: View, new: View) -> None:
         """Let the writes after a failover win over those that it has lost."""
-        if failed := set(old.live).difference(new.live):
+        if failed := failed_between(old, new):
             self.overtake(failed)
 
     def overtake(self, failed: Iterable[int]) -> None:
@@ -147,5 +148,4 @@ class ClockSkewMonitor:
 
 def _is_corrected(store: Any) -> bool:
     """Return True if clock correction applies to the store. Stamps in Raft and quorum stores are shared with a majority."""
-    kept: Store = store
-    return kept.level == ASYNC and kept.log is None
+    return level_of(store) == ASYNC

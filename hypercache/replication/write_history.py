@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.levels import QUORUM, RAFT
+from hypercache.levels import QUORUM, RAFT, level_of
 from hypercache.replication._limits import WAIT_FAILURES_MAX_COUNT
 from hypercache.resp.client_writes import OTHERS, NodeFailure
 
@@ -117,6 +117,6 @@ class WriteHistory:
 
     def guaranteed_replicas(self, store: Any) -> int | None:
         """Return how many other nodes are guaranteed to have each acknowledged write, or None if they must be counted."""
-        if store.log is not None or store.level == RAFT:
+        if level_of(store) == RAFT:
             return len(self._voters()) // 2
         return (self.max_replicas(store) + 1) // 2 if store.level == QUORUM else None
