@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import platform
 import re
@@ -48,7 +49,7 @@ class Measurement(msgspec.Struct):
         what: the row label.
         values: the value per server name.
         at: the column label, which gives the pipeline depth.
-        more_is_better: whether higher values are better. A higher ratio always is.
+        more_is_better: whether higher values are better, as for a rate.
         against_best: whether the reference is the best of the other servers instead.
     """
 
@@ -60,11 +61,11 @@ class Measurement(msgspec.Struct):
 
     @property
     def ratio(self) -> float:
-        """The factor by which ours is better."""
+        """Our cost divided by that of the reference, so lower is better."""
         own, *peers = self.values.values()
         peer = (max if self.more_is_better else min)(peers) if self.against_best else peers[0]
-        better, worse = (own, peer) if self.more_is_better else (peer, own)
-        return better / worse if worse else 0.0
+        cost, reference = (peer, own) if self.more_is_better else (own, peer)
+        return cost / reference if reference else math.inf
 
     def __str__(self) -> str:
         values = [f"{value:,.0f}" if value >= 100 else f"{value:.3g}" for value in self.values.values()]
