@@ -56,6 +56,7 @@ class TaskScheduler:
         # The only timer. Between iterations, it is due no later than any task.
         self._call: IDelayedCall | None = None
         self._call_due = inf
+        self._counted_seconds = 0.0  # the sum of the totals
 
     def __contains__(self, task: Task) -> bool:
         return task in self._due
@@ -72,6 +73,18 @@ class TaskScheduler:
         """Implement `Task.cancel`."""
         if self._due.pop(task, inf) == self._call_due != inf:
             self._set_timer()
+
+    def run_counted(self, name: str, run: Callable[[], object], began: float) -> None:
+        """Run a slice, and add it to the totals. A slice that runs within it counts only for its own task."""
+        counted_before = self._counted_seconds
+        try:
+            run()
+        finally:
+            seconds = self.timer() - began - (self._counted_seconds - counted_before)
+            self._counted_seconds += seconds
+            totals = self.totals.get(name) or self.totals.setdefault(name, TaskTotals())
+            totals.slices += 1
+            totals.seconds += seconds
 
     def _set_timer(self) -> None:
         if self._call is not None:
@@ -136,15 +149,9 @@ class Task:
 
     def run_now(self) -> None:
         """Run a slice in place of the scheduled one. Work that is usually short begins so, to end without a delay."""
-        scheduler = self._scheduler
-        scheduler.remove(self)
-        began = self._began = scheduler.timer()
-        try:
-            self._run()
-        finally:
-            totals = scheduler.totals.get(self._name) or scheduler.totals.setdefault(self._name, TaskTotals())
-            totals.slices += 1
-            totals.seconds += scheduler.timer() - began
+        self.cancel()
+        self._began = self._scheduler.timer()
+        self._scheduler.run_counted(self._name, self._run, self._began)
 
     def is_slice_over(self) -> bool:
         """Return whether the current slice has lasted for `STEP_SECONDS`."""

@@ -138,6 +138,12 @@ def test_slices_are_counted_by_name(loop):
     assert totals == {"a": (2, 0.75), "b": (1, 1)}
 
 
+def test_a_slice_within_another_is_counted_once(loop):
+    inner = loop.task("inner", 2)
+    Task(loop.task_scheduler, "outer", lambda: (inner.run_now(), loop.advance(1))).run_now()
+    assert {name: each.seconds for name, each in loop.task_scheduler.totals.items()} == {"inner": 2, "outer": 1}
+
+
 def test_every_task_has_the_name_of_a_latency_event():
     pattern = re.compile(r'\b(?:Task|WorkQueue)\(\s*scheduler_of\([^)]*\),\s*"([^"]+)"')
     names = {name for path in (ROOT / "hypercache").rglob("*.py") for name in pattern.findall(path.read_text())}

@@ -20,7 +20,7 @@ from hypercache.resp.replies import array, bulk, integer
 from hypercache.slots import SLOTS
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Iterator, Sequence
 
     from twisted.internet.interfaces import IReactorTime
 
@@ -95,14 +95,11 @@ class Snapshots:
 
     def prepare(self, stores: Sequence[StoreLike]) -> bool:
         """Return True if a snapshot of the stores takes little time now. Otherwise work towards that in the background."""
-
-        def is_prepared() -> bool:
-            return all(each.prepare_freeze() for each in stores)
-
-        if is_prepared():
+        steps = _prepare_in_steps(stores)
+        if next(steps, True) is True:
             return True
         if not self._preparing:
-            self._preparing.add(iter(is_prepared, True), bool)
+            self._preparing.add(steps, bool)
         return False
 
     def lease(self, token: bytes) -> Lease:
@@ -128,6 +125,11 @@ class Snapshots:
         """End a lease, if it exists."""
         if token in self.leases:
             self.leases.pop(token).timer.cancel()
+
+
+def _prepare_in_steps(stores: Sequence[StoreLike]) -> Iterator[None]:
+    while not all(each.prepare_freeze() for each in stores):
+        yield
 
 
 def snapshots_of(session: Session) -> Snapshots:

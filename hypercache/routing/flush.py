@@ -45,13 +45,17 @@ class OwnSlotsFlush:
         done: Callable[[bytes], None],
     ) -> None:
         self._router = router
-        self._task = Task(scheduler_of(clock), "command", self._delete_next_batch)
+        self._scheduler = scheduler_of(clock)
         self._is_backlogged = is_backlogged
         self._delete = delete
         self._done = done
         self._waited = 0.0  # seconds spent waiting for a held slot, without the stall that caused the hold
         self._batches = self._key_batches(stores)
-        self._task.run_now()
+        self._delete_next_batch()
+
+    def _continue_after(self, delay: float) -> None:
+        # Keeping the task would make a reference cycle that holds the client's session.
+        Task(self._scheduler, "command", self._delete_next_batch).schedule(delay)
 
     def _key_batches(self, stores: Iterable[Store]) -> Iterator[tuple[Store, list[bytes]]]:
         for store in stores:
@@ -82,7 +86,7 @@ class OwnSlotsFlush:
         if not keys:
             self._waited += FORWARD_RETRY_FIRST_SECONDS
             if self._waited < FORWARD_TIMEOUT_SECONDS:
-                self._task.schedule(FORWARD_RETRY_FIRST_SECONDS)
+                self._continue_after(FORWARD_RETRY_FIRST_SECONDS)
             else:
                 self._done(error(_INCOMPLETE))
             return
@@ -99,4 +103,4 @@ class OwnSlotsFlush:
         if replies[0].startswith(b"-"):
             self._done(replies[0])
         else:
-            self._task.schedule(FORWARD_RETRY_FIRST_SECONDS if self._is_backlogged() else 0.0)
+            self._continue_after(FORWARD_RETRY_FIRST_SECONDS if self._is_backlogged() else 0.0)

@@ -191,7 +191,6 @@ def test_other_slots_of_a_quorum_store_do_not_wait_for_a_large_value(encodings: 
 @pytest.mark.medium
 @pytest.mark.parametrize("name", ["default", "safe"])
 def test_a_value_whose_encoding_has_failed_is_sent_again(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
-    cluster, _ = quorum_cluster()
     failures, buffer, step = [MemoryError()], _frozen_record.BytesIO, WorkQueue._run_slice
 
     def allocate(data: bytes) -> Any:
@@ -203,8 +202,9 @@ def test_a_value_whose_encoding_has_failed_is_sent_again(monkeypatch: pytest.Mon
         with suppress(MemoryError, _frozen_record.EncodingError):
             step(queue)
 
-    monkeypatch.setattr(_frozen_record, "BytesIO", allocate)
     monkeypatch.setattr(WorkQueue, "_run_slice", logged_step)
+    cluster, _ = quorum_cluster()
+    monkeypatch.setattr(_frozen_record, "BytesIO", allocate)
     assert cluster.client(1, name).ask("ZADD", NEW, *PAIRS) == COUNT
     holders = lambda: sum(store_of(cluster, each, name).peek(NEW) is not None for each in (1, 2, 3))  # noqa: E731
     assert name == "default" or holders() >= 2

@@ -17,7 +17,7 @@ PERSIST_HELD_MAX_BYTES: Final = 4 * MIB
 PERSIST_SYNC_SECONDS: Final = 1.0
 PERSIST_RETRY_SECONDS: Final = 1.0
 PERSIST_SNAPSHOT_SYNC_BYTES: Final = 8 * MIB
-# A snapshot is encoded in slices of this length, with this pause between them.
+# The rest between two slices of a snapshot.
 PERSIST_REST_SECONDS: Final = 0.002
 # While this many bytes of moves and swaps wait for the disk, further ones are queued as the changed keys.
 PERSIST_RELOCATIONS_MAX_BYTES: Final = 4 << 20
