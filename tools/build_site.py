@@ -15,7 +15,7 @@ import shutil
 import subprocess
 import sys
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 ROOT: Final = Path(__file__).resolve().parents[1]
 CONFIGURATION: Final = ROOT / "tools" / "site"
@@ -23,6 +23,12 @@ MERMAID: Final = Path(sys.prefix) / "node" / "node_modules" / "@mermaid-js" / "t
 IMAGES: Final = frozenset({".png", ".svg"})
 SEARCH_FILTERS: Final = {"docs/guide": "User guide", "docs/reference": "Reference", "docs/internals": "Internals"}
 """The search can be limited to the pages of one of these folders."""
+SEARCH_LABELS: Final = {
+    "docs/reference/": "Reference manual",
+    "docs/internals/": "Design notes",
+    "benchmarks/": "Benchmark results",
+}
+"""The search results from these folders have a label before their title."""
 
 _CODE: Final = r"^ *(?P<fence>```+)(?s:.*?)^ *(?P=fence)$|(?P<ticks>`+).+?(?P=ticks)"
 _CODE_OR_LINK: Final = re.compile(rf"{_CODE}|\]\((?!\w+:)(?P<path>[^)#\s]+)", re.MULTILINE)
@@ -148,6 +154,18 @@ def for_python_markdown(text: str) -> str:
     return "\n".join(lines) + "\n"
 
 
+def rank_guides_first(items: list[dict[str, Any]]) -> None:
+    """Put the `SEARCH_LABELS` before the titles in the search index.
+
+    Zensical cannot boost a page, but it ranks a title higher the earlier the search term stands in it. With the label, the
+    "Eviction" of the internals thus ranks below the "Eviction policies" of a guide.
+    """
+    for item in items:
+        for folder, label in SEARCH_LABELS.items():
+            if item["location"].startswith(folder):
+                item["title"] = f"{label}: {item['title']}"
+
+
 def main() -> int:
     """Build the site, and return Zensical's exit status."""
     build = ROOT / "build"
@@ -167,7 +185,13 @@ def main() -> int:
     }
     (build / "site.yml").write_text(json.dumps(settings, indent=2), encoding="utf-8")
     command = [sys.executable, "-m", "zensical", "build", "--clean", "--strict", "--config-file", str(build / "site.yml")]
-    return subprocess.run(command, check=False).returncode
+    if status := subprocess.run(command, check=False).returncode:
+        return status
+    index_file = build / "site" / "search.json"
+    index = json.loads(index_file.read_text(encoding="utf-8"))
+    rank_guides_first(index["items"])
+    index_file.write_text(json.dumps(index), encoding="utf-8")
+    return 0
 
 
 if __name__ == "__main__":

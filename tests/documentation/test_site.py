@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from tests.plugins.conftest import ROOT
-from tools.build_site import copy_pages, for_python_markdown, navigation
+from tools.build_site import copy_pages, for_python_markdown, navigation, rank_guides_first
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -96,3 +96,9 @@ def test_code_and_links_to_other_sites_stay(tmp_path: Path) -> None:
 )
 def test_markdown_keeps_the_meaning_that_it_has_on_github(github: str, expected: str) -> None:
     assert for_python_markdown(github) == expected
+
+
+def test_search_results_from_the_internals_have_a_label_and_those_from_the_guides_have_none() -> None:
+    items = [{"location": f"docs/{folder}/memory.html#eviction", "title": "Eviction"} for folder in ("guide", "internals")]
+    rank_guides_first(items)
+    assert [item["title"] for item in items] == ["Eviction", "Design notes: Eviction"]

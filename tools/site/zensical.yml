@@ -4,6 +4,7 @@ site_description: A distributed cache for Redis clients
 # Links name files, so that the pages also open without a web server.
 use_directory_urls: false
 extra_css: [assets/site.css]
+extra_javascript: [assets/site.js]
 
 theme:
   # The default fonts would come from another host.
