@@ -15,7 +15,10 @@ class CertificateIdentity(msgspec.Struct, frozen=True):
 
 
 class Handshake(msgspec.Struct, frozen=True):
-    """A link's Hello and HelloReply, and its TLS properties."""
+    """A link's Hello and HelloReply, and its TLS properties.
+
+    An auth provider gets it to authenticate another node. To log in Redis clients, implement `IClientAuthenticator` instead.
+    """
 
     dialled: bool  # whether this side opened the connection
     hello: Hello  # the dialler's greeting
