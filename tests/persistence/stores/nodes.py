@@ -161,9 +161,15 @@ class StoreNode:
 
     def work(self) -> None:
         """Run all queued disk jobs, and the slices that follow them without a rest."""
-        self.clock.pump([0, NEXT_ITERATION_SECONDS])
+        self._run_due_calls()
         while self.journal.work() or self.own_journal.work():
-            self.clock.pump([0, NEXT_ITERATION_SECONDS])
+            self._run_due_calls()
+
+    def _run_due_calls(self) -> None:
+        """Let time pass only for a slice, because tests compare the deadlines of two nodes."""
+        self.clock.advance(0)
+        if any(call.getTime() <= self.clock.seconds() + NEXT_ITERATION_SECONDS for call in self.clock.getDelayedCalls()):
+            self.clock.advance(NEXT_ITERATION_SECONDS)
 
     def settle(self) -> None:
         self.turn()
