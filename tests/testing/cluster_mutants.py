@@ -21,7 +21,7 @@ from hypercache.limits import WAIT_RESPONSE_SECONDS
 from hypercache.proxy.any_node import AnyNode
 from hypercache.proxy.stall_monitor import StallMonitor
 from hypercache.raft_stores.read_barrier import ReadBarrier
-from hypercache.replication._copies import copies
+from hypercache.replication._copies import starting_data
 from hypercache.replication._copies.branches import BranchWatch
 from hypercache.replication.quorum.model.leases import Durations, Ledger
 from hypercache.replication.quorum.replica import QuorumReplica
@@ -182,7 +182,7 @@ def a_stop_does_not_wait_for_large_changes() -> list[Any]:
 
 @mutant
 def a_restart_forgets_the_failovers() -> list[Any]:
-    return [patch.object(copies, "load_tables", lambda *given: {})]
+    return [patch.object(starting_data, "load_tables", lambda *given: {})]
 
 
 @mutant
