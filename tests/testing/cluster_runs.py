@@ -31,7 +31,7 @@ def incident(name: str) -> scenarios.ClusterScenarioMaker:
     return variant(scenarios.incidents, "cluster.forward_timeout=2", incidents=(name,) * 3)
 
 
-RUNS: Final = 16
+RUNS: Final = 32
 SLOW_MOVES: Final = only(every=0.3, weigh=3.0, drain=1.0, slow=4.0)
 REJECTIONS: Final = only(every=0.2, isolate=1.0, rejects=1.0, longest=2.5, singly=True)
 SCENARIOS: Final = {
