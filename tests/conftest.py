@@ -9,6 +9,7 @@ import random
 import re
 import runpy
 import shutil
+import signal
 import socket
 import subprocess
 import sys
@@ -268,6 +269,15 @@ class NodeProcess:
     def terminate(self) -> int:
         self.process.terminate()
         return self.process.wait(PATIENCE_SECONDS)
+
+    def copy_data(self, to: Path) -> None:
+        """Copy the data like a volume snapshot. The node is paused, because it renames and removes files while it runs."""
+        self.process.send_signal(signal.SIGSTOP)
+        try:
+            os.waitid(os.P_PID, self.process.pid, os.WSTOPPED)
+            shutil.copytree(self.directory / "data", to)
+        finally:
+            self.process.send_signal(signal.SIGCONT)
 
 
 class ProxyProcess(NodeProcess):

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import shutil
-import signal
 from typing import TYPE_CHECKING
 
 import pytest
@@ -14,23 +11,12 @@ from tests.conftest import PATIENCE_SECONDS, NodeProcess, wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Callable
-    from pathlib import Path
 
 pytestmark = [pytest.mark.process, pytest.mark.trial]
 
 
 def client_of(node: NodeProcess) -> redis.Redis:
     return redis.Redis(port=node.resp_port, socket_timeout=PATIENCE_SECONDS, decode_responses=True)
-
-
-def copy_at_one_moment(node: NodeProcess, to: Path) -> None:
-    """Copy a node's data like a volume snapshot. The node is paused, because it renames and removes files while it runs."""
-    node.process.send_signal(signal.SIGSTOP)
-    try:
-        os.waitid(os.P_PID, node.process.pid, os.WSTOPPED)
-        shutil.copytree(node.directory / "data", to)
-    finally:
-        node.process.send_signal(signal.SIGCONT)
 
 
 @pytest.mark.parametrize("count", [1, 2])
@@ -40,7 +26,7 @@ def test_duplicate_node_refuses_writes_and_says_why(start_node: Callable[..., No
     original = start_node(*join, name="2") if count == 2 else first
     with client_of(first) as asker, client_of(original) as client:
         wait_until(lambda: asker.info("replication")["hypercache_level_members"] == count - 1, what="the members")
-        copy_at_one_moment(original, original.directory.with_name("copy") / "data")
+        original.copy_data(original.directory.with_name("copy") / "data")
         copy = start_node(*join, name="copy")
         with client_of(copy) as other:
             for command in (
