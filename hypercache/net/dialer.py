@@ -146,6 +146,7 @@ class Reconnector:
         self._on_refusal = on_refusal  # called when no process listens at the address, or a firewall rejects the connection
         self.address = address
         self.link: PeerLink | None = None  # None while disconnected
+        self.is_introducing = False  # whether the peer may have accepted a new link that is not in `link` yet
         self.sent_hello = False  # the peer has sent Hello before, so never fall back to the base protocol
         self._expected_id = expected_id  # the expected node id; 0 for any
         self._dialer = dialer
@@ -215,6 +216,7 @@ class Reconnector:
             # writes.
             self._base_peer = not self.sent_hello and self._dialer.base_peers_allowed
             raise
+        self.is_introducing = True
         try:
             await self._introduce(link, self.address)
         except BaseException as error:
@@ -224,6 +226,8 @@ class Reconnector:
             if type(error) is LinkLostError and was_closed:
                 raise PeerAbsentError(str(error)) from error
             raise
+        finally:
+            self.is_introducing = False
         self.sent_hello = link.extended
         return link
 

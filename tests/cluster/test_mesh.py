@@ -9,13 +9,14 @@ from unittest.mock import patch
 import pytest
 import xxhash
 from twisted.internet.defer import ensureDeferred
+from twisted.internet.task import deferLater
 
 from hypercache.limits import HEARTBEAT_INTERVAL_SECONDS, LINK_SILENCE_SECONDS, VNODES_COUNT
 from hypercache.net.dialer import Reconnector
 from hypercache.net.peers.shutdown import GracefulShutdown
 from hypercache.wire import ErrorCode, Status
 from hypercache.wire.messages import HashRingUpdate, Heartbeat, Hello, NodeJoinRequest, NodeJoinResponse, RingNode
-from tests.cluster.network import Network, RawPeer, connect_raw
+from tests.cluster.network import STEP_SECONDS, Endpoint, Network, RawPeer, connect_raw
 
 if TYPE_CHECKING:
     from tests.cluster.nodes import Replica
@@ -87,6 +88,40 @@ def test_both_ends_keep_the_link_dialled_by_the_smaller_id(net: Network, first: 
     smaller, larger = sorted((one, two), key=lambda node: node.identity.node_id)
     assert smaller.membership.links()[0].dialled
     assert not larger.membership.links()[0].dialled
+
+
+@pytest.mark.parametrize("lead_steps", range(-5, 6))
+def test_simultaneous_dials_lose_no_request_and_need_no_third_dial(net: Network, monkeypatch: Any, lead_steps: int) -> None:
+    one = net.replica(1)
+    two = net.replica(2, join=(one,))
+    net.until(lambda: is_mesh(one, two))
+    starts: dict[str, float] = {}
+    connect = Endpoint.connect
+
+    def connect_at_start(endpoint: Endpoint, factory: Any) -> Any:
+        return deferLater(net.clock, max(starts[endpoint._own] - net.clock.seconds(), 0), connect, endpoint, factory)
+
+    monkeypatch.setattr(Endpoint, "connect", connect_at_start)
+    # The connectors check their dials at every tenth step, so each round has another phase.
+    for _ in range(10):
+        start, dials = net.clock.seconds() + 0.3 + STEP_SECONDS / 2, len(net.dials)
+        starts.update({one.address: start, two.address: start + lead_steps * STEP_SECONDS})
+        net.reset(one, two)
+        responses: list[Any] = []
+        failures: list[Any] = []
+        for _ in range(61):
+            net.run(STEP_SECONDS)
+            for node in (one, two):
+                for link in node.membership.links():
+                    if link.usable:
+                        link.request(Heartbeat(node.identity.node_id, 0, 0)).addCallbacks(responses.append, failures.append)
+        net.run(0.1)
+        assert responses
+        # A request that is refused with this code has not run, so its sender can repeat it.
+        assert [each for each in failures if getattr(each.value, "code", None) != ErrorCode.SHUTTING_DOWN] == []
+        assert len(net.dials) - dials <= 2
+        assert is_mesh(one, two)
+        assert links_open(net) == 1
 
 
 def test_a_replaced_link_that_is_still_closing_does_not_delay_the_next_one(net: Network) -> None:

@@ -264,3 +264,22 @@ def test_failover_moves_the_stamps_past_a_clock_that_is_within_the_limit(seconds
     cluster.wait(lambda: scene.primary not in successor.sharding.ring.committed.live)
     ahead_ms = milliseconds_of(successor.keyspace.stores["default"].next_stamp()) - successor.keyspace.now_ms
     assert (ahead_ms >= 49_000) == is_overtaken
+
+
+def test_writes_that_are_sent_while_two_nodes_dial_each_other_run_once() -> None:
+    cluster = SimulatedCluster(3)
+    cluster.set_sharding("on")
+    cluster.wait(lambda: cluster.state.plan is None)
+    cluster.world.wires.jitter = 0.1
+    keys = {2: cluster.key_of(3), 3: cluster.key_of(2)}
+    replies: dict[int, list[list[Any]]] = {2: [], 3: []}
+    for _ in range(40):
+        cluster.world.wires.reset(2, 3)
+        cluster.run(0.11)
+        for _ in range(75):
+            for number, key in keys.items():
+                replies[number].append(cluster.send(number, "INCR", key))
+            cluster.run(0.01)
+        cluster.wait(lambda: all(all(each) for each in replies.values()))
+    for each in replies.values():
+        assert {reply for (reply,) in each} == set(range(1, len(each) + 1))

@@ -28,9 +28,7 @@ SECONDS: Final = 30.0
 
 
 def connect(node: ChaosNode, store: str, protocol: int = 2) -> Any:
-    client = redis.Redis(port=node.resp_at, protocol=protocol, single_connection_client=True, socket_timeout=SECONDS)
-    client.execute_command("SELECT", store)
-    return client
+    return redis.Redis(port=node.resp_at, db=store, protocol=protocol, single_connection_client=True, socket_timeout=SECONDS)
 
 
 async def until_true(check: Callable[[], Any], what: str) -> None:

@@ -103,6 +103,9 @@ class Connector:
         targets = {} if self._membership.identity.duplicate else self._targets()
         linked = set(self._membership.links())
         for address, reconnector in list(self._reconnectors.items()):
+            if reconnector.is_introducing:
+                # The peer may have chosen this link already, and be closing the one that it dialled.
+                continue
             if reconnector.link not in linked and (address not in targets or reconnector.link is not None):
                 # The node has an inbound link, changed its address, or was removed. Or the link was replaced and is still closing.
                 del self._reconnectors[address]
@@ -177,7 +180,7 @@ class Connector:
             link.node_id = membership.stand_in_id(address)
             self.identified(address, link.node_id)
         membership.admit(link, address, NodeType.CACHE)
-        if not link.member:
+        if not (link.member or link.shutdown.is_declined):
             raise PassingError(link.ending)
 
     async def _request_join(self, link: PeerLink) -> NodeJoinResponse:

@@ -447,7 +447,8 @@ class Membership:
         if replaced is link:
             return
         if replaced is not None and not self._replaces(link, replaced):
-            link.lose(DUPLICATE_LINK)
+            # The peer may have admitted it, and sent requests.
+            link.shutdown.decline(DUPLICATE_LINK)
             return
         self._remember_members()
         self.site.linked(member.address)

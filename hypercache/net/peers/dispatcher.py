@@ -280,7 +280,12 @@ class Dispatcher:
         """Return the handler for a type. If there is none or the peer is not authorized, send an error and return None."""
         handler = self._factory.router.handler_for(message_type)
         error: FrameError | None = None
-        if message_type in _RAFT and not self._link.member:
+        if self._link.shutdown.is_declined:
+            if extension is None or extension.exchange is None:
+                # No response is expected.
+                return None
+            error = FrameError(message_type, ErrorCode.SHUTTING_DOWN, self._link.ending)
+        elif message_type in _RAFT and not self._link.member:
             error = FrameError(message_type, ErrorCode.NOT_AUTHORIZED, "only members take part in Raft")
         elif handler is None:
             error = unknown_type(message_type)

@@ -6,6 +6,7 @@ from math import inf
 from typing import TYPE_CHECKING
 
 from hypercache.net.peers.lifecycle import LinkState
+from hypercache.wire import ErrorCode
 from hypercache.wire.messages import Goodbye
 
 if TYPE_CHECKING:
@@ -21,12 +22,13 @@ _REASON_MAX_CHARACTERS = 63
 class GracefulShutdown:
     """The graceful shutdown of one link. It is limited to `LINK_LINGER_SECONDS`, the timeout of the CLOSING state."""
 
-    __slots__ = ("_delayed", "_link", "_received", "_sent", "is_peer_stopping")
+    __slots__ = ("_delayed", "_link", "_received", "_sent", "is_declined", "is_peer_stopping")
 
     def __init__(self, link: PeerLink) -> None:
         self._link = link
         self._sent = False
         self._received = False
+        self.is_declined = False  # whether the peer's messages are kept from their handlers
         self.is_peer_stopping = False  # whether the peer has sent Goodbye because its node stops
         self._delayed: Goodbye | None = None  # waits for the peer to confirm fragmented messages
 
@@ -50,6 +52,11 @@ class GracefulShutdown:
             return
         link.ending = reason
         self._send_goodbye(code, reason)
+
+    def decline(self, reason: str) -> None:
+        """Send Goodbye on a link that this side never uses. The peer's requests are refused, so it knows that they have not run."""
+        self.is_declined = True
+        self.begin(ErrorCode.SHUTTING_DOWN, reason)
 
     def on_goodbye(self, goodbye: Goodbye) -> None:
         """Handle the peer's Goodbye: stop sending requests, but finish responding to the peer's."""
