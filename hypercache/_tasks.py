@@ -170,14 +170,16 @@ class WorkQueue:
         steps_max: the most steps in one slice. The end of a job counts as a step.
     """
 
-    __slots__ = ("_is_busy", "_jobs", "_rest", "_steps_max", "_task")
+    __slots__ = ("_jobs", "_name", "_rest", "_scheduler", "_steps_max", "_task")
 
     def __init__(self, scheduler: TaskScheduler, name: str, *, rest: float = 0.0, steps_max: int = SLICE_STEPS_MAX_COUNT) -> None:
-        self._task = Task(scheduler, name, self._run_slice)
+        self._scheduler = scheduler
+        self._name = name
         self._rest = rest
         self._steps_max = steps_max
         self._jobs: deque[tuple[Iterator[object], Callable[[], object]]] = deque()
-        self._is_busy = False  # whether a slice is running or scheduled
+        # Only while there are jobs. It refers to the queue, which only the garbage collector could then free.
+        self._task: Task | None = None
 
     def __len__(self) -> int:
         return len(self._jobs)
@@ -188,20 +190,23 @@ class WorkQueue:
         An exception goes to the reactor, and the queue continues. A generator ends with its exception, so ``done`` is next.
         """
         self._jobs.append((iter(steps), done))
-        if not self._is_busy:
-            self._is_busy = True
+        if self._task is None:
+            self._task = Task(self._scheduler, self._name, self._run_slice)
             self._task.schedule()
 
     def _run_slice(self) -> None:
+        task = self._task
+        assert task is not None, "it runs this"
         try:
             for _ in range(self._steps_max):
                 steps, done = self._jobs[0]
                 if next(steps, _END) is _END:
                     self._jobs.popleft()
                     done()
-                if not self._jobs or self._task.is_slice_over():
+                if not self._jobs or task.is_slice_over():
                     break
         finally:
-            self._is_busy = bool(self._jobs)
-            if self._is_busy:
-                self._task.schedule(self._rest)
+            if self._jobs:
+                task.schedule(self._rest)
+            else:
+                self._task = None

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 import re
+import sys
 from functools import partial
 from itertools import pairwise
 
@@ -174,6 +175,15 @@ def test_a_job_whose_step_fails_still_ends(loop):
     with pytest.raises(ZeroDivisionError):
         loop.iterate()
     assert (loop.iterate(), len(queue)) == (["done"], 0)
+
+
+def test_an_idle_queue_is_in_no_reference_cycle(loop):
+    queue = WorkQueue(scheduler_of(loop), "a")
+    plain = object()
+    assert sys.getrefcount(queue) == sys.getrefcount(plain)
+    queue.add((), bool)
+    loop.iterate()
+    assert sys.getrefcount(queue) == sys.getrefcount(plain)
 
 
 @pytest.mark.parametrize("seed", range(20))
