@@ -51,7 +51,7 @@ class Encodings:
         add, run_slice, queues = WorkQueue.add, WorkQueue._run_slice, set()
 
         def slow_add(queue: WorkQueue, steps: Any, done: Any) -> None:
-            was_idle = not queue._is_busy
+            was_idle = queue._task is None
             add(queue, steps, done)
             if isinstance(steps, chain):
                 queues.add(queue)
