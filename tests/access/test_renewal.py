@@ -394,9 +394,12 @@ def test_variable_serves_only_the_cluster_and_yields_to_a_password(node):
 @contextmanager
 def following(source, target, *options):
     command = [HYPERCACHE, "import", "--follow", *options]
-    source.set("count", 0)
+    source.set("count", -1)
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
         try:
+            wait_until(lambda: process.poll() is not None or target.admin.get("count") == b"-1")
+            # SIGTERM interrupts the first copy, so wait for a change that follows it.
+            source.incr("count")
             wait_until(lambda: process.poll() is not None or target.admin.get("count") == b"0")
             yield process
         finally:

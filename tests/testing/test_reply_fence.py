@@ -161,6 +161,8 @@ def test_a_forwarded_reply_that_was_queued_before_a_failover_does_not_reach_the_
     assert host.is_asleep
     while 3 in cluster.node(1).sharding.ring.committed.live:
         cluster.run(0.01)
+    # If the node woke during the failover, the replicas could still get its write.
+    cluster.run(0.5)
     host.wake()
     cluster.run(10.0)
     # The write is resent, and this is the reply of the next primary.
