@@ -6,6 +6,8 @@ queues, so a node that hangs falls silent after ``timeout``. A kill, a freeze or
 blocks the reactor does so within a second.
 
 Long work that lets the reactor run, such as a script, is reported on the links themselves.
+
+A replaced link may still await the reply to such work, so it stays open for as long as the node at either end is busy.
 """
 
 from __future__ import annotations
@@ -86,6 +88,7 @@ class BusyConnections:
         self._dialer: Dialer | None = None
         self._connections: dict[PeerLink, _Connection] = {}  # by the link that they belong to
         self._link_of: dict[PeerLink, PeerLink] = {}  # the reverse
+        self._replaced: list[PeerLink] = []  # links that are closing, because another link to their member has taken over
         self._reports = False
         self._sender: Any = None
         self._thread: threading.Thread | None = None
@@ -143,6 +146,7 @@ class BusyConnections:
             # Requests may not even have been sent during the stall.
             for link in self._links():
                 link.postpone_timeouts(now)
+            self._keep_replaced(now)
         self._ticked_at = now
         if self._sender is not None:
             self.refill()
@@ -161,6 +165,13 @@ class BusyConnections:
             self._reported_at = now
             for link in filter(_knows_busy, self._links()):
                 link.send(Busy())
+            self._keep_replaced(now)
+
+    def _keep_replaced(self, now: float, node_id: int | None = None) -> None:
+        """Postpone the end of the replaced links: those to one member, or all."""
+        for link in self._replaced:
+            if node_id in (None, link.node_id):
+                link.postpone_closing(now)
 
     # Receiving
 
@@ -177,6 +188,7 @@ class BusyConnections:
         self._received_at = self._clock.seconds()
         link.note_traffic(self._received_at)
         link.postpone_timeouts(self._received_at)
+        self._keep_replaced(self._received_at, link.node_id)
         self.on_busy(link.node_id)
 
     def _accept(self, connection: PeerLink) -> None:
@@ -203,7 +215,9 @@ class BusyConnections:
         """Do nothing: the busy connection closes when the link has."""
 
     def link_moved(self, old: PeerLink, new: PeerLink) -> None:
-        """Open a busy connection for the new link."""
+        """Open a busy connection for the new link, and remember the old one until it has closed."""
+        self._replaced.append(old)
+        old.when_lost().addCallback(lambda _: self._replaced.remove(old))
         self.link_up(new)
 
     async def _keep_open(self, link: PeerLink, dialer: Dialer) -> None:

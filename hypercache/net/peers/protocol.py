@@ -572,6 +572,12 @@ class PeerLink(SendingLink):
         """Give requests and incomplete messages more time, because the peer is busy or this node has stalled."""
         self.busy_until = now + BUSY_RECENT_SECONDS
 
+    def postpone_closing(self, now: float) -> None:
+        """Like `postpone_timeouts`, and restart the time limit of a graceful shutdown."""
+        self.postpone_timeouts(now)
+        if self.state is LinkState.CLOSING:
+            self._deadline = now + LINK_LINGER_SECONDS
+
     def check_time(self, now: float, wall: float) -> None:
         """Enforce the link's timeouts, and renew credentials that expire soon.
 
