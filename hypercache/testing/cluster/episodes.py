@@ -46,12 +46,16 @@ class Episodes:
         self._await_in_sync(list(world.hosts.values()))
 
     def _await_in_sync(self, hosts: Sequence[Host]) -> None:
+        log = self._world.log
+
         def is_in_sync(host: Host) -> bool:
             node = host.node
             assert node is not None
             feeds = node.sharding.replication.replicator.feeds
             has_delivered = all(feeds[other.number].is_in_sync for other in hosts if other.number in feeds)
-            return has_delivered and node.control.applied == self._world.log.last and node.control.is_marked_in_sync
+            # A node that is marked down may still lack its links, and so have no feeds.
+            is_current = node.control.applied == log.last and log.state.members[host.number].is_alive
+            return has_delivered and is_current and node.control.is_marked_in_sync
 
         # Twice, because a node may find out in a failover that it is behind.
         for _ in range(2):
