@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 from twisted.internet.defer import ensureDeferred
+from twisted.internet.task import deferLater
 
 from hypercache.cluster_state.commands import CopyFromRemote
 from hypercache.cluster_state.losses import LOSSES_LEVEL
@@ -31,7 +32,13 @@ from hypercache.errors import ConfigurationError, RemoteError
 from hypercache.limits import REMOTES_MAX_COUNT
 from hypercache.net.addresses import format_address, parse_address
 from hypercache.releases import describe_level
-from hypercache.remote._limits import REMOTE_ADDRESSES_MAX_COUNT, REMOTE_DIAL_SECONDS, REMOTE_SILENCE_SECONDS
+from hypercache.remote._limits import (
+    REMOTE_ADDRESSES_MAX_COUNT,
+    REMOTE_DIAL_SECONDS,
+    REMOTE_LEVEL_SECONDS,
+    REMOTE_RETRY_FIRST_SECONDS,
+    REMOTE_SILENCE_SECONDS,
+)
 from hypercache.remote.connection import within
 from hypercache.remote.exchange import addresses_in, standing_of
 from hypercache.remote.local_cluster import require_pair
@@ -107,6 +114,7 @@ class Pairing:
         """Become a standby. Its stores are checked again once they are read-only, so that no write is lost."""
         cluster, peer = self._cluster, request.standing
         await cluster.read()
+        await self._require_level()
         named = tuple(each.name for each in request.definitions.stores)
         remote = Remote(peer.name, peer.pair_id, Role.STANDBY, (), request.stores, request.addresses)
         state, previous = cluster.state(), cluster.state().remotes.get(peer.name)
@@ -136,13 +144,21 @@ class Pairing:
             raise
         return Done()
 
+    async def _require_level(self) -> None:
+        """Wait a little for the feature level of a standby, because a new cluster commits it only after its nodes are ready."""
+        cluster = self._cluster
+        deadline = cluster.clock.seconds() + REMOTE_LEVEL_SECONDS
+        while cluster.state().feature_level < LOSSES_LEVEL:
+            if cluster.clock.seconds() >= deadline:
+                advice = "hypercache status shows what holds it back"
+                raise RemoteError(f"the standby requires {describe_level(LOSSES_LEVEL)}; {advice}")
+            await deferLater(cluster.clock, REMOTE_RETRY_FIRST_SECONDS)
+
     def _check_standby(self, request: Enlist, previous: Remote | None) -> None:
         state, databases = self._cluster.state(), self._cluster.keyspace.databases
         if shared := sorted(state.members.keys() & set(request.node_ids)):
             advice = "check the address, or create the standby again with other values of node.id"
             raise RemoteError(f"both clusters have a node with the id {shared[0]}; {advice}")
-        if state.feature_level < LOSSES_LEVEL:
-            raise RemoteError(f"the standby requires {describe_level(LOSSES_LEVEL)}; hypercache status shows what holds it back")
         self._check_tier("the standby")
         if databases != request.databases:
             raise RemoteError(

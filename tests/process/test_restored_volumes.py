@@ -75,7 +75,7 @@ def test_a_copied_source_reaches_its_standby_only_with_remote_site(tmp_path: Pat
     source.add()
     standby.add()
     assert source.ask(1, "SET", "k", "production") == b"OK"
-    source.ask(1, "HYPERCACHE.REMOTE", "ADD", "dr", f"127.0.0.1:{port}")
+    assert source.ask(1, "HYPERCACHE.REMOTE", "ADD", "dr", f"127.0.0.1:{port}") == b"OK"
     wait_until(lambda: standby.ask(1, "GET", "k") == b"production", what="the standby")
     source.stop(1)
     options = (f"--join=127.0.0.1:{free_port()}", f"--set=remote.listen={free_port()}")

@@ -15,6 +15,22 @@ from tests.harness.regions import LISTEN, Region, regions
 from tests.remote.pairs import LIBRARY, ask, catch_up, fields, in_store, pair, remote, status, wait_for
 
 
+def test_add_waits_for_a_standby_that_is_about_to_commit_its_level() -> None:
+    (source,) = regions(1)
+    standby = Region(1, LISTEN, "cluster.max_feature_level=4", neighbour=source)
+    replies = source.send(source.first, "HYPERCACHE.REMOTE", "ADD", "dr", *standby.addresses)
+    source.run(0.5)
+    assert ask(standby, "HYPERCACHE.NODE", "RAISE-FEATURE-LEVEL") > 4
+    assert source.wait_reply(replies) == b"OK"
+
+
+def test_standby_that_is_held_at_an_earlier_level_is_refused() -> None:
+    (source,) = regions(1)
+    standby = Region(1, LISTEN, "cluster.max_feature_level=4", neighbour=source)
+    assert "the standby requires feature level 5" in str(remote(source, "ADD", "dr", *standby.addresses))
+    assert not standby.state.remotes
+
+
 def test_standby_gets_earlier_and_later_writes_and_refuses_its_own() -> None:
     source, standby = regions(1, 1)
     ask(source, "SET", "early", "1", "EX", 100)
