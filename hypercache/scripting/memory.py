@@ -94,8 +94,8 @@ def _python_allocator(budget: Budget) -> Any:
         if growth > 0 and budget.used + growth > budget.limit:
             return None
         # A collection could release a Lua object, which would change Lua's stack in the middle of an instruction.
-        collects = gc.isenabled()
-        gc.disable()
+        if collects := gc.isenabled():
+            gc.disable()
         block = allocate(budget.heap, block, old_size, size)
         if collects:
             gc.enable()

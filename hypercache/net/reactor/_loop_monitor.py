@@ -7,7 +7,6 @@ has to announce itself, and short cycles cost nothing but their timing. A late w
 from __future__ import annotations
 
 import gc
-import sys
 import threading
 import time
 from collections import Counter, deque
@@ -21,7 +20,7 @@ from hypercache.net._limits import LOOP_PAUSE_KEPT_SECONDS, LOOP_PAUSE_SECONDS
 from hypercache.net.reactor._blocked_thread import BlockedThread
 from hypercache.net.reactor._cycle_clock import cycle_clock
 from hypercache.net.reactor._gc_marker import mark_collection
-from hypercache.net.reactor._work_names import SUSPENDED, UNNAMED, work_name
+from hypercache.net.reactor._work_names import SUSPENDED, UNNAMED, work_of_thread
 from hypercache.resp.stats.histogram import Durations
 
 if TYPE_CHECKING:
@@ -114,7 +113,7 @@ class LoopMonitor:
     def _sample(self, loop_thread: int, watched: BlockedThread, plugin_packages: Collection[str]) -> None:
         while self.clock.wait():
             if began_ns := self.clock.began_ns:
-                self._samples.append((time.monotonic_ns(), work_name(sys._current_frames().get(loop_thread), plugin_packages)))
+                self._samples.append((time.monotonic_ns(), work_of_thread(loop_thread, plugin_packages)))
                 if watched.has_become_blocked(began_ns / 1e9, time.monotonic()):
                     # This comes first, because the log may be on that disk.
                     self.blocked()

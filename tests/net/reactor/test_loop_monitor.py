@@ -15,7 +15,7 @@ import pytest
 from hypercache.core import COMPILED
 from hypercache.net.reactor import _blocked_thread, _cycle_clock, _loop_monitor
 from hypercache.net.reactor._loop_monitor import LoopMonitor
-from hypercache.net.reactor._work_names import WORK, work_name
+from hypercache.net.reactor._work_names import WORK, work_name, work_of_thread
 from tests.conftest import PATIENCE_SECONDS, wait_until
 
 GUIDE = Path(__file__).parents[3] / "docs/guide/latency.md"
@@ -132,6 +132,26 @@ def test_work_is_named_by_a_plug_in_or_else_by_the_innermost_module(modules, nam
     for module in modules.split():
         frame = SimpleNamespace(f_globals={"__name__": module}, f_back=frame)
     assert work_name(frame, {"greeter"}) == name
+
+
+@pytest.mark.parametrize("collects", [True, False])
+def test_no_garbage_is_collected_while_a_stack_is_sampled(monkeypatch, collects):
+    seen = []
+
+    class Frame:
+        f_globals = None
+
+        @property
+        def f_back(self):
+            seen.append(gc.isenabled())
+
+    monkeypatch.setattr(sys, "_current_frames", lambda: seen.append(gc.isenabled()) or {1: Frame()})
+    (gc.enable if collects else gc.disable)()
+    try:
+        assert work_of_thread(1, ()) == "event-loop"
+        assert (seen, gc.isenabled()) == ([False, False], collects)
+    finally:
+        gc.enable()
 
 
 def test_names_have_modules_that_exist_and_are_in_the_guide():
