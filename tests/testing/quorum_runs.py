@@ -13,13 +13,18 @@ from hypercache.testing.sim.seeds import discard_logs
 
 from .quorum_mutants import MUTANTS, NO_SYNC, SCRIPT_OF
 
+MUTANT_SEEDS = 16
+"""Some scripts reveal their mutant only at certain delays and phases of the timers, in about half of the seeds."""
+
 
 def violation(name: str) -> str:
     """Run a script, or a mutant under its script."""
     script = SCRIPT_OF.get(name, name)
+    scenario = scripted(script.removesuffix(NO_SYNC), syncs=not script.endswith(NO_SYNC))
     with MUTANTS.get(name, nullcontext)():
         try:
-            simulate_data(0, scenario=scripted(script.removesuffix(NO_SYNC), syncs=not script.endswith(NO_SYNC)), traced=True)
+            for seed in range(MUTANT_SEEDS if name in MUTANTS else 1):
+                simulate_data(seed, scenario=scenario, traced=True)
         except SimulationError as error:
             return str(error)
     return ""
