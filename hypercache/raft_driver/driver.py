@@ -159,6 +159,10 @@ class Consensus:
         if not self.stopped:
             self._snapshots.shrink(max_bytes)
 
+    def shrinkable_bytes(self, max_bytes: int) -> int:
+        """Return the memory that `shrink_log` frees."""
+        return 0 if self.stopped else self._snapshots.shrinkable_bytes(max_bytes)
+
     def propose(self, data: bytes, admit: Callable[[], Verdict] | None = None) -> Deferred[bytes]:
         """Propose data, forwarding it to the leader if necessary. It is retried, and applied at most once.
 

@@ -42,7 +42,7 @@ class Snapshots:
         self._limits = limits
         self._failed = failed
         self._prepare_freeze = prepare_freeze
-        self._busy = False
+        self._saving_index = 0  # the last entry in the snapshot that is being saved; 0 if there is none
         self._frozen: tuple[SnapshotMeta, Iterable[bytes]] | None = None  # a snapshot that waits for its last entry to be durable
         # Log growth that triggers the next snapshot. It is raised after an attempt fails on a full disk.
         self._wanted_bytes = limits.snapshot_after
@@ -51,13 +51,19 @@ class Snapshots:
     def shrink(self, max_bytes: int) -> None:
         """Start a snapshot if the applied entries take more memory than a size, and from now on keep fewer than that."""
         self._kept_max_bytes = max_bytes // 4
-        log = self._raft.log
-        if self._wanted_bytes == self._limits.snapshot_after and log.bytes_between(0, log.last_index) > max_bytes:
+        if self.shrinkable_bytes(max_bytes):
             self.make_if_due(1)
+
+    def shrinkable_bytes(self, max_bytes: int) -> int:
+        """Return the memory of the entries that the running snapshot frees, or else the one that `shrink` would start."""
+        log = self._raft.log
+        if self._wanted_bytes != self._limits.snapshot_after or log.bytes_between(0, log.last_index) <= max_bytes:
+            return 0
+        return log.bytes_between(0, max(log.first_index - 1, self._saving_index or self._applying.applied))
 
     def make_if_due(self, wanted_bytes: int = 0) -> None:
         """Start a snapshot if enough log bytes have been applied and none is in progress."""
-        if self._busy:
+        if self._saving_index:
             return
         log = self._raft.log
         applied = self._applying.applied
@@ -70,7 +76,7 @@ class Snapshots:
             return
         if not self._prepare_freeze():
             return
-        self._busy = True
+        self._saving_index = applied
         self._frozen = meta, self._applying.freeze()
         self.save_if_durable()
 
@@ -81,7 +87,7 @@ class Snapshots:
             self._own_journal.run(lambda: self._storage.save_snapshot(meta, stream), lambda _, error: self._saved(meta, error))
 
     def _saved(self, meta: SnapshotMeta, error: BaseException | None) -> None:
-        self._busy = False
+        self._saving_index = 0
         if isinstance(error, DiskFullError):
             self._wanted_bytes += self._limits.snapshot_after
             _log.error("cannot write a Raft snapshot: {reason}", reason=error)

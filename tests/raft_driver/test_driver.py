@@ -342,6 +342,20 @@ def test_a_due_snapshot_waits_until_the_state_machine_is_prepared() -> None:
         assert bool(leader.disk.snapshot.index) == may_freeze
 
 
+def test_shrinkable_bytes_are_those_that_the_next_snapshot_frees() -> None:
+    group = Group(1, snapshot_after=1_000_000)
+    leader = group.elect(1)
+    for _ in range(10):
+        leader.driver.propose(b"a" * 1000)
+    group.run(0.1)
+    assert leader.driver.shrinkable_bytes(20_000) == 0
+    assert 10_000 < leader.driver.shrinkable_bytes(4000) < 20_000
+    leader.driver.shrink_log(4000)
+    group.until(lambda: leader.disk.snapshot.index)
+    group.run(0.1)
+    assert leader.driver.shrinkable_bytes(4000) == 0
+
+
 def test_restart_restores_state_and_sessions() -> None:
     group = Group(3, snapshot_after=300)
     leader = group.elect(1)

@@ -12,8 +12,8 @@ from hypercache.roles.process._gc_pacer import GcPacer
 from hypercache.roles.process.memory_reclaimer import MemoryReclaimer
 
 if TYPE_CHECKING:
-    from hypercache.cluster.control.control_plane import ControlPlane
-    from hypercache.roles._memory.levels import Levels
+    from collections.abc import Iterator
+
     from hypercache.roles.assembly import NodeParts
     from hypercache.roles.node_context import NodeContext
     from hypercache.roles.wiring.persistence import LocalPersistence
@@ -40,6 +40,7 @@ class NodeMemory:
             partial(consumers.of_feeds, parts.feeds),
             consumers.RunningScript(clients.server),
             partial(consumers.of_save, persistence),
+            self._of_raft_log,
         )
 
         def reserved_bytes() -> int:
@@ -47,9 +48,8 @@ class NodeMemory:
 
         self.service = MemoryService(context, memory_limit(context), keyspace, clients, sources, self.reclaimer, reserved_bytes)
         parts.cluster.port.peers.parts.fits = self.service.budget.fits
-        self.service.budget.checked_near.subscribe(
-            partial(_shrink_raft_log, parts.cluster.consensus.control, self.service.budget.levels)
-        )
+        self._control = parts.cluster.consensus.control
+        self.service.budget.checked_near.subscribe(self._shrink_raft_log)
         tick.subscribe(self.reclaimer.tick, self.service.poll)
         if getattr(context.reactor, "alone", False):
             # The garbage collector of an embedding program is its own.
@@ -57,7 +57,15 @@ class NodeMemory:
             tick.subscribe(pacer.tick)
         persistence.limit_loading(LoadLimiter(keyspace, parts.cluster.consensus.limits.recovered_policy, self.service).make_room)
 
+    @property
+    def _raft_log_max_bytes(self) -> int:
+        return self.service.budget.levels.margin // 2
 
-def _shrink_raft_log(control: ControlPlane, levels: Levels) -> None:
-    if control.consensus is not None:
-        control.consensus.shrink_log(levels.margin // 2)
+    def _of_raft_log(self) -> Iterator[consumers.Consumer]:
+        """Yield the entries that a snapshot is about to free, so that they do not lower the limit on keys."""
+        if (consensus := self._control.consensus) is not None:
+            yield consumers.Consumer(consumers.REPLICATION, consensus.shrinkable_bytes(self._raft_log_max_bytes), None)
+
+    def _shrink_raft_log(self) -> None:
+        if (consensus := self._control.consensus) is not None:
+            consensus.shrink_log(self._raft_log_max_bytes)
