@@ -42,6 +42,7 @@ class RequestParser:
         "_position",
         "admits",
         "authenticated",
+        "awaits_memory",
         "buffer_max_bytes",
         "error",
         "value_max_bytes",
@@ -55,6 +56,7 @@ class RequestParser:
         self.buffer_max_bytes = buffer_max_bytes  # maximum size of an incomplete request (``client-query-buffer-limit``)
         # Returns whether there is memory for a large request, given its size so far and the received part of that.
         self.admits: Callable[[int, int], bool] | None = None
+        self.awaits_memory = False  # whether the rest of such a request is not read yet, because it waits for its turn
         # Set by `take`: the protocol error that follows the returned requests, or None.
         self.error: str | None = None
         self._buffer = b""

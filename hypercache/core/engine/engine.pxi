@@ -340,6 +340,9 @@ cdef class Engine:
             self.refuse(error, out)
         elif self.reader.length > INLINE_MAX_BYTES:
             self.arriving = PyBytes_FromStringAndSize(NULL, self.reader.length)
+            if self.parser.awaits_memory:
+                # The block may be one that was just freed, and so be resident.
+                discard_pages(PyBytes_AS_STRING(self.arriving), self.reader.length)
             self.receive_large_arg(self.buffered + self.reader.cursor, self.buffered_size - self.reader.cursor)
             self.buffered_size = self.reader.cursor
         elif self.reader.capacity > ARGUMENTS_KEPT_COUNT and not self.buffered_size:

@@ -61,7 +61,6 @@ class ClientProtocol(Protocol):
         # The replies from other nodes that wait for the rest of their batch.
         self._collected_bytes = 0
         self._reading = True
-        self._awaits_memory = False
         # Keep reading from a blocked or paused client, because its EOF arrives after its data. That input waits in `_backlog`.
         self._reads_ahead = False
         self._backlog = bytearray()
@@ -312,7 +311,7 @@ class ClientProtocol(Protocol):
 
     def wait_for_memory(self, *, waits: bool) -> None:
         """Stop reading the rest of a large request, or continue."""
-        self._awaits_memory = waits
+        self._parser.awaits_memory = waits
         if waits:
             self._stop_reading()
         elif self._served:
@@ -468,7 +467,7 @@ class ClientProtocol(Protocol):
             self.transport.pauseProducing()
 
     def _start_reading(self) -> None:
-        if not self._reading and (self.session.closing or not self._awaits_memory):
+        if not self._reading and (self.session.closing or not self._parser.awaits_memory):
             self._reading = True
             self.transport.resumeProducing()
 

@@ -10,6 +10,7 @@ from twisted.internet.task import Clock
 
 from hypercache.core import COMPILED, REASON
 from hypercache.limits import KIB, MIB
+from hypercache.roles.process.resources import resident_bytes
 from tests.net.client_port import bulk, client_factory, request
 from tests.net.resp_server.test_protocol import Wire, connected, store_of
 
@@ -119,6 +120,18 @@ def test_large_requests_take_turns_in_their_order() -> None:
     # The two that are being read have stalled.
     factory.clock.advance(1)
     assert reading(clients[3:]) == [True, True]
+
+
+def test_requests_that_wait_for_their_turn_keep_no_freed_memory_resident() -> None:
+    factory, size = factory_with(), 4 * MIB
+    factory.memory.process = process_with(MIB, 40 * MIB)
+    clients = [connected(factory)[0] for _ in range(40)]
+    before = resident_bytes()
+    for client in clients:
+        # This leaves a resident block in the heap, as the value of the previous request does.
+        assert b"x" * (size + 100)
+        client.dataReceived(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$%d\r\nv" % size)
+    assert resident_bytes() - before < 8 * size
 
 
 def test_a_large_request_waits_for_memory_until_its_time_is_over() -> None:
