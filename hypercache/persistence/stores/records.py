@@ -164,11 +164,15 @@ class Batch:
     ) -> Iterator[None]:
         """Like `put`, for a value in pieces. It yields after each piece and each chunk, and the caller may then `take_frames`."""
         # Each chunk states the total size, so all must be encoded before the first is added.
-        chunks: deque[bytearray] = deque([bytearray()])
+        chunks: deque[Any] = deque()
         for piece in pieces:
-            if len(chunks[-1]) >= PERSIST_BATCH_BYTES:
-                chunks.append(bytearray())
-            chunks[-1] += piece
+            if is_string:
+                # It is a view of the string, and needs no copy.
+                chunks.append(piece)
+            elif chunks and len(chunks[-1]) < PERSIST_BATCH_BYTES:
+                chunks[-1] += piece
+            else:
+                chunks.append(bytearray(piece))
             yield None
         message = set_message(store.decode(), key, b"" if is_string else Encoded(), ttl_of(deadline, stamp))
         first, offset, size = self.count, 0, sum(map(len, chunks))

@@ -159,8 +159,7 @@ class MemoryBudget:
             self._allocators.defragment(DEFRAG_CRITICAL_SECONDS, levels.margin // 8)
         elif resident > levels.high:
             self._allocators.defragment(DEFRAG_URGENT_SECONDS * (resident - levels.high) / levels.margin, levels.margin // 4)
-        if has_ended or resident > levels.ceiling:
-            self._purge(is_forced=has_ended)
+        self._purge(is_forced=has_ended)
         return self._allocators.resident_bytes()
 
     def _purge(self, *, is_forced: bool = False) -> bool:

@@ -122,6 +122,13 @@ def test_the_limit_on_keys_reaches_its_minimum_before_the_process_reaches_its_li
     assert process.key_limit == MIB
 
 
+def test_free_memory_is_returned_before_the_process_reaches_its_ceiling() -> None:
+    process = Process().fill()
+    process.free = process.budget.levels.high + MIB - process.resident_bytes()
+    process.check()
+    assert process.free == 0
+
+
 def test_a_short_burst_evicts_nothing() -> None:
     process = Process().fill()
     before = process.key_limit
