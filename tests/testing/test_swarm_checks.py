@@ -228,6 +228,15 @@ def test_a_successor_with_a_branch_stays_behind_during_another_outage_of_all_lin
     assert losses.may_elect(SHARDED, 17) is expected
 
 
+@pytest.mark.parametrize(("first_outage", "expected"), [((8, 10), True), ((1, 2), False)])
+def test_a_successor_with_a_branch_steps_down_between_the_failovers_of_two_nodes(first_outage, expected):
+    nodes, timeline = frozenset(range(1, 6)), Timeline()
+    links = frozenset(permutations(nodes, 2))
+    for time, cut in zip((*first_outage, 10.01), (links, (), {each for each in links if max(each) > 3}), strict=True):
+        timeline.record(time, Conditions(nodes, nodes, cut=frozenset(cut)))
+    assert Losses(SwarmScenario(), timeline).may_elect(SHARDED, 11) is expected
+
+
 @pytest.mark.parametrize(("plan_ended_at", "expected"), [(9.9, True), (8.0, False)])
 def test_a_successor_steps_down_if_an_outage_of_all_links_interrupts_its_handover(plan_ended_at, expected):
     timeline = Timeline()

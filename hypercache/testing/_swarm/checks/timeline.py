@@ -147,6 +147,8 @@ class Timeline:
         if (before := self._with_majority) is not None:
             outage.may_lose_successor |= bool(before.behind) and not moment.failed <= before.failed
         if has_majority:
+            # Nodes that fail together are failed over one after the other.
+            outage.may_lose_successor |= moment.time < self._branches_until and len(moment.failed) > 1
             self._with_majority = moment
         elif conditions.cut and moment.time < self.plan_ended_at + LAG_SECONDS:
             outage.may_lose_successor = True
