@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from hypercache.limits import REQUEST_UNCHECKED_BYTES
 from hypercache.net._limits import (
     CLIENT_COPIES_COUNT,
     LARGE_REQUEST_POLL_SECONDS,
@@ -38,6 +39,7 @@ class LargeRequests:
         self._may_fit = may_fit
         self._running: dict[ClientProtocol, _Request] = {}
         self._waiting: dict[ClientProtocol, _Request] = {}
+        self._slow_bytes = 0  # what has arrived of the slow requests, whose copies are still to come
         self._timer: Any = None
         self._moved_at = 0.0  # when the latest waiting request has begun
 
@@ -63,14 +65,22 @@ class LargeRequests:
         self._waiting.pop(client, None)
 
     def running_bytes(self) -> int:
-        """Return the size of the requests that have begun and have no reply. One that is slow to arrive stops counting."""
-        oldest = self._clock.seconds() - LARGE_REQUEST_TURN_SECONDS
-        self._running = {client: each for client, each in self._running.items() if client.has_request(or_input=each.since > oldest)}
-        return sum([each.size for each in self._running.values()])
+        """Return the size of the requests that have begun and have no reply. One that is slow to arrive counts once it has."""
+        oldest, size = self._clock.seconds() - LARGE_REQUEST_TURN_SECONDS, 0
+        self._slow_bytes = 0
+        for client, request in list(self._running.items()):
+            if client.has_request(or_input=request.since > oldest):
+                size += request.size
+            elif client.input_bytes > REQUEST_UNCHECKED_BYTES:
+                self._slow_bytes += client.input_bytes
+            else:
+                del self._running[client]
+        return size
 
     def _has_turn(self, size: int) -> bool:
         running = self.running_bytes()
-        return self._fits(CLIENT_COPIES_COUNT * (LARGE_REQUESTS_SHARE * (size + running) if running else size))
+        needed = CLIENT_COPIES_COUNT * (LARGE_REQUESTS_SHARE * (size + running) if running else size)
+        return self._fits(needed + (CLIENT_COPIES_COUNT - 1) * self._slow_bytes)
 
     def _poll_later(self) -> None:
         if self._waiting and self._timer is None:
@@ -81,7 +91,7 @@ class LargeRequests:
         for client, request in list(self._waiting.items()):
             if self._has_turn(request.size):
                 self._running[client], self._moved_at = _Request(request.size, now), now
-            elif self._running or now < max(request.since, self._moved_at) + LARGE_REQUEST_WAIT_SECONDS:
+            elif self.running_bytes() or now < max(request.since, self._moved_at) + LARGE_REQUEST_WAIT_SECONDS:
                 break
             else:
                 client.close_with(f"ERR {DOES_NOT_FIT}")

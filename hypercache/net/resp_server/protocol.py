@@ -309,6 +309,11 @@ class ClientProtocol(Protocol):
         """Return whether a request waits for its reply without being blocked, or, optionally, is incomplete."""
         return bool((self._engine.waiting and not self._engine.blocked) or (or_input and self._engine.buffered_bytes))
 
+    @property
+    def input_bytes(self) -> int:
+        """The size of the input that has not run yet."""
+        return self._engine.buffered_bytes
+
     def wait_for_memory(self, *, waits: bool) -> None:
         """Stop reading the rest of a large request, or continue."""
         self._parser.awaits_memory = waits

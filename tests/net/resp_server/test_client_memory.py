@@ -122,6 +122,16 @@ def test_large_requests_take_turns_in_their_order() -> None:
     assert reading(clients[3:]) == [True, True]
 
 
+@pytest.mark.parametrize(("free_mib", "has_turn"), [(8, False), (10, True)])
+def test_a_request_that_is_slow_to_arrive_keeps_room_for_its_copies(free_mib: int, *, has_turn: bool) -> None:
+    factory = factory_with()
+    factory.memory.process = process_with(free_mib * MIB, 40 * MIB)
+    slow, other = begin_large_requests(factory, 2)
+    slow[0].dataReceived(LARGE_SET[100 : 3 * MIB // 2])
+    factory.clock.pump([1] * 2)
+    assert reading([slow, other]) == [True, has_turn]
+
+
 def test_requests_that_wait_for_their_turn_keep_no_freed_memory_resident() -> None:
     factory, size = factory_with(), 4 * MIB
     factory.memory.process = process_with(MIB, 40 * MIB)
