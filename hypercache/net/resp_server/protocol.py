@@ -312,7 +312,7 @@ class ClientProtocol(Protocol):
     @property
     def input_bytes(self) -> int:
         """The size of the input that has not run yet."""
-        return self._engine.buffered_bytes
+        return int(self._engine.buffered_bytes)
 
     def wait_for_memory(self, *, waits: bool) -> None:
         """Stop reading the rest of a large request, or continue."""
