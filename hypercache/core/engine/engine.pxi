@@ -580,6 +580,13 @@ cdef class Engine:
         self.listed_offset = self.input_size - request.begin
         return [self.reader.bytes_of(&arguments[i]) for i in range(request.count)]
 
+    cdef list heads_of(self, Request* request):
+        """Like `list_of`, for the command logs."""
+        cdef Argument* arguments = &self.reader.arguments[request.first]
+        cdef int i
+        self.listed_offset = self.input_size - request.begin
+        return [head_of(&arguments[i]) for i in range(request.count)]
+
     def running_offset(self):
         """Return the bytes of input from the start of the request that has called Python, or whose reply is deferred."""
         return self.listed_offset or self.python_offset + self.python_engine.running_offset()
@@ -985,7 +992,7 @@ cdef class Engine:
             request_bytes += self.reader.large_args_bytes()
         if reply_bytes >= self.core.reply_bytes or request_bytes >= self.core.request_bytes:
             self.session.last_ms = max(self.session.last_ms, self.last_ms)
-            self.core.server.monitor.note_sizes(self.session, self.list_of(request), reply_bytes)
+            self.core.server.monitor.note_sizes(self.session, self.heads_of(request), reply_bytes)
         return 0
 
     cdef inline bint execute(self, Request* request, OutputBuffer* out) except -1:
@@ -1032,7 +1039,7 @@ cdef class Engine:
     cdef int note_if_slow(self, Request* request, int64_t took) except -1:
         if took >= self.core.slow_ns:
             self.session.last_ms = max(self.session.last_ms, self.last_ms)
-            self.core.server.monitor.note_slow(self.session, self.list_of(request), took // 1000)
+            self.core.server.monitor.note_slow(self.session, self.heads_of(request), took // 1000)
         return 0
 
     cdef bint dispatch(self, Request* request, OutputBuffer* out) except -1:

@@ -67,6 +67,22 @@ cdef bint find_key(const char* base, size_t size, Argument* key) noexcept nogil:
     return True
 
 
+class _ArgumentHead(bytes):
+    """The start of a large argument, with the length of the whole. That is all that the command logs need."""
+
+    def __len__(self):
+        return self.size
+
+
+cdef object head_of(Argument* argument):
+    """Return an argument for the command logs, without copying a large one."""
+    if argument.size <= INLINE_MAX_BYTES:
+        return PyBytes_FromStringAndSize(argument.ptr, argument.size)
+    head = _ArgumentHead(PyBytes_FromStringAndSize(argument.ptr, INLINE_MAX_BYTES))
+    head.size = argument.size
+    return head
+
+
 @cython.final
 cdef class RequestParser:
     """Parses the requests of one connection, however they are split across reads.

@@ -516,7 +516,7 @@ cdef class ScriptBatch:
                 return PyBytes_FromStringAndSize(runtime.state.reply.ptr, runtime.state.reply.size)
             core.record_time(op, took)
             if took >= core.slow_ns:
-                core.server.monitor.note_slow(self.caller.session, self.caller.list_of(&self.requests[self.done]), took // 1000)
+                core.server.monitor.note_slow(self.caller.session, self.caller.heads_of(&self.requests[self.done]), took // 1000)
             self.caller.note_if_large(&self.requests[self.done], runtime.state.reply.size)
             if runtime.state.reply.ptr[0] == c"-":
                 core.server.stats.count_error(

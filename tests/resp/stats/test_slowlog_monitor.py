@@ -1,10 +1,13 @@
 """SLOWLOG and MONITOR."""
 
+import itertools
 import re
+import tracemalloc
 
 import hiredis
 import pytest
 
+from hypercache.limits import MIB
 from hypercache.resp.stats.latency import Latencies
 from tests.resp.exchange import EngineClient, request
 
@@ -47,6 +50,24 @@ def test_slowlog_truncates_long_arguments_and_redacts_secrets(client):
     slow(client)
     client.run("config", "set", "requirepass", "hidden")
     assert b"hidden" not in shown(client)
+
+
+@pytest.mark.parametrize("kind", ["slow", "large-request"])
+def test_logging_a_large_argument_does_not_copy_it(client, kind):
+    size = 16 * MIB
+    sent = request(b"SET", b"key", b"x" * size)
+    client.server.monitor.timer, peaks = itertools.count(step=1_000_000).__next__, []
+    for is_logged in (False, True):
+        client.server.monitor.slow.threshold = 10 if is_logged and kind == "slow" else -1
+        client.server.monitor.large_requests.threshold = MIB if is_logged and kind != "slow" else -1
+        tracemalloc.start()
+        client.engine.feed(sent, client.now_ms)
+        peaks.append(tracemalloc.get_traced_memory()[1])
+        tracemalloc.stop()
+    assert peaks[1] < peaks[0] + MIB
+    entry = client.run("commandlog", "get", 1, kind)
+    assert b"\r\n%b... (%d more bytes)\r\n" % (b"x" * 128, size - 128) in entry
+    assert kind == "slow" or b":%d\r\n" % len(sent) in entry
 
 
 def test_slowlog_length_is_limited(client):
