@@ -270,7 +270,10 @@ class Forwarding:
                 lost is None and self.retains_values(session, count, size) and any("write" in each.entry.flags for each in tasks)
             )
             timeout = self._timeout + (REMOTE_COMMAND_SECONDS if ASKS_REMOTE in first.traits else first.timeout)
-            (link.kept if retain else link).ask(message, on_response, timeout=timeout, extension=extension)
+            if retain:
+                link.kept.ask(message, on_response, pieces=parts, timeout=timeout, extension=extension)
+            else:
+                link.ask(message, on_response, timeout=timeout, extension=extension)
         except MessageTooLargeError as exc:
             did_not_run(node, session, tasks)
             refuse(tasks, f"ERR another node holds that key, and does not take so long a command: {exc}")

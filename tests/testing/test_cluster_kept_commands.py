@@ -9,6 +9,7 @@ import pytest
 
 from hypercache.limits import KEPT_VALUE_MIN_BYTES
 from hypercache.net.peers import value_references
+from hypercache.routing import forwarding
 from hypercache.slots import slot_of
 from hypercache.testing.cluster.wires import ConnectionEnd
 from tests.harness.simulated import SimulatedCluster
@@ -61,6 +62,17 @@ def test_value_is_sent_once_to_each_node(cluster, words):
     assert value == VALUE
     assert bool(deadline) == (b"100" in words)
     assert [cluster.values_sent(*way) for way in ((ASKED, PRIMARY), (PRIMARY, THIRD), (PRIMARY, ASKED))] == [1, 1, 0]
+
+
+def test_the_forwarding_node_stores_the_argument_that_it_has_received(cluster, monkeypatch):
+    arguments, parts_of = [], forwarding.request_parts
+    monkeypatch.setattr(forwarding, "request_parts", lambda request: arguments.append(request[-1]) or parts_of(request))
+    kept, resolved = cluster.kept(ASKED, PRIMARY), []
+    value_at = kept.value_at
+    kept.value_at = lambda reference: resolved.append(value_at(reference)) or resolved[-1]
+    cluster.ask_and_run(ASKED, b"SET", cluster.key, VALUE * 5)
+    assert resolved == [VALUE * 5]
+    assert resolved[0] is arguments[0]
 
 
 @pytest.mark.medium

@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 import struct
 from collections import deque
+from itertools import accumulate
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -20,7 +21,7 @@ from hypercache.net.peers._limits import KEPT_COMMANDS_MAX_BYTES, KEPT_COMMANDS_
 from hypercache.wire.codes import CommandFlag
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Sequence
 
     from hypercache.net.peers.pending_requests import Sink
     from hypercache.net.peers.sender import SendingLink
@@ -33,7 +34,8 @@ _HEADERS_PER_VALUE: Final = 16
 
 
 class _Sent(msgspec.Struct):
-    commands: bytes
+    size: int
+    pieces: dict[int, bytes]  # by offset, the parts of the commands that can hold a large value
     unnamed_bytes: int  # bytes not yet covered by a reference
 
 
@@ -51,8 +53,11 @@ class RetainedCommands:
 
     # On the forwarding node
 
-    def ask(self, message: Command, sink: Sink, **options: Any) -> None:
-        """Send commands with `SendingLink.ask`, and retain them if `KEPT_COMMANDS_MAX_BYTES` allows."""
+    def ask(self, message: Command, sink: Sink, *, pieces: Sequence[bytes] = (), **options: Any) -> None:
+        """Send commands with `SendingLink.ask`, and retain them if `KEPT_COMMANDS_MAX_BYTES` allows.
+
+        If the commands were joined from ``pieces``, those are retained instead, so that a value is not in memory twice.
+        """
         size = len(message.commands)
         if self._sent and self._sent_bytes + size > KEPT_COMMANDS_MAX_BYTES:
             self._link.ask(message, sink, **options)
@@ -66,7 +71,7 @@ class RetainedCommands:
 
         on_response.sender = sink  # type: ignore[attr-defined]  # for `hypercache.routing._origins`
         flagged = msgspec.structs.replace(message, flags=message.flags | CommandFlag.KEPT)
-        self._sent[self._link.ask(flagged, on_response, **options)] = _Sent(message.commands, size)
+        self._sent[self._link.ask(flagged, on_response, **options)] = _Sent(size, _large_pieces(pieces or [message.commands]), size)
         self._sent_bytes += size
 
     def value_at(self, reference: bytes) -> bytes | None:
@@ -75,17 +80,20 @@ class RetainedCommands:
             return None
         number, offset, size = _REFERENCE.unpack(reference)
         sent = self._sent.get(number)
-        if sent is None or offset + size > len(sent.commands):
+        if sent is None:
             return None
-        sent.unnamed_bytes -= size
-        if sent.unnamed_bytes < KEPT_VALUE_MIN_BYTES:
-            self._drop(number)
-        return sent.commands[offset : offset + size]
+        for start, piece in sent.pieces.items():
+            if start <= offset <= start + len(piece) - size:
+                sent.unnamed_bytes -= size
+                if sent.unnamed_bytes < KEPT_VALUE_MIN_BYTES:
+                    self._drop(number)
+                return piece[offset - start : offset - start + size]
+        return None
 
     def _drop(self, number: int) -> None:
         sent = self._sent.pop(number, None)
         if sent is not None:
-            self._sent_bytes -= len(sent.commands)
+            self._sent_bytes -= sent.size
 
     # On the primary
 
@@ -112,6 +120,11 @@ class RetainedCommands:
     def _expire_received(self) -> None:
         self._expiry_scheduled = False
         self._received.clear()
+
+
+def _large_pieces(pieces: Sequence[bytes]) -> dict[int, bytes]:
+    offsets = accumulate(map(len, pieces), initial=0)
+    return {offset: piece for offset, piece in zip(offsets, pieces, strict=False) if len(piece) >= KEPT_VALUE_MIN_BYTES}
 
 
 def _large_arguments(commands: bytes) -> Iterator[tuple[int, int]]:
