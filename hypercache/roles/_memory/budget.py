@@ -90,6 +90,7 @@ class MemoryBudget:
         self._measured = 0  # the resident memory besides the keys at that time
         self._measured_at = self._measuring_seconds = 0.0
         self._next_purge_at = 0.0
+        self._purged = 0  # the resident memory after the last purge
         self._has_ended = False  # whether the last check has ended a consumer
 
     def check(self) -> None:
@@ -153,13 +154,14 @@ class MemoryBudget:
 
     def _reclaim(self, resident: int) -> int:
         """Return free memory to the system, and the new resident memory. The time that this takes also slows down the writers."""
-        levels, has_ended = self.levels, self._has_ended
-        self._has_ended = False
+        levels = self.levels
         if resident > levels.ceiling:
             self._allocators.defragment(DEFRAG_CRITICAL_SECONDS, levels.margin // 8)
         elif resident > levels.high:
             self._allocators.defragment(DEFRAG_URGENT_SECONDS * (resident - levels.high) / levels.margin, levels.margin // 4)
-        self._purge(is_forced=has_ended)
+        # The copies of large values leave free blocks behind within milliseconds.
+        self._purge(is_forced=self._has_ended or resident > self._purged + levels.margin // 4)
+        self._has_ended = False
         return self._allocators.resident_bytes()
 
     def _purge(self, *, is_forced: bool = False) -> bool:
@@ -168,6 +170,7 @@ class MemoryBudget:
         if began < self._next_purge_at and not is_forced:
             return False
         self._allocators.purge()
+        self._purged = self._allocators.resident_bytes()
         self._next_purge_at = began + URGENT_TIME_SHARE * (self._timer() - began)
         return True
 

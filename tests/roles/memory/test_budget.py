@@ -19,7 +19,7 @@ class Process:
 
     def __init__(self, limit: int = LIMIT, *, is_movable: bool = True, overhead: float = 1.1) -> None:
         self.used = self.key_limit = self.fragmented = self.stuck = self.free = self.other = self.reserved = self.purges = 0
-        self.now = 0.0
+        self.now = self.purge_seconds = 0.0
         self.consumers: dict[str, Consumer] = {}
         self._is_movable, self._overhead = is_movable, overhead
         self.budget = MemoryBudget(
@@ -54,6 +54,7 @@ class Process:
 
     def purge(self) -> None:
         self.free, self.purges = 0, self.purges + 1
+        self.now += self.purge_seconds
 
     def hold(self, name: str, size: int, **options: object) -> None:
         def end() -> None:
@@ -127,6 +128,24 @@ def test_free_memory_is_returned_before_the_process_reaches_its_ceiling() -> Non
     process.free = process.budget.levels.high + MIB - process.resident_bytes()
     process.check()
     assert process.free == 0
+
+
+def test_no_consumer_ends_for_free_memory_that_a_burst_has_left_since_a_slow_purge() -> None:
+    process = Process().fill()
+    process.hold("client", 10 * MIB)
+    process.purge_seconds = 0.05
+    for _ in range(3):
+        process.free += 40 * MIB
+        process.check()
+        assert (process.free, list(process.consumers)) == (0, ["client"])
+
+
+def test_purges_that_free_nothing_take_a_share_of_the_time() -> None:
+    process = Process()
+    process.other, process.purge_seconds = process.budget.levels.paused - EMPTY, 0.05
+    while process.now < 10:
+        process.check()
+    assert process.purges * process.purge_seconds < 1.5
 
 
 def test_a_short_burst_evicts_nothing() -> None:
