@@ -39,7 +39,6 @@ class LargeRequests:
         self._may_fit = may_fit
         self._running: dict[ClientProtocol, _Request] = {}
         self._waiting: dict[ClientProtocol, _Request] = {}
-        self._slow_bytes = 0  # what has arrived of the slow requests, whose copies are still to come
         self._timer: Any = None
         self._moved_at = 0.0  # when the latest waiting request has begun
 
@@ -66,21 +65,24 @@ class LargeRequests:
 
     def running_bytes(self) -> int:
         """Return the size of the requests that have begun and have no reply. One that is slow to arrive counts once it has."""
-        oldest, size = self._clock.seconds() - LARGE_REQUEST_TURN_SECONDS, 0
-        self._slow_bytes = 0
+        return self._sizes()[0]
+
+    def _sizes(self) -> tuple[int, int]:
+        """Return `running_bytes`, and what has arrived of the slow requests, whose copies are still to come."""
+        oldest, running, slow = self._clock.seconds() - LARGE_REQUEST_TURN_SECONDS, 0, 0
         for client, request in list(self._running.items()):
             if client.has_request(or_input=request.since > oldest):
-                size += request.size
+                running += request.size
             elif client.input_bytes > REQUEST_UNCHECKED_BYTES:
-                self._slow_bytes += client.input_bytes
+                slow += client.input_bytes
             else:
                 del self._running[client]
-        return size
+        return running, slow
 
     def _has_turn(self, size: int) -> bool:
-        running = self.running_bytes()
+        running, slow = self._sizes()
         needed = CLIENT_COPIES_COUNT * (LARGE_REQUESTS_SHARE * (size + running) if running else size)
-        return self._fits(needed + (CLIENT_COPIES_COUNT - 1) * self._slow_bytes)
+        return self._fits(needed + (CLIENT_COPIES_COUNT - 1) * slow)
 
     def _poll_later(self) -> None:
         if self._waiting and self._timer is None:

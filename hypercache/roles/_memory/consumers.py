@@ -13,6 +13,7 @@ from hypercache.net._limits import CLIENT_COPIES_COUNT
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
 
+    from hypercache.cluster.control.control_plane import ControlPlane
     from hypercache.net.peers.factory import PeerFactory
     from hypercache.net.resp_server._client_memory import ClientMemory
     from hypercache.net.resp_server.protocol import ClientProtocol
@@ -73,6 +74,12 @@ def of_feeds(feeds: Iterable[OutboundFeed]) -> Iterator[Consumer]:
     """Yield the feeds for external replicas."""
     for feed in feeds:
         yield Consumer(REPLICATION, feed.held_bytes, partial(feed.end, _REASON))
+
+
+def of_raft_log(control: ControlPlane, max_bytes: Callable[[], int]) -> Iterator[Consumer]:
+    """Yield the entries that a snapshot is about to free, so that they do not lower the limit on keys."""
+    if control.consensus is not None:
+        yield Consumer(REPLICATION, control.consensus.shrinkable_bytes(max_bytes()), None)
 
 
 class RunningScript:

@@ -12,8 +12,6 @@ from hypercache.roles.process._gc_pacer import GcPacer
 from hypercache.roles.process.memory_reclaimer import MemoryReclaimer
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-
     from hypercache.roles.assembly import NodeParts
     from hypercache.roles.node_context import NodeContext
     from hypercache.roles.wiring.persistence import LocalPersistence
@@ -26,6 +24,7 @@ class NodeMemory:
         keyspace, clients, tick = parts.data.keyspace, parts.server.clients, parts.maintenance.tick
         persistence, snapshots = cast("LocalPersistence", parts.data.persistence), clients.server.local.snapshots
         assert snapshots is not None
+        self._control = parts.cluster.consensus.control
         self.reclaimer = MemoryReclaimer(
             keyspace,
             context.reactor,
@@ -40,7 +39,7 @@ class NodeMemory:
             partial(consumers.of_feeds, parts.feeds),
             consumers.RunningScript(clients.server),
             partial(consumers.of_save, persistence),
-            self._of_raft_log,
+            partial(consumers.of_raft_log, self._control, self._raft_log_max_bytes),
         )
 
         def reserved_bytes() -> int:
@@ -48,7 +47,6 @@ class NodeMemory:
 
         self.service = MemoryService(context, memory_limit(context), keyspace, clients, sources, self.reclaimer, reserved_bytes)
         parts.cluster.port.peers.parts.fits = self.service.budget.fits
-        self._control = parts.cluster.consensus.control
         self.service.budget.checked_near.subscribe(self._shrink_raft_log)
         tick.subscribe(self.reclaimer.tick, self.service.poll)
         if getattr(context.reactor, "alone", False):
@@ -57,15 +55,9 @@ class NodeMemory:
             tick.subscribe(pacer.tick)
         persistence.limit_loading(LoadLimiter(keyspace, parts.cluster.consensus.limits.recovered_policy, self.service).make_room)
 
-    @property
     def _raft_log_max_bytes(self) -> int:
         return self.service.budget.levels.margin // 2
 
-    def _of_raft_log(self) -> Iterator[consumers.Consumer]:
-        """Yield the entries that a snapshot is about to free, so that they do not lower the limit on keys."""
-        if (consensus := self._control.consensus) is not None:
-            yield consumers.Consumer(consumers.REPLICATION, consensus.shrinkable_bytes(self._raft_log_max_bytes), None)
-
     def _shrink_raft_log(self) -> None:
         if (consensus := self._control.consensus) is not None:
-            consensus.shrink_log(self._raft_log_max_bytes)
+            consensus.shrink_log(self._raft_log_max_bytes())
