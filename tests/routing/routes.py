@@ -72,7 +72,7 @@ class Wire:
         self.asks_positions = True
         self.last_received = float("inf")
 
-    def ask(self, message: Message, sink: Callable[[int, Any], None], *, timeout: float, extension: object = None) -> int:
+    def ask(self, message: Message, sink: Callable[[int, Any], None], *, timeout: float, **options: object) -> int:
         """Send a request, as `hypercache.net.peers.protocol.PeerLink.ask` does."""
         self.frames.append(message)
         # A fragmented message arrives after a short one that was sent just after it.
