@@ -6,6 +6,7 @@ fragments are sent in order and without interleaving on one stream; a new messag
 
 from __future__ import annotations
 
+import ctypes
 from collections.abc import Iterable, Iterator
 from io import BytesIO
 from itertools import chain
@@ -21,6 +22,11 @@ PART_HEAD_MAX_BYTES: Final = 512
 
 STREAM_ITEM: Final = 0
 """The transfer number of a message that belongs to the stream on which its fragments are sent."""
+
+# Unlike `bytes(size)`, this does not touch the pages, so an announced size takes no memory until the data arrives.
+_uninitialized_bytes: Final = ctypes.PYFUNCTYPE(ctypes.py_object, ctypes.c_char_p, ctypes.c_ssize_t)(
+    ("PyBytes_FromStringAndSize", ctypes.pythonapi)
+)
 
 
 class Pieces:
@@ -164,7 +170,8 @@ class Assembly:
         if not body or self._received > self.total:
             raise MalformedMessageError(f"a part of {len(body)} bytes at {part.offset} of {self.total}")
         if self.wanted and not part.offset:
-            self._first = body
+            # A buffer that grows may move, and leave a resident copy behind. Every byte is written before it is read.
+            self._first, self._rest = body, BytesIO(_uninitialized_bytes(None, self.total - len(body)))
         elif self.wanted:
             # Copying each fragment as it arrives avoids one long copy at the end: `getvalue` does not copy.
             self._rest.write(body)

@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
+import tracemalloc
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from hypercache.errors import MalformedMessageError
-from hypercache.limits import TRANSFER_MAX_BYTES
+from hypercache.limits import MIB, TRANSFER_MAX_BYTES
+from hypercache.roles.process.resources import resident_bytes
 from hypercache.wire import Decoder, Extension, More
 from hypercache.wire.events import PartArrived
 from hypercache.wire.extension import Part, Trace, encode_extension
 from hypercache.wire.header import EXTENDED_VERSION, frame
 from hypercache.wire.inspector import Inspection
 from hypercache.wire.messages import ReplicateData
-from hypercache.wire.parts import Assembly, Pieces, cut
+from hypercache.wire.parts import Assembly, Pieces, _uninitialized_bytes, cut
 from tests.wire.extensions import extensions
 
 TYPE = ReplicateData.TYPE
@@ -64,6 +67,30 @@ def test_reassembled_value_is_not_copied() -> None:
     found = ReplicateData.decode_pieces(whole)
     assert found == message
     assert found.value is whole[1]
+
+
+def test_reassembly_allocates_the_message_once() -> None:
+    size = 1 << 20
+    arrived = arrive(list(cut(Pieces(encode_extension(Extension(1), b""), bytes(size)), 7, 3, 1000)))
+    assembly, tenths = Assembly(TYPE, arrived[0].extension), set()
+    tracemalloc.start()
+    for event in arrived:
+        whole = assembly.add(event.type, part_of(event), event.body)
+        tenths.update(round(10 * each / size) for each in tracemalloc.get_traced_memory())
+    tracemalloc.stop()
+    assert (tenths, b"".join(whole)) == ({10}, bytes(size))
+
+
+def test_an_announced_size_is_not_resident() -> None:
+    part, assemblies = Part(7, 0, 16 * MIB), []
+    # This leaves free blocks in the heap, which `calloc` would clear. The first allocation raises the threshold for `mmap`.
+    assert bytes(20 * MIB)
+    blocks = [_uninitialized_bytes(None, 17 * MIB) for _ in range(20)][1::2]
+    before = resident_bytes()
+    for _ in blocks:
+        assemblies.append(Assembly(TYPE, Extension(more=More(part=part))))
+        assemblies[-1].add(TYPE, part, b"first")
+    assert resident_bytes() - before < len(blocks) * part.total // 4
 
 
 def parts(body: bytes = b"abcdef") -> list[PartArrived]:
