@@ -181,7 +181,7 @@ def free_port() -> int:
     Each worker has its own ports and does not repeat recent ones, because they may not be bound yet.
     """
     while True:
-        port = random.SystemRandom().randrange(10_000 + _own_worker(), 20_000, WORKERS_COUNT)
+        port = random.SystemRandom().randrange(10_000 + _OWN_SHARE, 20_000, WORKERS_COUNT)
         if port in _given_ports:
             continue
         _given_ports.append(port)
@@ -198,13 +198,22 @@ _blocks = itertools.cycle(random.SystemRandom().sample(_BLOCKS, len(_BLOCKS)))
 def free_port_block() -> int:
     """Like `free_port`, for a proxy whose workers listen on the following ports. No other test gets the next 7."""
     while True:
-        first = next(_blocks) + _own_worker() * _BLOCK_PORTS_COUNT
+        first = next(_blocks) + _OWN_SHARE * _BLOCK_PORTS_COUNT
         if all(map(_is_free, range(first, first + _BLOCK_PORTS_COUNT))):
             return first
 
 
-def _own_worker() -> int:
+def _claim_ports() -> int:
+    """Return which share of the ports is this process's. An abstract socket keeps other test runs on this machine from it."""
+    for share in range(WORKERS_COUNT):
+        with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX) as claim:
+            claim.bind(f"\0hypercache test ports {share}")
+            claim.detach()
+            return share
     return int(os.environ.get("PYTEST_XDIST_WORKER", "gw0")[2:]) % WORKERS_COUNT
+
+
+_OWN_SHARE = _claim_ports()
 
 
 def _is_free(port: int) -> bool:
