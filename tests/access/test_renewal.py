@@ -14,6 +14,7 @@ import sys
 import threading
 import time
 from contextlib import contextmanager
+from functools import cache
 from itertools import count
 from pathlib import Path
 
@@ -69,8 +70,8 @@ class Node:
 
     @contextmanager
     def issuing(self):
-        """Keep issuing short tokens. Yield a function that returns whether the first two have expired."""
-        ended, began = threading.Event(), time.monotonic()
+        """Keep issuing short tokens. Yield a function that returns whether two have expired since its first call."""
+        ended, began = threading.Event(), cache(time.monotonic)
 
         def run():
             while not ended.wait(0.5):
@@ -79,7 +80,7 @@ class Node:
         self.issue(seconds=LIFETIME_SECONDS)
         (thread := threading.Thread(target=run)).start()
         try:
-            yield lambda: time.monotonic() > began + 2.2 * LIFETIME_SECONDS
+            yield lambda: time.monotonic() > began() + 2.2 * LIFETIME_SECONDS
         finally:
             ended.set()
             thread.join()
