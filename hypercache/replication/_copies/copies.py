@@ -100,6 +100,7 @@ class Copies:
         groups.changed.subscribe(self.refresh)
         groups.handed_over.subscribe(self._on_handed_over)
         failover.begun.subscribe(lambda node_id: self.refresh())
+        failover.on_behind.subscribe(self.refresh)
         # The groups begin to serve in their own callback.
         failover.finished.insert(0, self._on_failover)
         anti_entropy.completed.subscribe(self._on_compared)
@@ -223,8 +224,11 @@ class Copies:
 
     def not_awaited(self, node_id: int, store: str, slots: int) -> int:
         """Return those of a store's slots in which a handover needs nothing from a member."""
+        if node_id in self._failing:
+            # A node that is behind steps down after the others have replaced their branches of its slots, so it must serve those.
+            return slots & self.of(store).with_role(Role.PRIMARY) if self._failover.is_behind else 0
         report, handover = self.reports.by_node.get(node_id), self._groups.of(store).handover
-        if report is None or report.is_settled or report.version < self._committed.version or node_id in self._failing:
+        if report is None or report.is_settled or report.version < self._committed.version:
             return 0
         if not self.stores or self._is_failover_due(node_id) or (node_id in self.step_downs and handover.needs_response(node_id)):
             return 0

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from hypercache.replication._copies.copies import Copies
 from hypercache.replication.sync.failover import Failover
-from hypercache.slots import ALL_SLOTS
+from hypercache.slots import ALL_SLOTS, slot_of
 from hypercache.wire import ErrorCode
 from hypercache.wire.messages import GenericError
 from tests.harness.simulated import KEYS
@@ -217,3 +217,28 @@ def test_the_branch_of_an_earlier_primary_is_not_taken_for_that_of_the_failed_on
     settle(bank)
     bank.start(bank.first)
     await_balances(bank, expected)
+
+
+def test_a_replica_that_is_behind_a_branch_serves_the_slots_that_it_takes_back_after_a_stall():
+    bank = Bank("on")
+    behind, branching = bank.node(bank.third).sharding, bank.node(bank.second).sharding
+    order = bank.third, bank.first, bank.second
+    key = next(key for key in map("{{{}}}".format, range(999)) if behind.ring.view.holders(slot_of(key.encode()), 3) == order)
+    bank.stall(bank.third)
+    bank.transfer(bank.first, 0, 1, 30)
+    assert bank.ask(bank.third, "SET", key, "kept") == b"OK"
+    bank.run(0.1)
+    with without_comparisons():
+        with patch.object(branching, "suspects_changed"):
+            branching.ring.suspect([bank.first, bank.third])
+            bank.transfer(bank.second, 1, 2, 5)
+            assert bank.ask(bank.second, "SET", key, "stale") == b"OK"
+            branching.ring.suspect([])
+        bank.pause(bank.first)
+        behind.replication.groups.hold()
+        behind.replication.groups.release(reclaim=True)
+        bank.wait(lambda: behind.replication.failover.is_behind, step=0.0005)
+    bank.kill(bank.first)
+    bank.wait(lambda: not behind.replication.failover.is_behind)
+    settle(bank)
+    assert (values(bank, [key]), bank.balances(bank.third)) == ({b"kept"}, [70, 125, 105])
