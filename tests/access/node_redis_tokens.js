@@ -27,7 +27,8 @@ async function write(port) {
     await new Promise((resolve) => setTimeout(resolve, 20));
   }
   console.log(count);
-  client.destroy();
+  // Unlike destroy(), this waits for the reply to a renewal.
+  await client.close();
 }
 
 Promise.all(ports.map(write));
