@@ -86,7 +86,8 @@ class Keyspace:
         self._stand_ins: dict[str, Store] = {}  # what these numbers select while their store does not exist
         self.memory = new_memory()
         self.defragmenter = Defragmenter()
-        self.memory_changed: Listeners[[]] = Listeners()  # called if the limit changes, or copies arrive in a nearly full memory
+        self.memory_changed: Listeners[[]] = Listeners()  # called if copies arrive in a nearly full memory
+        self.limit_changed: Listeners[[]] = Listeners()  # called after the limit of the node or of a store is set
         # By store name, or `_NODE`: the most that a member with no higher limit holds. This node takes as much.
         self.members_bytes: Mapping[str, int] = {}
         self.spares_own_keys = False  # whether other primaries evict for the node's limit, because their keys are much older
@@ -235,7 +236,7 @@ class Keyspace:
         if store.maxmemory != maxmemory:
             store.maxmemory = maxmemory
             self._ceilings.pop(store.name, None)
-            self.memory_changed()
+            self.limit_changed()
 
     def drop(self, name: str, log: Any, *, created: int = 0) -> None:
         """Empty a store and hide it. ``log`` replies to clients that still have it selected.
@@ -506,7 +507,7 @@ class Keyspace:
         self.configured_maxmemory = maxmemory
         self._maxmemory = min(filter(None, (maxmemory, self._budget_bytes)), default=0)
         self.cap_writes(self._caps)
-        self.memory_changed()
+        self.limit_changed()
 
     def limit_by_budget(self, size: int) -> None:
         """Set what the memory limit of the process leaves for the stores; 0 for no limit."""

@@ -7,7 +7,7 @@ from unittest.mock import patch
 import pytest
 
 from hypercache.cluster_state.commands import MemberLevel
-from hypercache.replication._limits import MEMORY_REPORT_SECONDS
+from hypercache.replication._limits import MEMORY_REPORT_SECONDS, MEMORY_ROUND_SECONDS
 from hypercache.replication._memory.replica import MemoryReporter
 from hypercache.replication.stream.replicator import RingReplicator
 from hypercache.slots import ALL_SLOTS, slot_of
@@ -93,6 +93,26 @@ def test_primaries_refuse_the_writes_that_a_smaller_replica_could_not_take(shard
     cluster.node(small).keyspace.maxmemory = LIMIT
     cluster.run(0.01)
     assert len(write(cluster, "d", 20)) == 20
+
+
+@pytest.mark.parametrize("late", ["primary", "other replica"])
+@pytest.mark.parametrize("seconds", [0.01, 2 * MEMORY_ROUND_SECONDS], ids=["within a round", "after a round"])
+def test_a_write_that_follows_a_higher_limit_succeeds_although_a_report_is_unanswered(late, seconds):
+    cluster = limited("none", "off")
+    assert cluster.ask(1, "SET", "key", VALUE) == b"OK"
+    primary = cluster.primary()
+    small, other = sorted({1, 2, 3} - {primary})
+    client = cluster.client(small)
+    paused = primary if late == "primary" else other
+    cluster.pause(paused)
+    assert client.ask("CONFIG", "SET", "maxmemory", 1) == b"OK"
+    cluster.run(seconds)
+    client.replies.clear()
+    replies = client.send_all(("CONFIG", "SET", "maxmemory", LIMIT), ("SET", "key", 1))
+    cluster.run(0.01)
+    cluster.resume(paused)
+    cluster.wait(lambda: len(replies) == 2)
+    assert replies == [b"OK", b"OK"]
 
 
 def test_a_full_replica_that_has_failed_stops_no_writes():

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any, Final
@@ -12,7 +13,7 @@ from msgspec.structs import replace
 from hypercache.errors import HyperCacheError
 from hypercache.limits import MEMORY_HEADROOM_SHARE
 from hypercache.replication._limits import MEMORY_REPORT_SECONDS, MEMORY_ROUND_SECONDS, MEMORY_STEP_MAX_BYTES
-from hypercache.replication._memory.primary import is_spared
+from hypercache.replication._memory.primary import is_spared, owner_of
 from hypercache.wire.messages import MemoryReport, MemoryReportResponse
 
 if TYPE_CHECKING:
@@ -34,7 +35,6 @@ class _Round(msgspec.Struct):
 
     time: float = -inf
     excess: int = 0  # by how many bytes the headroom was too small
-    is_capping: bool = False  # whether the primaries may refuse writes because of it
     awaited: set[int] = set()
     evicted: int = 0
     own_idle_ms: int = 0
@@ -64,9 +64,13 @@ class MemoryReporter:
         self._wall = wall
         self._rounds: dict[str, _Round] = {}  # the latest, by `MemoryReport.store`
         self._in_flight: set[tuple[int, str]] = set()  # a member has one report about a limit at a time
+        self._capped: set[tuple[int, str]] = set()  # the members that may refuse writes because of their last report
         self._timer: Any = None
         self._is_stopped = False
         self._keyspace.memory_changed.subscribe(self._check_soon)
+        # A timer would run too late: the compiled core can forward the client's next write in the same iteration.
+        self._keyspace.limit_changed.subscribe(self._withdraw)
+        self._keyspace.limit_changed.subscribe(self._check_soon)
 
     def stop(self) -> None:
         """Send no more reports."""
@@ -80,9 +84,10 @@ class MemoryReporter:
 
     def check(self) -> None:
         """Report the limits that are nearly reached. Call it several times per second."""
+        self._withdraw()
         keyspace, committed = self._keyspace, self._replicator.ring.committed
         owners: dict[str, Keyspace | Store] = {"": keyspace, **keyspace.stores}
-        limited = {name: owner for name, owner in owners.items() if owner.maxmemory or name in self._rounds}
+        limited = {name: owner for name, owner in owners.items() if owner.maxmemory}
         if committed.own_id not in committed.live:
             # It stops no writes, and no primary evicts for its old keys.
             has_swept = self._has_swept()
@@ -104,15 +109,31 @@ class MemoryReporter:
         links = (peer.link for peer in self._replicator.peers.values())
         return {link: link.greeting for link in links if link is not None and link.greeting is not None}
 
+    def _is_nearly_full(self, owner: Keyspace | Store) -> bool:
+        limit = owner.maxmemory
+        is_near = limit > 0 and owner.used_bytes() > limit - limit // MEMORY_HEADROOM_SHARE
+        return is_near and not all(each.write_refusal for each in self._keyspace.stores_of(owner))
+
+    def _withdraw(self) -> None:
+        """Let the members accept writes again where this node has room. It does not wait for the responses to earlier reports."""
+        for node_id, name in sorted(self._capped):
+            owner = owner_of(self._keyspace, name)
+            if owner is not None and self._is_nearly_full(owner):
+                continue
+            self._capped.discard((node_id, name))
+            # The next excess must be reported even if it equals the last one.
+            self._rounds[name].excess = 0
+            peer = self._replicator.peers.get(node_id)
+            if peer is not None and peer.link is not None:
+                # If it is not sent, the report expires.
+                with suppress(HyperCacheError):
+                    peer.link.ask(replace(_WITHDRAWAL, store=name), lambda number, response: None)
+
     def _check(self, name: str, owner: Keyspace | Store, links: list[PeerLink]) -> None:
         last, now, limit = self._rounds.setdefault(name, _Round()), self._clock.seconds(), owner.maxmemory
         headroom = limit // MEMORY_HEADROOM_SHARE
         excess, step = owner.used_bytes() + headroom - limit, min(headroom + 1, MEMORY_STEP_MAX_BYTES)
-        if last.awaited and now < last.time + MEMORY_ROUND_SECONDS:
-            return
-        if excess <= 0 or not limit or all(each.write_refusal for each in self._keyspace.stores_of(owner)):
-            if last.is_capping:
-                self._send(replace(_WITHDRAWAL, store=name), _Round(), links)
+        if not self._is_nearly_full(owner) or (last.awaited and now < last.time + MEMORY_ROUND_SECONDS):
             return
         if not (last.evicted or 2 * abs(excess - last.excess) >= step or now >= last.time + MEMORY_REPORT_SECONDS):
             return
@@ -134,7 +155,7 @@ class MemoryReporter:
             store=name,
         )
         own = self._primary.evict_share(view.own_id, report, int(self._wall() * 1000))
-        self._send(report, _Round(now, excess, not report.keys, set(), own.evicted, own.idle_ms, own.idle_ms), links)
+        self._send(report, _Round(now, excess, set(), own.evicted, own.idle_ms, own.idle_ms), links)
 
     def _send(self, report: MemoryReport, current: _Round, links: list[PeerLink]) -> None:
         self._rounds[report.store] = current
@@ -149,6 +170,10 @@ class MemoryReporter:
                 continue
             self._in_flight.add((link.node_id, report.store))
             current.awaited.add(link.node_id)
+            if report.keys:
+                self._capped.discard((link.node_id, report.store))
+            else:
+                self._capped.add((link.node_id, report.store))
         if not (current.awaited or report.store):
             self._keyspace.spares_own_keys = False
 
