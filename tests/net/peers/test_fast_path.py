@@ -53,6 +53,8 @@ class Served:
     def __init__(self) -> None:
         self.net = RouterNet(1)
         self.node: Node = self.net.nodes[1]
+        # On a busy machine any command can be slow, and logging it would send an OriginQuery.
+        self.node.server.monitor.slow.threshold = -1
         self.factory = peer_factory(self.node.handler, clock=self.net.clock, layers=self.layers)  # type: ignore[arg-type]
         self.factory.wall = self.net.wall
         self.link: PeerLink

@@ -75,6 +75,8 @@ class Linked:
 async def linked(sockets: Sockets, epoll_loop: EpollReactor, *, sealed: bool = False) -> Linked:
     node = RouterNet(1).nodes[1]
     node.keyspace.advance(int(time.time() * 1000))
+    # On a busy machine any command can be slow, and logging it would send an OriginQuery.
+    node.server.monitor.slow.threshold = -1
     node.handler.reply_budget = ReplyBudget(epoll_loop)
     factory = peer_factory(node.handler, clock=epoll_loop)  # type: ignore[arg-type]
     port = await sockets.listen("tcp:0:interface=127.0.0.1", factory, epoll_loop)
