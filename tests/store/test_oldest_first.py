@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+import timeit
 from typing import TYPE_CHECKING
 
 import pytest
@@ -38,9 +39,8 @@ def awaited(count: int) -> None:
 
 
 def seconds(work: Callable[[int], None], count: int) -> float:
-    started = time.thread_time()
-    work(count)
-    return time.thread_time() - started
+    """Return the CPU time. `timeit` turns off the garbage collector, which only the larger count would trigger."""
+    return timeit.timeit(lambda: work(count), timer=time.thread_time, number=1)
 
 
 @pytest.mark.trial
