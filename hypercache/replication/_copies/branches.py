@@ -16,7 +16,7 @@ from hypercache.ring import NO_NODE
 from hypercache.slots import ALL_SLOTS, SLOTS, slot_of, without
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
+    from collections.abc import Callable, Collection, Mapping
 
     from hypercache.changes.outbox import Change
     from hypercache.cluster_state.state import ControlState
@@ -61,10 +61,11 @@ class BranchWatch(Sink):
 
     def changed(self, store: Store, whole: Mapping[bytes, Change], deadlines: Mapping[bytes, Change]) -> None:
         """Look for such a write (`Sink`). The replicator sends these changes only at the end of the iteration."""
-        if self._unmarked and store.level == ASYNC and not merges_all_writes(store):
-            self._on_write(store.name, map(slot_of, (*whole, *deadlines)))
+        if store.level == ASYNC and not merges_all_writes(store):
+            self._on_write(store.name, list(map(slot_of, (*whole, *deadlines))))
 
-    def _on_write(self, store: str, slots: Iterable[int]) -> None:
+    def _on_write(self, store: str, slots: Collection[int]) -> None:
+        self._copies.on_cut_off_write(store, slots)
         flags = self._unmarked.get(store if store in self._copies.stores else OTHER_STORES)
         if flags is not None and any(flags[slot] for slot in slots):
             self._unmarked, self._has_branched = {}, has_majority_side(self._state())
@@ -77,7 +78,8 @@ class BranchWatch(Sink):
         changes = self._replicator.changes
         if not self.is_cut_off:
             if self._taken:
-                # A suspended script reports its writes when it ends.
+                # A suspended script reports its writes when it ends, and a comparison may attach its slots before that.
+                self._find_unmarked()
                 self._replicator.progress.wait(lambda: not changes.script_suspended(), self._stop_watching)
             return
         was_watching = bool(self._taken)
@@ -94,10 +96,14 @@ class BranchWatch(Sink):
             # It also serves its committed slots without waiting for their handover.
             taken = without((suspected.moved_since(committed) | each.unserved) & committed.held, suspected.served_by(NO_NODE))
             self._taken[name] = self._taken.get(name, 0) | taken
-            if unmarked := without(self._taken[name], each.with_role(Role.BRANCH, Role.PRIMARY)):
-                self._unmarked[name] = unmarked.to_bytes(SLOTS)
+        self._find_unmarked()
         if not was_watching:
             changes.add(self, received=False)
+
+    def _find_unmarked(self) -> None:
+        for name, each in self._copies.stores.items():
+            if unmarked := without(self._taken.get(name, 0), each.with_role(Role.BRANCH, Role.PRIMARY)):
+                self._unmarked[name] = unmarked.to_bytes(SLOTS)
 
     def _stop_watching(self) -> None:
         if self.is_cut_off or not self._taken:

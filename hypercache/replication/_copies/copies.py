@@ -264,6 +264,13 @@ class Copies:
         self.refresh()
         self.reports.require()
 
+    def on_cut_off_write(self, store: str, slots: Iterable[int]) -> None:
+        """Record writes on this node's side of a partition. A running comparison may have passed their slots already."""
+        if self.stores and any(self._anti_entropy.jobs.values()):
+            table = self.of(store).table
+            if not all(table.at(slot).is_attached for slot in slots):
+                self._invalidate(ALL_SLOTS)
+
     def update(self, store: str, slots: int, change: Callable[[Copy], Copy]) -> None:
         """Change the copies of some slots of a store."""
         self.of(store).update(slots, change)
