@@ -28,6 +28,9 @@ def cluster(net: Network, size: int, **options: Any) -> list[Node]:
     net.until(lambda: first.leads)
     nodes = [first, *(net.node(number, join=(first,), **options) for number in range(2, size + 1))]
     settle(net, nodes)
+    net.until(lambda: all(len(node.cluster_state.ring) == size for node in nodes))
+    # A dial that was scheduled while the cluster formed may still replace a link.
+    net.run(1)
     return nodes
 
 
@@ -94,8 +97,6 @@ def test_nodes_join_as_learners_and_are_promoted(net: Network) -> None:
 
 def test_ring_version_is_shared_and_changes_reach_every_member(net: Network) -> None:
     nodes = cluster(net, 3)
-    # Each plan that adds a node to the ring raises the version too.
-    net.until(lambda: all(len(node.cluster_state.ring) == 3 for node in nodes))
     base = connect_raw(net, nodes[1])
     base.send(NodeJoinRequest(77, 7379, NodeType.CACHE, 0, "10.9.9.9"))
     net.until(lambda: base.of(NodeJoinResponse))

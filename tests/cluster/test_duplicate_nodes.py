@@ -26,8 +26,6 @@ def copied(net: Network, node: Node, **options: Any) -> Node:
 @pytest.mark.medium
 def test_duplicate_detects_the_original_and_disturbs_no_links(net: Network, log_lines: list[str]) -> None:
     one, two, three = cluster(net, 3)
-    # A dial that was scheduled while the cluster formed may still replace a link.
-    net.run(1)
     links = [other.membership.link_to(two.identity.node_id) for other in (one, three)]
     copy = copied(net, two, join=(one,))
     net.until(lambda: copy.identity.duplicate, 1)
