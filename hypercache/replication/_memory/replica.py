@@ -14,6 +14,7 @@ from hypercache.errors import HyperCacheError
 from hypercache.limits import MEMORY_HEADROOM_SHARE
 from hypercache.replication._limits import MEMORY_REPORT_SECONDS, MEMORY_ROUND_SECONDS, MEMORY_STEP_MAX_BYTES
 from hypercache.replication._memory.primary import is_spared, owner_of
+from hypercache.store._memory_limits import headroom_excess
 from hypercache.wire.messages import MemoryReport, MemoryReportResponse
 
 if TYPE_CHECKING:
@@ -67,7 +68,7 @@ class MemoryReporter:
         self._capped: set[tuple[int, str]] = set()  # the members that may refuse writes because of their last report
         self._timer: Any = None
         self._is_stopped = False
-        self._keyspace.memory_changed.subscribe(self._check_soon)
+        self._keyspace.nearly_full.subscribe(self._check_soon)
         # A timer would run too late: the compiled core can forward the client's next write in the same iteration.
         self._keyspace.limit_changed.subscribe(self._withdraw)
         self._keyspace.limit_changed.subscribe(self._check_soon)
@@ -109,16 +110,18 @@ class MemoryReporter:
         links = (peer.link for peer in self._replicator.peers.values())
         return {link: link.greeting for link in links if link is not None and link.greeting is not None}
 
-    def _is_nearly_full(self, owner: Keyspace | Store) -> bool:
-        limit = owner.maxmemory
-        is_near = limit > 0 and owner.used_bytes() > limit - limit // MEMORY_HEADROOM_SHARE
-        return is_near and not all(each.write_refusal for each in self._keyspace.stores_of(owner))
+    def _excess(self, owner: Keyspace | Store | None) -> int:
+        """Return by how many bytes the headroom is too small; 0 if the primaries need no report."""
+        if owner is None or all(each.write_refusal for each in self._keyspace.stores_of(owner)):
+            return 0
+        return max(0, headroom_excess(owner))
 
     def _withdraw(self) -> None:
         """Let the members accept writes again where this node has room. It does not wait for the responses to earlier reports."""
+        names = {name for _, name in self._capped}
+        full = {name for name in names if self._excess(owner_of(self._keyspace, name))}
         for node_id, name in sorted(self._capped):
-            owner = owner_of(self._keyspace, name)
-            if owner is not None and self._is_nearly_full(owner):
+            if name in full:
                 continue
             self._capped.discard((node_id, name))
             # The next excess must be reported even if it equals the last one.
@@ -131,9 +134,8 @@ class MemoryReporter:
 
     def _check(self, name: str, owner: Keyspace | Store, links: list[PeerLink]) -> None:
         last, now, limit = self._rounds.setdefault(name, _Round()), self._clock.seconds(), owner.maxmemory
-        headroom = limit // MEMORY_HEADROOM_SHARE
-        excess, step = owner.used_bytes() + headroom - limit, min(headroom + 1, MEMORY_STEP_MAX_BYTES)
-        if not self._is_nearly_full(owner) or (last.awaited and now < last.time + MEMORY_ROUND_SECONDS):
+        excess, step = self._excess(owner), min(limit // MEMORY_HEADROOM_SHARE + 1, MEMORY_STEP_MAX_BYTES)
+        if not excess or (last.awaited and now < last.time + MEMORY_ROUND_SECONDS):
             return
         if not (last.evicted or 2 * abs(excess - last.excess) >= step or now >= last.time + MEMORY_REPORT_SECONDS):
             return
