@@ -8,8 +8,11 @@ endif
 
 VENV := .venv
 BIN := $(VENV)/bin
-PYTHON := $(shell for p in python3 python3.13 python3.12 python3.11; do \
-	command -v $$p >/dev/null 2>&1 && $$p -c 'import sys; sys.exit(sys.version_info < (3, 11))' && { echo $$p; break; }; done)
+# lz4 has no wheel for Python 3.15 yet, so the version of .python-version is preferred. Without it or a newer one, it is downloaded.
+PYTHON_VERSION := $(shell cat .python-version)
+IS_RECENT := -c 'import sys; sys.exit(sys.version_info < ($(shell tr . , <.python-version)))'
+OWN_PYTHON := $(CURDIR)/build/python/bin/python$(PYTHON_VERSION)
+PYTHON := $(shell for p in python$(PYTHON_VERSION) python3; do $$p $(IS_RECENT) 2>/dev/null && echo $$p && exit; done; echo $(OWN_PYTHON))
 ARGS ?=
 SEED := $(shell od -An -N3 -tu4 /dev/urandom | tr -d ' ')
 # One more than the CPU count, because tests of real nodes spend half their time waiting.
@@ -158,18 +161,23 @@ bench-chart: $(VENV)/.build-tools
 	$(BIN)/python $(PIP) -c locks/bench.txt matplotlib
 	$(BIN)/python -m benchmarks.chart
 
+$(OWN_PYTHON):
+	./tools/install-python
+
+# An environment of an older Python is replaced.
+ifeq ($(shell test ! -e $(BIN)/python || $(BIN)/python $(IS_RECENT) || echo old),old)
+.PHONY: $(VENV)/bin/python
+endif
+
 # Also installs a compiler and headers for the core if possible; a node runs without them. Only Debian's own Python needs a
 # separate headers package.
-$(VENV)/bin/python:
-ifeq ($(PYTHON),)
-	@echo "HyperCache needs Python 3.11 or newer; none of python3, python3.13, python3.12, python3.11 is." >&2; exit 1
-endif
-	@missing=$$($(PYTHON) -c 'import ensurepip' 2>/dev/null || echo python3-venv; \
+$(VENV)/bin/python: | $(filter $(OWN_PYTHON),$(PYTHON))
+	@missing=$$($(PYTHON) -c 'import ensurepip' 2>/dev/null || echo $(notdir $(PYTHON))-venv; \
 		echo '#include <stdio.h>' | cc -E - >/dev/null 2>&1 || echo gcc libc6-dev; \
 		$(PYTHON) -c 'import os, sys, sysconfig as s; sys.exit(s.get_config_var("prefix") == "/usr" and \
 			not os.path.exists(s.get_path("include", "posix_prefix") + "/Python.h"))' || echo $(notdir $(PYTHON))-dev); \
 		test -z "$$missing" || ./tools/apt-install $$missing || true
-	$(PYTHON) -m venv $(VENV)
+	$(PYTHON) -m venv --clear $(VENV)
 
 # Updates the locked versions of everything that the targets install with pip and npm.
 lock: $(VENV)/bin/python
@@ -282,11 +290,11 @@ browser: $(VENV)/.installed-dev
 	@command -v chromium >/dev/null 2>&1 || ./tools/apt-install chromium || true
 	@$(call npm_install,tests/admin/browser,$(VENV)/browser)
 
-# An emulator, a cross compiler and a Python for arm64, for tests/packaging/test_arm64.py.
+# An emulator, a cross compiler and a Python for arm64, for tests/packaging/test_arm64.py. The Python needs micromamba.
 DEBIAN_ARM64 := qemu-user-static gcc-aarch64-linux-gnu libc6-dev-arm64-cross
 arm64: $(VENV)/.installed-dev
 	@dpkg -s $(DEBIAN_ARM64) >/dev/null 2>&1 || ./tools/apt-install $(DEBIAN_ARM64) || true
-	@test $(VENV)/arm64/.installed -nt locks/dev.txt || ./tools/arm64-root $(VENV)/arm64 || true
+	@test $(VENV)/arm64/.installed -nt locks/dev.txt || { rm -rf $(VENV)/arm64 && ./tools/arm64-root $(VENV)/arm64; } || true
 
 # Installs the packages of a lock file into a virtual environment.
 pip_install = test $2/.installed -nt $1 || { \

@@ -197,7 +197,7 @@ def _hit_rows(url: str, turns: int) -> list[Row]:
 
 def _row(what: str, ours: list[float], peer: list[float], wanted: float | None = None) -> Row:
     """The ratio is the median of those within a turn, which the machine's changing speed affects least."""
-    return Row(what, median(ours), median(peer), median(map(truediv, ours, peer)), wanted, at_most=True)
+    return Row(what, median(ours), median(peer), median(map(truediv, ours, peer, strict=False)), wanted, at_most=True)
 
 
 def _time(function: Function, seconds: float) -> float:

@@ -94,7 +94,7 @@ class _Prober:
     def _confirmed(self, number: int) -> bool:
         try:
             confirmed = self._tries[number].confirmed()
-        except (RefusedError, OSError):
+        except RefusedError, OSError:
             self._forget(number)
             return False
         if confirmed:

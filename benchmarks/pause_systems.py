@@ -209,7 +209,9 @@ class Ours(System):
 
     def token(self, user: str, seconds: int) -> str:
         """Return an RS256 token that the nodes accept."""
-        return jwt.encode({"iss": "issuer", "aud": "cache", "sub": user, "exp": int(time.time()) + seconds}, self._key, "RS256")
+        return jwt.encode(
+            {"iss": "issuer", "aud": "cache", "sub": user, "exp": int(time.time()) + seconds}, jwt.Key.load(self._key, "RS256")
+        )
 
     def repair(self) -> None:
         """Wait for a round of background repair."""

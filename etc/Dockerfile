@@ -2,7 +2,7 @@
 # The container runs as a non-root user and writes only to /data, so its root file system can be read-only.
 # Ports listen on localhost until you set HYPERCACHE_RESP_LISTEN and so on; etc/compose.yaml has a complete example.
 
-FROM python:3.13-bookworm AS build
+FROM python:3.14-bookworm AS build
 COPY . /src
 RUN python -m venv /opt/hypercache
 RUN /opt/hypercache/bin/pip install --no-cache-dir '/src[jwt,s3,search]'
@@ -11,7 +11,7 @@ RUN /opt/hypercache/bin/python -P -c "import hypercache.core as core; assert cor
 # twistd writes its plug-in cache on first use, which a read-only file system would prevent.
 RUN /opt/hypercache/bin/twistd --help
 
-FROM python:3.13-slim-bookworm
+FROM python:3.14-slim-bookworm
 LABEL org.opencontainers.image.title=HyperCache org.opencontainers.image.version=0.7.0
 COPY --from=build /opt/hypercache /opt/hypercache
 RUN install -d -o 10001 -g 10001 /data

@@ -10,7 +10,7 @@ import re
 import subprocess
 import sys
 from importlib import import_module
-from itertools import chain, pairwise
+from itertools import chain
 from pathlib import Path
 from pkgutil import resolve_name
 from types import SimpleNamespace
@@ -138,7 +138,9 @@ def assigned_names(owner):
     """Return the instance attributes that the methods of a class assign."""
     functions = [inspect.unwrap(each) for each in vars(owner).values() if inspect.isfunction(each)]
     code = [each for function in functions for each in dis.get_instructions(function)]
-    return {each.argval for before, each in pairwise(code) if each.opname == "STORE_ATTR" and before.argval == "self"}
+    # One instruction may load two variables, of which the second is the object.
+    loaded = [each.argval[-1] if isinstance(each.argval, tuple) and each.argval else each.argval for each in code]
+    return {each.argval for last, each in zip(loaded, code[1:], strict=False) if each.opname == "STORE_ATTR" and last == "self"}
 
 
 def test_every_renamed_attribute_exists_and_hides_no_current_one():

@@ -126,7 +126,7 @@ def _parameters(value: Any, skip: int = 0) -> str | None:
         return None
     try:
         return parameters_of(value, skip)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return None
 
 

@@ -33,6 +33,5 @@ def extract(commit: str, directory: Path, paths: Sequence[str] = ("hypercache", 
     command = ["git", "archive", commit, *paths]
     archive = subprocess.run(command, cwd=Path(__file__).parent.parent, stdout=subprocess.PIPE, check=True)
     with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
-        files.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.12 and 3.13 warn without one
-        files.extractall(directory)  # noqa: S202 - the project's own files
+        files.extractall(directory, filter="data")
     (directory / "klein.py").write_text(_KLEIN_STUB)

@@ -94,7 +94,7 @@ def _usable(jwk: Any) -> PyJWK | None:
         return None
     try:
         key = PyJWK({name: jwk[name] for name in _PUBLIC_MEMBERS if name in jwk})
-    except (PyJWTError, ValueError, TypeError, KeyError, NotImplementedError):
+    except PyJWTError, ValueError, TypeError, KeyError, NotImplementedError:
         return None
     return None if isinstance(key.key, rsa.RSAPublicKey) and key.key.key_size < RSA_MIN_BITS else key
 
@@ -162,7 +162,7 @@ class KeySource:
             context = ssl.create_default_context(cadata=certificates)
         except ssl.SSLError:
             raise ConfigurationError(f"{self.setting}_ca = {ca!r} has no PEM certificate") from None
-        # Python 3.13 sets this flag, which refuses a CA without keyUsage, as many private CAs are.
+        # Python sets this flag, which refuses a CA without keyUsage, as many private CAs are.
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT
         return context
 

@@ -26,7 +26,7 @@ def encrypted_hashes(hashes: Iterable[bytes], key: bytes) -> tuple[bytes, bytes]
     own = X25519PrivateKey.generate()
     try:
         cipher = _cipher(own, key)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise InspectionError("the key is invalid") from None
     return own.public_key().public_bytes_raw(), cipher.encrypt(_NONCE, b" ".join(hashes), None)
 
@@ -44,7 +44,7 @@ class PasswordNumbers:
         try:
             key, encrypted = answer
             hashes = _cipher(self._own, key).decrypt(_NONCE, encrypted, None).split()
-        except (InvalidTag, TypeError, ValueError):
+        except InvalidTag, TypeError, ValueError:
             return None
         return sorted(self._numbers.setdefault(each, len(self._numbers) + 1) for each in hashes)
 

@@ -56,7 +56,7 @@ class TrafficHistory:
             rate(after.requests, before.requests),
             rate(after.hits, before.hits),
             rate(after.misses, before.misses),
-            tuple(map(rate, after.durations, before.durations or [0] * len(after.durations))),
+            tuple(map(rate, after.durations, before.durations or [0] * len(after.durations), strict=False)),
             rate(after.errors, before.errors),
             rate(after.forwarded, before.forwarded),
         )

@@ -304,7 +304,7 @@ class Check:
             return
         observation, has_returned = _Observation(owner, shape, args, kwargs), False
         try:
-            with nullcontext() if owner.function is None else watching(owner.function, observation, may_replace=known is None):
+            with nullcontext() if owner.function is None else watching(owner.function, observation):
                 yield
             has_returned = True
         finally:

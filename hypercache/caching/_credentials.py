@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import os
 from collections.abc import Callable
 from functools import cache
@@ -24,7 +25,7 @@ class TokenProvider(CredentialProvider):
     """
 
     def __init__(self, source: str | os.PathLike[str] | Callable[[], str | bytes], user: str = "") -> None:
-        if asyncio.iscoroutinefunction(source):
+        if inspect.iscoroutinefunction(source):
             raise TypeError("the token callback must not be async; for an asyncio client, it is called in a thread")
         self._source = TokenSource(source)
         self._user = user

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from inspect import Parameter
-from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, cast, overload
+from typing import Any, Concatenate, ParamSpec, Self, TypeVar, cast, overload
 
 from ._checks import AmbiguousCallError
 from .clients import Client
@@ -20,10 +20,7 @@ from .policy import Policy
 from .requests import delete
 from .transports import AsyncioTransport, SyncTransport, Transport, run_sync
 
-_P = ParamSpec("_P")
 _Q = ParamSpec("_Q")
-_K = TypeVar("_K")
-_R = TypeVar("_R")
 _T = TypeVar("_T")
 
 
@@ -127,73 +124,73 @@ class BatchCache(FunctionCache):
         return {each: items[key].value for each, key in keys.items() if items[key].value is not ABSENT}
 
 
-class CachedBatchFunction(SyncWrapper[_P], Generic[_P, _K, _R]):
+class CachedBatchFunction[**P, K, R](SyncWrapper[P]):
     """A synchronous function of a list of ids, with a cache entry for each id."""
 
-    def __call__(self, /, *args: _P.args, **kwargs: _P.kwargs) -> dict[_K, _R]:
+    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> dict[K, R]:
         """Return the cached results, and call the function for the others."""
         return run_sync(cast("BatchCache", self._cache).get(SyncTransport, self._bound + args, kwargs))
 
     @overload
-    def __get__(self: TakesCls[_Q], instance: object, owner: type | None = None) -> CachedBatchFunction[_Q, _K, _R]: ...
+    def __get__(self: TakesCls[_Q], instance: object, owner: type | None = None) -> CachedBatchFunction[_Q, K, R]: ...
     @overload
     def __get__(self, instance: None, owner: type | None = None) -> Self: ...
     @overload
-    def __get__(self: TakesSelf[_Q], instance: object, owner: type | None = None) -> CachedBatchFunction[_Q, _K, _R]: ...
+    def __get__(self: TakesSelf[_Q], instance: object, owner: type | None = None) -> CachedBatchFunction[_Q, K, R]: ...
     @overload
     def __get__(  # type: ignore[misc]
         self: Callable[Concatenate[Unrelated, _Q], Any], instance: object, owner: type | None = None
-    ) -> CachedBatchFunction[_P, _K, _R]: ...
+    ) -> CachedBatchFunction[P, K, R]: ...
     @overload
     def __get__(
         self: Callable[Concatenate[_T, _Q], Any], instance: _T, owner: type | None = None
-    ) -> CachedBatchFunction[_Q, _K, _R]: ...
+    ) -> CachedBatchFunction[_Q, K, R]: ...
     @overload
     def __get__(self, instance: object, owner: type | None = None) -> Self: ...
     def __get__(self, instance: object, owner: type | None = None) -> Any:
         """Bind the first argument of a method."""
         return self._bind(instance)
 
-    def keys(self, /, *args: _P.args, **kwargs: _P.kwargs) -> list[str]:
+    def keys(self, /, *args: P.args, **kwargs: P.kwargs) -> list[str]:
         """Return the keys under which the results for these arguments are cached."""
         return cast("BatchCache", self._cache).keys_of(self._with_instance(args), kwargs)
 
-    def invalidate(self, /, *args: _P.args, **kwargs: _P.kwargs) -> int:
+    def invalidate(self, /, *args: P.args, **kwargs: P.kwargs) -> int:
         """Delete the results for these arguments, and return their number. A running call will not store them."""
         return run_sync(cast("BatchCache", self._cache).invalidate(SyncTransport, self._with_instance(args), kwargs))
 
 
-class AsyncCachedBatchFunction(AsyncWrapper[_P], Generic[_P, _K, _R]):
+class AsyncCachedBatchFunction[**P, K, R](AsyncWrapper[P]):
     """A coroutine function of a list of ids, with a cache entry for each id."""
 
-    async def __call__(self, /, *args: _P.args, **kwargs: _P.kwargs) -> dict[_K, _R]:
+    async def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> dict[K, R]:
         """Return the cached results, and await the function for the others."""
         return await cast("BatchCache", self._cache).get(AsyncioTransport, self._bound + args, kwargs)
 
     @overload
-    def __get__(self: TakesCls[_Q], instance: object, owner: type | None = None) -> AsyncCachedBatchFunction[_Q, _K, _R]: ...
+    def __get__(self: TakesCls[_Q], instance: object, owner: type | None = None) -> AsyncCachedBatchFunction[_Q, K, R]: ...
     @overload
     def __get__(self, instance: None, owner: type | None = None) -> Self: ...
     @overload
-    def __get__(self: TakesSelf[_Q], instance: object, owner: type | None = None) -> AsyncCachedBatchFunction[_Q, _K, _R]: ...
+    def __get__(self: TakesSelf[_Q], instance: object, owner: type | None = None) -> AsyncCachedBatchFunction[_Q, K, R]: ...
     @overload
     def __get__(  # type: ignore[misc]
         self: Callable[Concatenate[Unrelated, _Q], Any], instance: object, owner: type | None = None
-    ) -> AsyncCachedBatchFunction[_P, _K, _R]: ...
+    ) -> AsyncCachedBatchFunction[P, K, R]: ...
     @overload
     def __get__(
         self: Callable[Concatenate[_T, _Q], Any], instance: _T, owner: type | None = None
-    ) -> AsyncCachedBatchFunction[_Q, _K, _R]: ...
+    ) -> AsyncCachedBatchFunction[_Q, K, R]: ...
     @overload
     def __get__(self, instance: object, owner: type | None = None) -> Self: ...
     def __get__(self, instance: object, owner: type | None = None) -> Any:
         """Bind the first argument of a method."""
         return self._bind(instance)
 
-    def keys(self, /, *args: _P.args, **kwargs: _P.kwargs) -> list[str]:
+    def keys(self, /, *args: P.args, **kwargs: P.kwargs) -> list[str]:
         """Return the keys under which the results for these arguments are cached."""
         return cast("BatchCache", self._cache).keys_of(self._with_instance(args), kwargs)
 
-    async def invalidate(self, /, *args: _P.args, **kwargs: _P.kwargs) -> int:
+    async def invalidate(self, /, *args: P.args, **kwargs: P.kwargs) -> int:
         """Delete the results for these arguments, and return their number. A running call will not store them."""
         return await cast("BatchCache", self._cache).invalidate(AsyncioTransport, self._with_instance(args), kwargs)

@@ -1,6 +1,6 @@
 """Lets ``Users.name.invalidate(7)`` know its class if ``name`` is a cached class method.
 
-Since Python 3.13, `classmethod` no longer calls ``__get__`` of the object within. It returns a plain bound method, whose attributes
+`classmethod` does not call ``__get__`` of the object within. It returns a plain bound method, whose attributes
 are those of the unbound function. Nor does it pass on ``__set_name__``, so a hook is left in the body of the class instead.
 """
 
@@ -8,15 +8,13 @@ from __future__ import annotations
 
 import gc
 import inspect
-import sys
 from typing import Any, Final
 
-IS_UNCHAINED: Final = sys.version_info >= (3, 13)
 _HOOK: Final = "__hypercache_class_methods__"
 
 
 class _ChainedClassMethod(classmethod):  # type: ignore[type-arg]
-    """A class method as in Python 3.12."""
+    """A class method that binds the object within."""
 
     def __get__(self, instance: object, owner: type | None = None) -> Any:
         return self.__func__.__get__(type(instance) if owner is None else owner)
@@ -40,7 +38,7 @@ class _Hook:
 
 def watch_class_body() -> None:
     """Leave the hook in the class that the caller is defining, if any."""
-    frame = inspect.currentframe() if IS_UNCHAINED else None
+    frame = inspect.currentframe()
     while frame is not None and frame.f_code.co_flags & inspect.CO_OPTIMIZED:
         frame = frame.f_back
     if frame is not None and frame.f_locals is not frame.f_globals and "__qualname__" in frame.f_locals:
@@ -49,4 +47,4 @@ def watch_class_body() -> None:
 
 def is_in_plain_class_method(function: object) -> bool:
     """Return whether a function was made a class method where no hook could see it. This searches all objects."""
-    return IS_UNCHAINED and any(type(each) is classmethod for each in gc.get_referrers(function))
+    return any(type(each) is classmethod for each in gc.get_referrers(function))

@@ -210,7 +210,7 @@ def _is_coroutine_function(function: Callable[..., Any]) -> bool:
         raise TypeError(f"@{type(function).__name__} must be above @cached")
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
         raise TypeError(f"{function!r} is a generator, whose result cannot be cached")
-    # Before Python 3.12, an object such as that of asgiref's `sync_to_async` cannot mark itself as a coroutine function.
+    # An object with an `async def __call__` need not mark itself as a coroutine function.
     return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(type(function).__call__)
 
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial, update_wrapper
 from time import monotonic
 from types import MethodType
-from typing import Any, Concatenate, Generic, ParamSpec, Protocol, Self, TypeVar, overload
+from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeVar, overload
 
 from redis.exceptions import RedisClusterException, RedisError
 
@@ -26,7 +26,6 @@ from .transports import CLIENT_ERRORS, FETCH, AsyncioTransport, SharedState, Syn
 
 _P = ParamSpec("_P")
 _Q = ParamSpec("_Q")
-_R = TypeVar("_R")
 _T = TypeVar("_T")
 
 
@@ -224,7 +223,7 @@ class FunctionCache:
         return None if item.value is ABSENT else item.value
 
 
-class Wrapper(Generic[_P]):
+class Wrapper[**P]:
     """Looks like the function that it wraps to `inspect`, `typing` and `pickle`, and binds like it."""
 
     def __init__(self, cache: FunctionCache) -> None:
@@ -276,33 +275,33 @@ class AsyncWrapper(Wrapper[_P]):
         return await invalidate(self._cache.connect(AsyncioTransport), invalidation(tags, stale), tags)
 
 
-class CachedFunction(SyncWrapper[_P], Generic[_P, _R]):
+class CachedFunction[**P, R](SyncWrapper[P]):
     """A synchronous function with a cache."""
 
-    def __call__(self, /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
+    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Return the cached result, or call the function."""
-        result: _R = self._cache.call(self._bound + args, kwargs)
+        result: R = self._cache.call(self._bound + args, kwargs)
         return result
 
     @overload
-    def __get__(self: TakesCls[_Q], instance: object, owner: type | None = None) -> CachedFunction[_Q, _R]: ...
+    def __get__(self: TakesCls[_Q], instance: object, owner: type | None = None) -> CachedFunction[_Q, R]: ...
     @overload
     def __get__(self, instance: None, owner: type | None = None) -> Self: ...
     @overload
-    def __get__(self: TakesSelf[_Q], instance: object, owner: type | None = None) -> CachedFunction[_Q, _R]: ...
+    def __get__(self: TakesSelf[_Q], instance: object, owner: type | None = None) -> CachedFunction[_Q, R]: ...
     @overload
     def __get__(  # type: ignore[misc]
         self: Callable[Concatenate[Unrelated, _Q], Any], instance: object, owner: type | None = None
-    ) -> CachedFunction[_P, _R]: ...
+    ) -> CachedFunction[P, R]: ...
     @overload
-    def __get__(self: Callable[Concatenate[_T, _Q], Any], instance: _T, owner: type | None = None) -> CachedFunction[_Q, _R]: ...
+    def __get__(self: Callable[Concatenate[_T, _Q], Any], instance: _T, owner: type | None = None) -> CachedFunction[_Q, R]: ...
     @overload
     def __get__(self, instance: object, owner: type | None = None) -> Self: ...
     def __get__(self, instance: object, owner: type | None = None) -> Any:
         """Bind the first argument of a method."""
         return self._bind(instance)
 
-    def key(self, /, *args: _P.args, **kwargs: _P.kwargs) -> str:
+    def key(self, /, *args: P.args, **kwargs: P.kwargs) -> str:
         """Return the key under which the result for these arguments is cached.
 
         Arguments may be numbers, strings, bytes, None, enums, dates, UUIDs, paths, dataclasses, tuples, lists, sets and dicts of
@@ -361,49 +360,46 @@ class CachedFunction(SyncWrapper[_P], Generic[_P, _R]):
           So a tenacity callback must not move the arguments or change defaults.
         - Because of the check, ``f(7)`` recomputes a result that ``f(7, page=1)`` has stored, once per process. This method returns
           the key according to the checks so far.
-        - In Python 3.11, the check replaces the function's ``__code__`` by a stub until it starts, if a profiler is running or the
-          call reaches another thread through a queue. A process that has imported numba uses no stub, and treats such a decorator
-          like one that runs the function in another process.
         """
         return self._cache.key(self._with_instance(args), kwargs)
 
-    def invalidate(self, /, *args: _P.args, **kwargs: _P.kwargs) -> bool:
+    def invalidate(self, /, *args: P.args, **kwargs: P.kwargs) -> bool:
         """Delete the result for these arguments, and return whether there was one. A running call will not store its result."""
         return bool(run_sync(delete(self._cache.connect(SyncTransport), self._cache.all_keys(self._with_instance(args), kwargs))))
 
 
-class AsyncCachedFunction(AsyncWrapper[_P], Generic[_P, _R]):
+class AsyncCachedFunction[**P, R](AsyncWrapper[P]):
     """A coroutine function with a cache."""
 
-    async def __call__(self, /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
+    async def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Return the cached result, or await the function."""
-        result: _R = await self._cache.call_async(self._bound + args, kwargs)
+        result: R = await self._cache.call_async(self._bound + args, kwargs)
         return result
 
     @overload
-    def __get__(self: TakesCls[_Q], instance: object, owner: type | None = None) -> AsyncCachedFunction[_Q, _R]: ...
+    def __get__(self: TakesCls[_Q], instance: object, owner: type | None = None) -> AsyncCachedFunction[_Q, R]: ...
     @overload
     def __get__(self, instance: None, owner: type | None = None) -> Self: ...
     @overload
-    def __get__(self: TakesSelf[_Q], instance: object, owner: type | None = None) -> AsyncCachedFunction[_Q, _R]: ...
+    def __get__(self: TakesSelf[_Q], instance: object, owner: type | None = None) -> AsyncCachedFunction[_Q, R]: ...
     @overload
     def __get__(  # type: ignore[misc]
         self: Callable[Concatenate[Unrelated, _Q], Any], instance: object, owner: type | None = None
-    ) -> AsyncCachedFunction[_P, _R]: ...
+    ) -> AsyncCachedFunction[P, R]: ...
     @overload
     def __get__(
         self: Callable[Concatenate[_T, _Q], Any], instance: _T, owner: type | None = None
-    ) -> AsyncCachedFunction[_Q, _R]: ...
+    ) -> AsyncCachedFunction[_Q, R]: ...
     @overload
     def __get__(self, instance: object, owner: type | None = None) -> Self: ...
     def __get__(self, instance: object, owner: type | None = None) -> Any:
         """Bind the first argument of a method."""
         return self._bind(instance)
 
-    def key(self, /, *args: _P.args, **kwargs: _P.kwargs) -> str:
+    def key(self, /, *args: P.args, **kwargs: P.kwargs) -> str:
         """Return the key under which the result for these arguments is cached."""
         return self._cache.key(self._with_instance(args), kwargs)
 
-    async def invalidate(self, /, *args: _P.args, **kwargs: _P.kwargs) -> bool:
+    async def invalidate(self, /, *args: P.args, **kwargs: P.kwargs) -> bool:
         """Delete the result for these arguments, and return whether there was one. A running call will not store its result."""
         return bool(await delete(self._cache.connect(AsyncioTransport), self._cache.all_keys(self._with_instance(args), kwargs)))

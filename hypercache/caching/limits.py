@@ -77,8 +77,6 @@ STATE_OBJECTS_MAX_COUNT: Final = 50_000
 """The functions, plain objects and cyclic references that are followed within an argument. Beyond it, the call raises TypeError."""
 CALL_SHAPES_MAX_COUNT: Final = 64
 """The combinations of positional and named arguments per function that are bound and checked once. Others are at each call."""
-PROFILED_EVENTS_MAX_COUNT: Final = 100_000
-"""The calls and returns for which Python 3.11 is profiled until an observed function starts. Beyond it, the call is unobserved."""
 
 ERROR_TEXT_MAX_COUNT: Final = 300
 """The characters of an error in a warning. The middle is left out: Sentinel's errors list each client, and end with the cause."""

@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import math
-import sys
 import threading
 import time
 from abc import ABC, abstractmethod
@@ -52,19 +51,18 @@ CLIENT_ERRORS: Final = (exceptions.RedisError, exceptions.RedisClusterException,
 """What redis-py raises. Others, such as Celery's time limits, come from signal handlers and must reach the caller."""
 _REFRESH_THREAD: Final = "hypercache-refresh"
 _UNDECODED: Final = {NEVER_DECODE: True}
-_EAGER: Final[dict[str, Any]] = {"eager_start": True} if sys.version_info >= (3, 12) else {}
 
 
 class SkippedError(exceptions.ConnectionError):
     """A request was not sent, because the circuit breaker of its node is open."""
 
 
-def run_sync(coroutine: Coroutine[Any, Any, _T]) -> _T:
+def run_sync[T](coroutine: Coroutine[Any, Any, T]) -> T:
     """Return the result of a coroutine that never suspends."""
     try:
         coroutine.send(None)
     except StopIteration as stop:
-        result: _T = stop.value
+        result: T = stop.value
         return result
     except RuntimeError as error:
         # Python replaces a StopIteration that leaves a coroutine, but the caller expects the exception of a plain function.
@@ -481,7 +479,7 @@ class AsyncioTransport(Transport):
         """
         loop = asyncio.get_running_loop()
         waiter = loop.create_future()
-        task = asyncio.Task(_notify(request, sent, waiter), loop=loop, **_EAGER)
+        task = asyncio.Task(_notify(request, sent, waiter), loop=loop, eager_start=True)
         try:
             await waiter
         except asyncio.CancelledError:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from itertools import islice, repeat
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -12,8 +12,6 @@ from hypercache.changes._limits import REPLICATION_OUTBOX_DISCOUNT_COUNT
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, KeysView, Mapping
-
-Group = TypeVar("Group")
 
 
 class Change(msgspec.Struct, frozen=True, gc=False):
@@ -60,7 +58,7 @@ def merged(first: Change, second: Change) -> Change:
     return Change(follows, second.stamp, second.floor)
 
 
-class Outbox(Generic[Group]):
+class Outbox[Group]:
     """Queue of changed keys, grouped by store, or by slot if a slot's keys are sent together.
 
     It holds only keys; the value is read at send time. One generation of a group's keys is consumed by iteration while the next

@@ -125,7 +125,7 @@ def split_batch(data: bytes, owners: Sequence[int]) -> dict[int, bytes]:
             key_size, value_size = _ENTRY_SIZES(data, start)
             key_end = start + _ENTRY_BYTES + key_size
             entries[owners[slot_of(data[start + _ENTRY_BYTES : key_end])]].append(data[start : (start := key_end + value_size)])
-    except (IndexError, struct.error):
+    except IndexError, struct.error:
         start = -1
     if start != len(data):
         raise MalformedMessageError("a batch of records has the wrong size")

@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 import difflib
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from hypercache.errors import ConfigurationError
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-_Meant = TypeVar("_Meant")
 
-
-def choose(what: str, name: str, known: Mapping[str, _Meant]) -> _Meant:
+def choose[Meant](what: str, name: str, known: Mapping[str, Meant]) -> Meant:
     """Return the value for a name. Case is ignored unless two names differ only in case.
 
     ``what`` names the setting in errors. Raises ConfigurationError for an unknown name; the text lists all known ones.

@@ -242,7 +242,7 @@ def _is_remote(address: Any) -> bool:
     """Return whether a Twisted address is an IP address outside of the loopback range."""
     try:
         host = ip_address(address.host)
-    except (AttributeError, ValueError):
+    except AttributeError, ValueError:
         return False
     return not (getattr(host, "ipv4_mapped", None) or host).is_loopback
 

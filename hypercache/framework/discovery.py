@@ -135,6 +135,6 @@ def _lines(path: Path) -> Iterable[str]:
     """Return the directories that a ``.pth`` file adds."""
     try:
         lines = path.read_text(encoding="utf-8").splitlines()
-    except (OSError, UnicodeDecodeError):
+    except OSError, UnicodeDecodeError:
         return ()
     return [line.strip() for line in lines if line.strip() and not line.startswith(("#", "import ", "import\t"))]

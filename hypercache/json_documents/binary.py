@@ -57,7 +57,7 @@ def text_of(data: bytes) -> bytes:
         raise ValueError("invalid CBOR: data follows the document")
     try:
         return _encode(value).encode()
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise ValueError("it has a value that JSON lacks, such as a byte string or NaN") from None
 
 

@@ -88,7 +88,7 @@ def equal(left: Any, right: Any) -> bool:
     if type(left) is dict:
         return all(equal(child, right[name]) for name, child in left.items())
     if type(left) is list:
-        return all(map(equal, left, right))
+        return all(map(equal, left, right, strict=False))
     return (type(left) is bool) == (type(right) is bool)
 
 

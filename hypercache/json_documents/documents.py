@@ -53,7 +53,7 @@ def json_command(name: str, arity: int, flags: str, summary: str, syntax: str, *
         def run(session: Session, args: list[bytes]) -> bytes:
             try:
                 return function(session, args)
-            except (RecursionError, OverflowError):
+            except RecursionError, OverflowError:
                 # RESTORE accepts a blob that exceeds the limits for depth and numbers.
                 raise CommandError(DAMAGED) from None
 

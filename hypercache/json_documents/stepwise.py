@@ -141,7 +141,7 @@ class StepwiseReader:
                     members = msgspec.structs.astuple(_member_decoder(wanted).decode(texts[above]))
                     texts.update(zip([(*above, each) for each in wanted], members, strict=True))
                     yield
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
             raise CommandError(DAMAGED) from None
         return texts[names]
 
@@ -157,7 +157,7 @@ class StepwiseReader:
             yield
         return (yield from _walk(path.segments[len(names) :], self._decoded[names], meter, only_first))
 
-    def release(self) -> Generator[None, None, None]:
+    def release(self) -> Generator[None]:
         """Free the decoded value."""
         self._decoded.clear()
         # A container comes before the parts that hold its children too, so emptying it frees none of them.

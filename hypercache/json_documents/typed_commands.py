@@ -55,7 +55,7 @@ def _calculate(session: Session, args: list[bytes], operation: Callable[[Any, An
     def change(match: Match, number: float) -> Any:
         try:
             result = operation(number, operand)
-        except (OverflowError, ValueError):
+        except OverflowError, ValueError:
             raise CommandError(_NOT_A_NUMBER) from None
         # As in Redis, a signed integer must stay one. A larger integer that a client has stored may use all 64 bits.
         if type(result) is int and result not in (_SIGNED_INTEGERS if number in _SIGNED_INTEGERS else INTEGERS):

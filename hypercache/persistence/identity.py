@@ -334,7 +334,7 @@ def _copied(path: Path) -> _Stored | None:
     """Return the identity in the backup copy, or None if that is unreadable."""
     try:
         return _decode(path.with_suffix(_COPY_SUFFIX))
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return None
 
 

@@ -92,7 +92,7 @@ class Links:
                 link.send(message)
             else:
                 link.ask(message, sink, timeout=self._timeout)
-        except (RequestError, MessageTooLargeError):
+        except RequestError, MessageTooLargeError:
             # The core treats the message as lost.
             pass
 

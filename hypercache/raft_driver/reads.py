@@ -69,7 +69,7 @@ class Reads:
         self._contexts += 1
         try:
             self._raft.read_index(self._contexts, needs_majority=any(each.needs_majority for each in self._gathered))
-        except (NotLeaderError, BusyError):
+        except NotLeaderError, BusyError:
             return
         self._round = self._contexts
         self._lost = self._ticks + self._resend

@@ -159,7 +159,7 @@ class LocalCluster:
         node = self.state().name_of(self.ring.own_id)
         try:
             return await result
-        except (NotLeaderError, BusyError):
+        except NotLeaderError, BusyError:
             raise RemoteError(f"the cluster of {node} has no leader; try again once a majority of its nodes is up") from None
         except OutcomeUnknownError:
             raise RemoteError(f"the cluster of {node} has found no majority in time; STATUS shows the result") from None

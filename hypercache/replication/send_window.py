@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from typing import TYPE_CHECKING, Generic, Protocol, TypeVar
+from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
     from hypercache.replication.stream.request_writer import Sent
@@ -14,10 +14,7 @@ class _Sized(Protocol):
     def size(self) -> int: ...
 
 
-RequestT = TypeVar("RequestT", bound=_Sized)
-
-
-class SendWindow(Generic[RequestT]):
+class SendWindow[RequestT: _Sized]:
     """The requests that await a response. A request may be added while the window is open, so the last one can exceed the limits.
 
     The compiled core calls `stays_open`, `add_unit` and `confirm_unit` for every unit, so these make no further calls.

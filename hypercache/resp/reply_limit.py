@@ -8,7 +8,7 @@ amount of memory.
 from __future__ import annotations
 
 from collections import Counter
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import CommandError
 from hypercache.limits import OUTPUT_BUFFER_MAX_BYTES, REPLY_UNCHECKED_BYTES
@@ -21,8 +21,6 @@ if TYPE_CHECKING:
     from hypercache.resp.session import Session
     from hypercache.resp.table import Command
 
-_Item = TypeVar("_Item")
-_Name = TypeVar("_Name", bound="Hashable")
 
 _TOO_LARGE: Final = "ERR the reply would exceed the output limit (resp.output_max)"
 _FRAMING_BYTES: Final = len(b"$0\r\n\r\n")
@@ -53,7 +51,9 @@ class Repeats:
             self._seen.add(name)
 
 
-def check_repeats(session: Session, names: Sequence[_Name], size_of: Callable[[_Name], int], *, writes: bool = False) -> None:
+def check_repeats[Name: Hashable](
+    session: Session, names: Sequence[Name], size_of: Callable[[Name], int], *, writes: bool = False
+) -> None:
     """Raise CommandError if a reply with one element per name would repeat too many bytes."""
     if len(set(names)) < len(names):
         repeats = Repeats(session, writes=writes)
@@ -62,7 +62,9 @@ def check_repeats(session: Session, names: Sequence[_Name], size_of: Callable[[_
                 repeats.add(size_of(name), count - 1)
 
 
-def random_reply(session: Session, items: Sequence[_Item], count: int, encode: Callable[[_Item], bytes], width: int = 1) -> bytes:
+def random_reply[Item](
+    session: Session, items: Sequence[Item], count: int, encode: Callable[[Item], bytes], width: int = 1
+) -> bytes:
     """Return an array of ``count`` random items, drawn with replacement. ``encode`` returns ``width`` elements for an item.
 
     Raises CommandError if the reply would repeat too many bytes.

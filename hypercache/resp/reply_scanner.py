@@ -44,7 +44,7 @@ def reply_end(data: bytes, pos: int) -> int:
                 raise MalformedMessageError(f"invalid reply type {kind:#x}")
             if pos > len(data):
                 break
-    except (ValueError, IndexError):
+    except ValueError, IndexError:
         raise MalformedMessageError("incomplete or malformed reply") from None
     if pos > len(data):
         raise MalformedMessageError("truncated reply")
@@ -94,7 +94,7 @@ def split_replies(data: bytes, count: int) -> list[bytes]:
                 end = reply_end(data, pos)
             replies.append(data[pos:end])
             pos = end
-    except (ValueError, IndexError):
+    except ValueError, IndexError:
         raise MalformedMessageError("incomplete or malformed replies") from None
     if pos != len(data):
         raise MalformedMessageError("trailing data after the replies")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from hypercache.errors import CommandError, MalformedMessageError
 from hypercache.resp.commands.types.strings import WRONG_TYPE
@@ -14,10 +14,8 @@ if TYPE_CHECKING:
 
     from hypercache.resp.session import Session
 
-_Value = TypeVar("_Value")
 
-
-def look_up(session: Session, key: bytes, kind: type[_Value], named: Sequence[bytes] | None = None) -> _Value | None:
+def look_up[Value](session: Session, key: bytes, kind: type[Value], named: Sequence[bytes] | None = None) -> Value | None:
     """Return a value for reading, or None if the key is missing. It counts as accessed unless the client has set NO-TOUCH.
 
     ``named`` is for the built-in hash commands (`hypercache.store.field_expiry.current`).
@@ -32,7 +30,7 @@ def look_up(session: Session, key: bytes, kind: type[_Value], named: Sequence[by
     return value if value is None or type(value) is kind else _current(session, key, value, kind, named)
 
 
-def own(session: Session, key: bytes, kind: type[_Value], named: Sequence[bytes] | None = None) -> _Value | None:
+def own[Value](session: Session, key: bytes, kind: type[Value], named: Sequence[bytes] | None = None) -> Value | None:
     """Return a value that may be modified in place, or None if the key is missing.
 
     Every modification must be followed by a call to `changed`, so validate the request before modifying the value.
@@ -59,16 +57,16 @@ def _require_types(session: Session) -> None:
         raise CommandError(line)
 
 
-def _current(
-    session: Session, key: bytes, value: Any, kind: type[_Value], named: Sequence[bytes] | None, *, modifies: bool = False
-) -> _Value | None:
+def _current[Value](
+    session: Session, key: bytes, value: Any, kind: type[Value], named: Sequence[bytes] | None, *, modifies: bool = False
+) -> Value | None:
     """Check a value's type and return it without its expired parts, such as hash fields."""
     if type(value) is Opaque:
         value = _decoded(value, kind)
     value_type = type_of(value)
     if not issubclass(value_type.values, kind):
         raise CommandError(WRONG_TYPE)
-    current: _Value | None = value
+    current: Value | None = value
     if value_type.parts is not None:
         current = session.store.current(key, value, modifies=modifies, named=named)
     return current

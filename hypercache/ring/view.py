@@ -332,7 +332,7 @@ def changed_slots(before: View, after: View) -> int:
 def _differing(before: SlotTable, old: Sequence[Any], after: SlotTable, new: Sequence[Any]) -> int:
     """Return the slots whose values differ between two tables. ``old`` and ``new`` have one value per list."""
     if before is after or len(old) == len(new) == 1:
-        return before.slots_where(map(ne, old, new))
+        return before.slots_where(map(ne, old, new, strict=False))
     numbers = {value: number for number, value in enumerate(dict.fromkeys((*old, *new)))}
     found = 0
     for shift in range(0, len(numbers).bit_length(), 8):

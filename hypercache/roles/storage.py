@@ -160,7 +160,7 @@ class StorageService(Role):
     # Running
 
     @inlineCallbacks
-    def _collect(self) -> Generator[Any, Any, None]:
+    def _collect(self) -> Generator[Any, Any]:
         """Delete obsolete records in limited batches, then check the backend's health."""
         self._units.drop_abandoned()
         before_ms = int((time.time() - self.settings.replication.tombstone_ttl) * 1000)
@@ -175,7 +175,7 @@ class StorageService(Role):
             self._maintenance.worked()
 
     @inlineCallbacks
-    def _check_health(self) -> Generator[Any, Any, None]:
+    def _check_health(self) -> Generator[Any, Any]:
         """Check the backend's health and log its warning, if any."""
         self._health = yield self.backend.health()
         warning = self._health.get("warning")

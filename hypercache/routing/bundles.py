@@ -73,7 +73,7 @@ class Bundles:
                 (link.kept if retain else link).ask(
                     Command(bundle.resp, positions_flag(link), bundle.store, bundle.commands), bundle, timeout=self._timeout
                 )
-            except (MessageTooLargeError, BusyError, LinkLostError):
+            except MessageTooLargeError, BusyError, LinkLostError:
                 pass
             else:
                 link.asks_positions = True

@@ -277,7 +277,7 @@ class Forwarding:
         except MessageTooLargeError as exc:
             did_not_run(node, session, tasks)
             refuse(tasks, f"ERR another node holds that key, and does not take so long a command: {exc}")
-        except (BusyError, LinkLostError):
+        except BusyError, LinkLostError:
             did_not_run(node, session, tasks)
             self.schedule_retry(session, tasks)
         else:

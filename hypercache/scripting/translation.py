@@ -84,7 +84,7 @@ def translate(source: bytes) -> tuple[bytes, bytes]:
         end = match.end()
     gaps.append(source[end:])
     tokens.append(b"")
-    checked = b"".join(map(bytes.__add__, gaps, tokens))
+    checked = b"".join(map(bytes.__add__, gaps, tokens, strict=False))
     insertions, replies = _insertions(tokens)
     insertions = _depth_checks(tokens) + insertions
     for start, end in _lists_with_holes(tokens, replies):
@@ -95,7 +95,7 @@ def translate(source: bytes) -> tuple[bytes, bytes]:
             tokens[end - 1] = b" "
     for index, suffix in insertions:
         tokens[index] += suffix
-    return checked, b"".join(map(bytes.__add__, gaps, tokens))
+    return checked, b"".join(map(bytes.__add__, gaps, tokens, strict=False))
 
 
 def _insertions(tokens: list[bytes]) -> tuple[list[tuple[int, bytes]], set[int]]:

@@ -146,7 +146,7 @@ class Extraction:
         length = sum(field.length_of(source.words) for field, source in zip(self._fields, sources, strict=True))
         return Document(key, slot, values, sort_values, weight_of(self._size, self._terms), tuple(sources), number, length)
 
-    def release(self) -> Generator[None, None, None]:
+    def release(self) -> Generator[None]:
         """Free the decoded JSON."""
         return self._reader.release()
 

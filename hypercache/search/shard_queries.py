@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import closing
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
@@ -31,7 +31,6 @@ if TYPE_CHECKING:
 
     from hypercache.resp.session import Session
 
-_T = TypeVar("_T")
 
 # Returning a field costs about as much as reading this many bytes.
 _FIELD_BYTES: Final = 16
@@ -47,7 +46,7 @@ class Answer(msgspec.Struct):
     can_rank: bool = False  # release 0.4.0 cannot, and ignores the options
 
 
-def decode_answers(replies: list[bytes], answer_type: type[_T]) -> list[_T]:
+def decode_answers[T](replies: list[bytes], answer_type: type[T]) -> list[T]:
     """Decode the replies of a query of this module."""
     return [msgspec.msgpack.decode(memoryview(reply)[reply.index(b"\n") + 1 : -2], type=answer_type) for reply in replies]
 
@@ -57,7 +56,7 @@ def encode_answer(answer: Any) -> bytes:
     return bulk(msgspec.msgpack.encode(answer))
 
 
-def within(seconds: float, steps: Generator[None, None, _T]) -> Generator[None, None, _T]:
+def within[T](seconds: float, steps: Generator[None, None, T]) -> Generator[None, None, T]:
     """Run ``steps``, and raise CommandError after ``seconds``."""
     deadline = monotonic() + seconds
     with closing(steps):
@@ -65,7 +64,7 @@ def within(seconds: float, steps: Generator[None, None, _T]) -> Generator[None, 
             try:
                 next(steps)
             except StopIteration as end:
-                result: _T = end.value
+                result: T = end.value
                 return result
             if monotonic() > deadline:
                 raise CommandError(f"ERR Timeout limit was reached: the search took more than {seconds:g} s")

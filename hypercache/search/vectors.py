@@ -247,7 +247,7 @@ class VectorIndex:
             source.measured -= 1
             if last is not vector:
                 target.lengths[vector.row] = source.lengths[last.row]
-                self._place(last, vector.block, vector.row, source.numbers[last.row])
+                self._place(last, vector.block, vector.row, int(source.numbers[last.row]))
             if not self._blocks[-1].vectors:
                 self._blocks.pop()
             self._count -= 1

@@ -32,7 +32,7 @@ class PluginCalls:
         """Return True and the function's result, or log its exception under the name ``method`` and return False and None."""
         try:
             return True, self._timed(function, *arguments)
-        except (Exception, SystemExit):  # noqa: BLE001 - a plug-in may raise anything
+        except Exception, SystemExit:  # noqa: BLE001 - a plug-in may raise anything
             self.complain(method, "failed", Failure())  # type: ignore[no-untyped-call]
             return False, None
 

@@ -81,7 +81,7 @@ class Subscription:
         # An observer usually refers to its subscription. That cycle would keep its index in memory.
         self._observer = None
 
-    def catch_up(self, seconds: float = 5.0) -> Generator[None, None, None]:
+    def catch_up(self, seconds: float = 5.0) -> Generator[None]:
         """Deliver all changes, in steps. Use it with ``yield from`` in a command; the observer is then exact until the next yield.
 
         Raises:
@@ -90,7 +90,7 @@ class Subscription:
         self._unused_count += 1
         return self._catch_up(seconds)
 
-    def _catch_up(self, seconds: float) -> Generator[None, None, None]:
+    def _catch_up(self, seconds: float) -> Generator[None]:
         self._unused_count = max(0, self._unused_count - 1)
         timer = self._feed.timer
         began = timer()

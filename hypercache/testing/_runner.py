@@ -7,15 +7,13 @@ import sys
 import traceback
 from abc import ABC, abstractmethod
 from contextlib import AbstractContextManager, nullcontext
-from typing import TYPE_CHECKING, Generic, Protocol, TypeVar
+from typing import TYPE_CHECKING, Protocol
 
 from hypercache.testing.raft.invariants import InvariantError
 from hypercache.testing.sim._reports import Outcome, SimulationError, Trace
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
-
-_Outcome = TypeVar("_Outcome", bound=Outcome)
 
 
 class FaultSource(Protocol):
@@ -28,7 +26,7 @@ class FaultSource(Protocol):
         """Stop injecting faults, and repair them."""
 
 
-class Preset(ABC, Generic[_Outcome]):
+class Preset[OutcomeT: Outcome](ABC):
     """The nodes, workloads, faults and checks of one run. Each phase raises InvariantError on a violation."""
 
     option = ""  # the command line options that select it, each followed by a space
@@ -47,7 +45,7 @@ class Preset(ABC, Generic[_Outcome]):
         """Stop the workloads, and check the recovery and the data."""
 
     @abstractmethod
-    def outcome(self) -> _Outcome:
+    def outcome(self) -> OutcomeT:
         """Return the statistics of a run that has passed."""
 
     def watching(self) -> AbstractContextManager[object]:
@@ -59,7 +57,7 @@ class Preset(ABC, Generic[_Outcome]):
         return violation, list(self.trace.events) if self.trace else []
 
 
-def play_phases(preset: Preset[_Outcome], seconds: float) -> None:
+def play_phases[OutcomeT: Outcome](preset: Preset[OutcomeT], seconds: float) -> None:
     """Run a preset with ``seconds`` of faults. Raises InvariantError on a violation."""
     with preset.watching():
         sources = preset.set_up()
@@ -72,7 +70,7 @@ def play_phases(preset: Preset[_Outcome], seconds: float) -> None:
         preset.check()
 
 
-def run_preset(make: Callable[[bool], Preset[_Outcome]], seed: int, seconds: float, *, traced: bool) -> _Outcome:
+def run_preset[OutcomeT: Outcome](make: Callable[[bool], Preset[OutcomeT]], seed: int, seconds: float, *, traced: bool) -> OutcomeT:
     """Run the preset that ``make(traced)`` returns. Raises SimulationError on a violation or an exception.
 
     A run that fails without a trace is repeated with one.
@@ -89,7 +87,7 @@ def run_preset(make: Callable[[bool], Preset[_Outcome]], seed: int, seconds: flo
     return preset.outcome()
 
 
-def collecting_afterwards(run: Callable[[], _Outcome]) -> _Outcome:
+def collecting_afterwards[OutcomeT: Outcome](run: Callable[[], OutcomeT]) -> OutcomeT:
     """Collect garbage after a run, and not during it.
 
     A node that is killed while it stops leaves a coroutine. Collecting that runs the rest of the shutdown, at a time that the seed

@@ -161,7 +161,9 @@ class Comparison:
             before, suspects = suspects, self._unequal(list(suspects))
             # An earlier change has had time to reach the target.
             if attempt >= _RECHECKS_COUNT // 2:
-                changing.update(key for key, pair in suspects.items() if any(map(self._difference, before[key], pair)))
+                changing.update(
+                    key for key, pair in suspects.items() if any(map(self._difference, before[key], pair, strict=False))
+                )
         result = self._result
         for key, pair in suspects.items():
             difference = self._difference(*pair)

@@ -79,7 +79,7 @@ class Server(msgspec.Struct, frozen=True):
         """Return the TLS settings. Raises ConfigurationError if a file or the server name is unusable."""
         try:
             context = ssl.create_default_context(cafile=self.ca)
-            # Python 3.13 sets this flag, which refuses a CA without keyUsage. Nodes accept one.
+            # Python sets this flag, which refuses a CA without keyUsage. Nodes accept one.
             context.verify_flags &= ~ssl.VERIFY_X509_STRICT
             if self.certificate is not None:
                 context.load_cert_chain(self.certificate, self.key)

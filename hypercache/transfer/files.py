@@ -85,7 +85,7 @@ def _files_of(path: Path) -> list[Path]:
         entries = [dict(zip(row[::2], row[1::2], strict=True)) for row in rows if row]
         # The base file comes first. Files of type h are superseded.
         files = [path.with_name(each["file"]) for kind in "bi" for each in entries if each["type"] == kind]
-    except (ValueError, KeyError):
+    except ValueError, KeyError:
         files = []
     if not files:
         raise TransferError(f"{path} is not an AOF manifest")

@@ -87,7 +87,7 @@ def importable(key: bytes, dump: bytes, report: Report) -> bytes:
             return b""
         if dump[:1] in _IDEMPOTENT_STREAM_TYPES and not rdb.without_footer(dump).endswith(_DEFAULT_IDEMPOTENCY):
             _report_idempotency(key, dump, report)
-    except (ValueError, LookupError, struct.error):
+    except ValueError, LookupError, struct.error:
         # The target refuses a damaged payload, which is then reported.
         pass
     return dump

@@ -78,7 +78,7 @@ class DecodedAhead:
             for value in _STEPS[code](reader) if code in _STEPS else core.decode_large_in_steps(self.data, offset):
                 self._value = value
                 yield None
-        except (MalformedMessageError, msgspec.MsgspecError, LookupError, ValueError, OverflowError, MemoryError):
+        except MalformedMessageError, msgspec.MsgspecError, LookupError, ValueError, OverflowError, MemoryError:
             return
         self._is_complete = True
 

@@ -190,9 +190,9 @@ class FieldVersion(Version):
 
     def _rows(self, value: Any, begin: int, end: int) -> list[Any]:
         fields = self._next_fields(value) if self._batches is None else self._batches.popleft()
-        columns: list[Iterable[Any]] = [fields, map(self._old_texts.pop, fields, map(value.get, fields))]
+        columns: list[Iterable[Any]] = [fields, map(self._old_texts.pop, fields, map(value.get, fields), strict=False)]
         if self.soonest:
-            columns.append(map(self._old_deadlines.pop, fields, map(self._deadlines.get, fields, repeat(0))))
+            columns.append(map(self._old_deadlines.pop, fields, map(self._deadlines.get, fields, repeat(0)), strict=False))
         if end == self.count:
             self._fields = None
         return list(chain.from_iterable(zip(*columns, strict=True)))

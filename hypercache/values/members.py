@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -13,7 +13,6 @@ RANDOM_SAMPLE_MAX_COUNT: Final = 1 << 24
 """Maximum size of a random sample with repetitions."""
 
 _BYTES_HEAD = 48
-_Member = TypeVar("_Member")
 
 
 def bytes_cost(text: bytes) -> int:
@@ -70,7 +69,7 @@ class Members(Sequence[bytes]):
         return first, self._rows[first:end]
 
 
-def drawn(rng: Random, members: Sequence[_Member], count: int) -> list[_Member]:
+def drawn[Member](rng: Random, members: Sequence[Member], count: int) -> list[Member]:
     """Return up to ``count`` distinct random members or, if ``count`` is negative, that many with repetitions."""
     if count < 0:
         return rng.choices(members, k=-count)

@@ -67,7 +67,7 @@ def _edits(*commands: Edit) -> list[Edit] | None:
     return [each for each in commands if len(each) > 1] if is_valid else None
 
 
-def _in_steps(cut: Callable[[int, int], list[_Value]], begin: int, end: int) -> Iterator[_Value]:
+def _in_steps[Value](cut: Callable[[int, int], list[Value]], begin: int, end: int) -> Iterator[Value]:
     for first in range(begin, end, _STEP_COUNT):
         yield from cut(first, min(end, first + _STEP_COUNT))
 

@@ -11,7 +11,7 @@ from functools import lru_cache
 from itertools import chain
 from math import inf, nan
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.errors import MalformedMessageError
 from hypercache.values.expiring_hashes import ExpiringHash
@@ -36,7 +36,6 @@ if TYPE_CHECKING:
 
     from hypercache.values.streams import Id
 
-_Name = TypeVar("_Name", bytes, "Id")
 
 VERSION: Final = 10
 """The version that Redis 7.0 writes."""
@@ -501,7 +500,7 @@ def _skip_idempotency_ids(reader: Reader) -> None:
     reader.length(), reader.length()
 
 
-def _new(name: _Name, existing: Container[_Name]) -> _Name:
+def _new[Name: (bytes, Id)](name: Name, existing: Container[Name]) -> Name:
     if name in existing:
         raise PackedError("a stream has a group, a consumer or a delivery twice")
     return name

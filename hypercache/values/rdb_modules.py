@@ -133,7 +133,7 @@ class Converters:
             return None
         try:
             return encode_module_value(converter.name, *converter.to_rdb(decoded(value.data) if type(value) is Opaque else value))
-        except (ValueError, MalformedMessageError):
+        except ValueError, MalformedMessageError:
             return None
 
 

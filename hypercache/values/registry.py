@@ -276,7 +276,7 @@ def decoded_or_opaque(data: Encoded) -> Any:
     try:
         value = decoded(data)
         return Opaque(data, len(data) + _checked_size(value), value)
-    except (MalformedMessageError, CommandError):
+    except MalformedMessageError, CommandError:
         # A command that reads the value reports the error.
         return Opaque(data)
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from itertools import chain, islice
 from operator import ge, itemgetter
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 from sortedcontainers import SortedList
@@ -23,7 +23,6 @@ if TYPE_CHECKING:
 
     from hypercache.values.encoding_limits import Packing
 
-_Held = TypeVar("_Held")
 
 Id = tuple[int, int]
 """Milliseconds and a sequence number, 64 bits each."""
@@ -67,7 +66,7 @@ def id_before(behind: Id) -> Id | None:
     return (behind[0] - 1, LAST[1]) if behind[0] else None
 
 
-def by_name(held: dict[bytes, _Held]) -> list[tuple[bytes, _Held]]:
+def by_name[Held](held: dict[bytes, Held]) -> list[tuple[bytes, Held]]:
     """Return groups or consumers sorted by name, as Redis lists them."""
     return sorted(held.items(), key=itemgetter(0))
 
@@ -691,7 +690,7 @@ def _check(nodes: Sequence[Node]) -> None:
         ids = node.ids
         if not ids or len(ids) != len(node.rows) or any(size % 2 for size in set(map(len, node.rows))):
             raise ValueError("a node lacks something")
-        if (before is not None and ids[0] <= before) or any(map(ge, ids, ids[1:])):
+        if (before is not None and ids[0] <= before) or any(map(ge, ids, ids[1:], strict=False)):
             raise ValueError("the ids do not grow")
         before = ids[-1]
 

@@ -91,7 +91,7 @@ def hex_bytes(where: str, value: Any) -> bytes:
     """Decode a hex string. Raises MalformedMessageError if it is invalid."""
     try:
         return bytes.fromhex(value)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise MalformedMessageError(f"{where} must be a string of hex digits, not {value!r}") from None
 
 

@@ -283,7 +283,7 @@ def test_key_with_an_algorithm_accepts_only_that(tmp_path):
     signer = key("rsa", "RS256")
     (tmp_path / "keys").write_text(json.dumps(signer.jwk | {"alg": "PS256"}))
     verify = Verifier(tmp_path / "keys")
-    assert verify(jwt.encode(claims_with(), signer.private, "PS256")) == "billing"
+    assert verify(jwt.encode(claims_with(), jwt.Key.load(signer.private, "PS256"))) == "billing"
     assert "no key verifies" in verify(signer.token())
 
 

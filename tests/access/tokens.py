@@ -39,7 +39,7 @@ class Key:
     def token(self, header: dict[str, Any] | None = None, **claims: Any) -> str:
         """Return a valid token for billing. A claim or a header field that is None is left out."""
         header = {name: value for name, value in ({"kid": self.name} | (header or {})).items() if value is not None}
-        return jwt.encode(claims_with(**claims), self.private, header.pop("alg", self.algorithm), header)
+        return jwt.encode(claims_with(**claims), jwt.Key.load(self.private, header.pop("alg", self.algorithm)), headers=header)
 
 
 def claims_with(**changes: Any) -> dict[str, Any]:

@@ -96,5 +96,4 @@ def annotation_of_a_type_checker_is_not_evaluated() -> None:
 if __name__ == "__main__":
     logging.getLogger("hypercache.caching").addHandler(logging.StreamHandler(sys.stdout))
     asyncio.run(main())
-    if sys.version_info >= (3, 14):
-        annotation_of_a_type_checker_is_not_evaluated()
+    annotation_of_a_type_checker_is_not_evaluated()

@@ -79,7 +79,9 @@ class Workload:
     def run(self, rounds: int) -> float:
         """Wait until each key has been invalidated this many times more, and return the time."""
         goals = [version + rounds for version in self._acknowledged]
-        wait_until(lambda: self._is_running() and all(map(int.__ge__, self._acknowledged, goals)), what="invalidations")
+        wait_until(
+            lambda: self._is_running() and all(map(int.__ge__, self._acknowledged, goals, strict=False)), what="invalidations"
+        )
         return time.monotonic()
 
     def _is_running(self) -> bool:

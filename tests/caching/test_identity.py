@@ -15,7 +15,6 @@ import pickle
 import queue
 import random
 import re
-import sys
 import threading
 from array import array
 from collections import ChainMap, Counter, OrderedDict, defaultdict, namedtuple
@@ -26,7 +25,7 @@ from fractions import Fraction
 from functools import partial, wraps
 from pathlib import Path, PurePosixPath
 from types import MappingProxyType, ModuleType, SimpleNamespace
-from typing import Any, Generic, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol
 from uuid import UUID
 
 import pytest
@@ -34,7 +33,6 @@ import pytest
 from hypercache import cached, cached_batch
 from hypercache.caching import AsyncCachedFunction
 
-T = TypeVar("T")
 Pair = namedtuple("Pair", "x y")  # noqa: PYI024
 
 
@@ -60,7 +58,7 @@ class Box:
 
 
 @dataclasses.dataclass
-class Page(Generic[T]):
+class Page[T]:
     content: T
 
 
@@ -122,8 +120,6 @@ def test_values_that_look_alike_have_different_keys() -> None:
 
     @dataclasses.dataclass(init=False)
     class Label(str):
-        """Python 3.11.2 cannot generate a docstring for this class."""
-
         language: str
 
     rows, label = Rows(), Label("a")
@@ -318,11 +314,8 @@ def test_class_method_that_is_added_later_never_derives_a_wrong_key() -> None:
 
     function = cached(ttl=1, name="f")(lambda cls, number, language="en": 0)
     Late.name = classmethod(function)  # type: ignore[attr-defined]
-    if sys.version_info >= (3, 13):
-        with pytest.raises(TypeError, match="pass the class as the first argument"):
-            Late.name.key(7, "de")
-    else:
-        assert Late.name.key(7, "de") == function.key(Late, 7, "de")
+    with pytest.raises(TypeError, match="pass the class as the first argument"):
+        Late.name.key(7, "de")
 
 
 # Wrappers
@@ -438,11 +431,10 @@ def generated_functions(seed: int, count: int) -> Iterator[Any]:
     for _ in range(count):
         names, required = ["a", "b", "c"][: rng.randint(1, 3)], rng.randint(0, 2)
         parts = [name if index < required else f"{name}={rng.randint(0, 1)}" for index, name in enumerate(names)]
-        if has_slash := rng.random() < 0.2:
+        if rng.random() < 0.2:
             parts.insert(rng.randint(1, len(parts)), "/")
         parts += rng.choice([[], [], ["*rest"], ["*", "d=0"], ["*rest", "d=1"]])
-        # `Signature.bind` of Python 3.11 refuses a keyword that has the name of a positional-only parameter.
-        parts += ["**more"] * (rng.random() < 0.4 and (not has_slash or sys.version_info >= (3, 13)))
+        parts += ["**more"] * (rng.random() < 0.4)
         scope: dict[str, Any] = {"__name__": __name__}
         exec(f"def function({', '.join(parts)}): return locals()", scope)
         yield scope["function"]

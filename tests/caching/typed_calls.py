@@ -58,7 +58,7 @@ class Users:
 
     @staticmethod
     @cached(ttl=60)
-    def same(user: "Users") -> float:
+    def same(user: Users) -> float:
         return 1
 
     @staticmethod

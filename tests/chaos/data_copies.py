@@ -105,7 +105,7 @@ async def copies(cluster: ChaosCluster, keys: Sequence[bytes], store: str = "") 
             found.kept += len(here)
             mine = [key for key in keys if key in here and node_id in holders[key]]
             replies = await connection.ask_many([("GET", key) for key in mine]) if mine else []
-        except (LostError, OSError):
+        except LostError, OSError:
             return None
         finally:
             connection.close()

@@ -220,7 +220,7 @@ class Worker:
             return True
         try:
             return bool(await self.ask("WAIT", 2, COPIES_MS) == 2)
-        except (NotDoneError, UnsureError):
+        except NotDoneError, UnsureError:
             return False
 
     async def _failed(self, error: Exception) -> None:
@@ -363,7 +363,7 @@ class QueueLoad:
         while self._consuming:
             try:
                 await consume(worker)
-            except (NotDoneError, UnsureError):
+            except NotDoneError, UnsureError:
                 continue
         await worker.close()
 

@@ -88,7 +88,7 @@ async def read_all(load: Load) -> None:
     while True:
         try:
             await load.read_all()
-        except (AssertionError, LostError):
+        except AssertionError, LostError:
             if time.monotonic() > deadline:
                 raise
             await asyncio.sleep(0.2)

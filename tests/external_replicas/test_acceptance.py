@@ -58,7 +58,7 @@ class Site:
         before = self.replicas.full_copies
         yield
         if expected:
-            wait_until(lambda: all(map(int.__gt__, self.replicas.full_copies, before)), what="the full copies")
+            wait_until(lambda: all(map(int.__gt__, self.replicas.full_copies, before, strict=False)), what="the full copies")
         self.assert_equal()
         reasons = [line for line in self.cluster.node(1).log.read_text().splitlines() if "needs a full copy" in line]
         assert expected or self.replicas.full_copies == before, reasons

@@ -48,7 +48,7 @@ def produce() -> None:
         try:
             run.delay(job)
             record("sent", job)
-        except (redis.RedisError, OperationalError):
+        except redis.RedisError, OperationalError:
             record("failed", job)
         time.sleep(PAUSE_SECONDS)
 

@@ -260,16 +260,41 @@ def test_expensive_regular_expression_is_stopped(pattern: str, error: str, monke
     assert error in str(client.call("JSON.GET", "k", f"$[?(@ =~ '{pattern}')]"))
 
 
+COMMANDS_ON_A_DOCUMENT = (
+    "GET k",
+    "GET k $..a",
+    "MGET k .",
+    "RESP k",
+    "TYPE k",
+    "SET k $.a 1",
+    "MERGE k $ {}",
+    "DEL k $.a",
+    "CLEAR k",
+)
+
+
+@pytest.mark.parametrize("words", COMMANDS_ON_A_DOCUMENT)
+@pytest.mark.parametrize("levels", [2_000, 20_000])
+def test_restored_document_that_only_the_decoder_can_descend_gives_no_other_error(levels: int, words: str) -> None:
+    """The recursion limit applies to Python code. C code may go on until the stack is full."""
+    client, text = JSONClient(), nested(levels).encode()
+    blob = Blob("ReJSON-RL", len(text))
+    blob.write(0, text)
+    assert client.call("RESTORE", "k", 0, dump(blob)) == b"OK"
+    reply = client.call(*f"JSON.{words}".split())
+    assert not isinstance(reply, Exception) or str(reply) == "ERR the JSON document is damaged"
+
+
 @pytest.mark.parametrize(
     "text",
-    [b"x", b'{"a":', b'"\xff"', b'{"a":"%b","b":[}' % (b"x" * 300), nested(50_000).encode()],
+    [b"x", b'{"a":', b'"\xff"', b'{"a":"%b","b":[}' % (b"x" * 300), nested(500_000).encode()],
     ids=["garbage", "truncated", "not UTF-8", "large", "deep"],
 )
 def test_damaged_document_gives_errors_and_can_be_replaced(text: bytes) -> None:
     client, blob = JSONClient(), Blob("ReJSON-RL", len(text))
     blob.write(0, text)
     assert client.call("RESTORE", "k", 0, dump(blob)) == b"OK"
-    for words in ("GET k", "GET k $..a", "MGET k .", "RESP k", "TYPE k", "SET k $.a 1", "MERGE k $ {}", "DEL k $.a", "CLEAR k"):
+    for words in COMMANDS_ON_A_DOCUMENT:
         assert str(client.call(*f"JSON.{words}".split())) == "ERR the JSON document is damaged", words
     assert client.call("JSON.SET", "k", "$", "1") == b"OK"
     assert client.call("JSON.GET", "k") == b"1"

@@ -50,8 +50,7 @@ def test_the_sources_import_only_redis_py_the_extra_and_django() -> None:
                 imported |= {alias.name for alias in node.names}
             elif isinstance(node, ast.ImportFrom) and not 0 < node.level <= len(path.relative_to(SOURCES).parts):
                 imported.add("hypercache" if node.level else node.module)
-    standard = {*sys.stdlib_module_names, "annotationlib"}  # that one is new in Python 3.14
-    assert {name.partition(".")[0] for name in imported} - standard == {"redis", "cachetools", "django"}
+    assert {name.partition(".")[0] for name in imported} - sys.stdlib_module_names == {"redis", "cachetools", "django"}
 
 
 def test_the_requirements_and_the_licence_are_those_of_the_server() -> None:
@@ -131,8 +130,7 @@ def test_the_documented_commands_install_it_with_redis_py_alone(checkout: Path, 
     python = tmp_path / "environment" / "bin" / "python"
     pip(python, "install", requirement)
     installed = {line.partition("==")[0].replace("_", "-") for line in pip(python, "list", "--format=freeze").splitlines()}
-    # redis-py requires async-timeout before Python 3.11.3.
-    assert installed - {"async-timeout"} == {"hypercache-caching", "redis"}
+    assert installed == {"hypercache-caching", "redis"}
     code = "from hypercache_caching import cached; f = cached(ttl=60, name='f')(lambda: 7); print(f(), f(), f.cache_stats().hits)"
     assert run(python, "-c", code, cwd=tmp_path, HYPERCACHE_URL=hypercache_node.url) == "7 7 1"
 

@@ -69,7 +69,7 @@ def broken(monkeypatch: pytest.MonkeyPatch) -> set[str]:
         # This removes the registration after the test.
         monkeypatch.setitem(table, key, None)  # type: ignore[misc]
         del table[key]  # type: ignore[arg-type]
-    register(ValueType("note", CODE, Note, *map(faulty, FUNCTIONS, (bytes, Note, Note, len, lambda _: "raw"))))  # type: ignore[arg-type]
+    register(ValueType("note", CODE, Note, *map(faulty, FUNCTIONS, (bytes, Note, Note, len, lambda _: "raw"), strict=False)))  # type: ignore[arg-type]
     monkeypatch.setattr("hypercache.roles.wiring.client_port.built_in_commands", TABLE.extended)
     return names
 

@@ -87,7 +87,7 @@ def outcome(expression: str, value: Any) -> Any:
     """Return the result of an expression and the value after it, or None if the value's class does not support the expression."""
     try:
         result = plain(eval(expression, {**_NAMES, "v": value}))
-    except (AttributeError, TypeError, ZeroDivisionError):
+    except AttributeError, TypeError, ZeroDivisionError:
         return None
     except (LookupError, ValueError) as error:
         result = type(error)

@@ -88,7 +88,7 @@ class _Probe:
                 connection.request("GET", self._rule["httpGet"]["path"])
                 with connection.getresponse() as response:
                     return response.status < http.client.BAD_REQUEST
-            except (OSError, http.client.HTTPException):
+            except OSError, http.client.HTTPException:
                 return False
 
 

@@ -89,7 +89,7 @@ def test_recovered_node_keeps_all_levels_and_refuses_the_former_majority(identic
     def has_value(node: NodeProcess, level: str, value: bytes) -> bool:
         try:
             return store(node, level).get("key") == value
-        except (redis.ResponseError, redis.ConnectionError, redis.exceptions.ClusterError):
+        except redis.ResponseError, redis.ConnectionError, redis.exceptions.ClusterError:
             return False
 
     levels = ("async", "quorum", "raft")

@@ -66,7 +66,7 @@ def test_memory_does_not_grow_with_the_writes_of_an_outage(separate):
         source.wait_for_status({"state": "offline"})
         churn(150)
     pair.assert_equal()
-    assert max(map(growth, (source, pair.standby), before)) < 100 * MIB
+    assert max(map(growth, (source, pair.standby), before, strict=False)) < 100 * MIB
 
 
 def test_value_of_100_mb_crosses_a_slow_link_in_bounded_memory(separate):

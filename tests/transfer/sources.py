@@ -110,7 +110,7 @@ def ask(port, command):
             return run(port, *asking, command)
         except (redis.exceptions.MovedError, redis.exceptions.AskError) as error:
             port, asking = error.port, [] if isinstance(error, redis.exceptions.MovedError) else ["ASKING"]
-        except (redis.exceptions.TryAgainError, redis.exceptions.ClusterDownError):
+        except redis.exceptions.TryAgainError, redis.exceptions.ClusterDownError:
             return None
 
 

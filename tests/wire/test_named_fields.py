@@ -109,7 +109,7 @@ def test_subclass_with_another_field_does_not_use_the_codec_of_its_base():
         (b"\x81\xa1a\x01", "Expected `str`, got `int`"),
         (b"\x81\xa1a\xa1\xff", "(?i:utf-8)"),
         (b"\x81\xa1a", "truncated"),
-        (b"\x81\xa1b" + b"\x91" * 100_000, "recursion"),
+        (b"\x81\xa1b" + b"\x91" * 1_000_000, "Stack overflow"),
     ],
     ids=["missing", "type", "text", "truncated", "deep"],
 )

@@ -30,7 +30,6 @@ from typing import Any, Final
 
 from ..clients import Client, identity
 from ..limits import PROGRAM_FILES_MAX_COUNT, SETTINGS_MAX_COUNT
-from ._watching import code_of
 from .signatures import closure_of, layers, looks_up_by_variable, modified_names
 from .values import (
     SIMPLE,
@@ -274,7 +273,7 @@ class _Search:
         self._globals[id(function.__globals__)] = function.__globals__
         defaults = {"__defaults__": (function.__defaults__, function.__kwdefaults__)}
         self.scopes[id(function)] = vars(function) | closure_of(function) | defaults
-        self._add_code(code_of(function), function.__globals__.get("__package__"))
+        self._add_code(function.__code__, function.__globals__.get("__package__"))
 
     def _add_code(self, code: CodeType, package: str | None) -> None:
         self.codes.add(code)

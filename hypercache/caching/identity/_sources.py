@@ -23,7 +23,7 @@ def program_digest(path: str, package: str) -> str | None:
     try:
         file, root = locate(path, package)
         return _digest(file, root, file.stat().st_mtime_ns)
-    except (OSError, IndexError):
+    except OSError, IndexError:
         return None
 
 

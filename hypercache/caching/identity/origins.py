@@ -30,7 +30,6 @@ from ..forking import ProcessState
 from ..limits import ORIGIN_DEPTH_MAX_COUNT, ORIGIN_ITEMS_MAX_COUNT, ORIGINS_MAX_COUNT, PROGRAM_FILES_MAX_COUNT
 from ._settings import Settings
 from ._sources import locate, program_digest
-from ._watching import code_of
 from .signatures import closure_of, layers
 from .values import (
     SIMPLE,
@@ -87,7 +86,7 @@ class _Outline:
         kind = type(value)
         if kind is FunctionType:
             variables = {name: each for name, each in closure_of(value).items() if name != "__class__"}
-            parts = [import_name(value.__module__), _source(code_of(value)), *variables.values()]
+            parts = [import_name(value.__module__), _source(value.__code__), *variables.values()]
             if depth or hasattr(value, "__wrapped__"):  # those of the cached function are in the keys
                 parts += [value.__defaults__, value.__kwdefaults__]
         elif kind is MethodType:
@@ -348,7 +347,7 @@ def _copy_text(chain: list[Any], path: str, text: str) -> tuple[Settings, Callab
         return None
     functions = [each for each in chain if type(each) is FunctionType]
     # An application may define a closure for each request.
-    identity = (id(inner.__globals__), *map(code_of, functions))
+    identity = (id(inner.__globals__), *(each.__code__ for each in functions))
     try:
         first_text, settings = _names.settings.get(identity) or (text, Settings(locate(path, package)[1], chain))
     except Exception:  # noqa: BLE001 - an object that cannot be examined costs only misses

@@ -9,15 +9,13 @@ from __future__ import annotations
 import builtins
 import dis
 import inspect
-import sys
+from annotationlib import Format
 from collections.abc import Callable, Collection, Iterator
 from enum import IntEnum
 from functools import partial
 from inspect import Parameter, Signature
 from types import CodeType, FunctionType, MethodType
 from typing import Any, Final, NamedTuple
-
-from ._watching import code_of
 
 POSITIONAL: Final = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
 VARIADIC: Final = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
@@ -68,11 +66,7 @@ _NULL: Final = _Node("PUSH_NULL")
 
 def signature_of(function: Callable[..., object], *, follow_wrapped: bool = True) -> Signature:
     """Return the signature of a function, whose annotations may name what is imported only for type checkers."""
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format
-
-        return inspect.signature(function, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF)
-    return inspect.signature(function, follow_wrapped=follow_wrapped)
+    return inspect.signature(function, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF)
 
 
 def layers(function: Any) -> list[Any]:
@@ -140,7 +134,7 @@ def _through(wrapper: Any, inner: object, signature: Signature, ignored: Collect
     is_variadic = any(each.kind in VARIADIC for each in own.parameters.values())
     counts, is_assumed = code.insertions()
     if not is_variadic:
-        if len(own.parameters) == len(parameters) and all(map(_is_equivalent, own.parameters.values(), parameters)):
+        if len(own.parameters) == len(parameters) and all(map(_is_equivalent, own.parameters.values(), parameters, strict=False)):
             return Accepted(signature, wrapper)
         # The wrapper's own parameters tell all, unless it has another name for an ignored one.
         renamed = {each.name for each in parameters[: len(own.parameters)]} - own.parameters.keys()
@@ -175,7 +169,7 @@ class _Code:
         if type(function) is MethodType:
             function, values = function.__func__, [function.__self__, *values]
         self._inner = inner
-        self.nodes = list(_nodes(code_of(function))) if type(function) is FunctionType else []
+        self.nodes = list(_nodes(function.__code__)) if type(function) is FunctionType else []
         if self.nodes:
             own = inspect.getargs(function.__code__)
             has_tuple = any(each is self.ARGS for each in values)
@@ -339,7 +333,7 @@ def named_by_wrappers(function: Any, parameters: Collection[str]) -> set[str]:
 def modifies(function: Any, parameters: Collection[str]) -> bool:
     """Return whether a function's own code modifies the object of one of these parameters. Code that it calls is not read."""
     inner = layers(function)[-1]
-    targets = _modified_objects(code_of(inner)) if type(inner) is FunctionType else []
+    targets = _modified_objects(inner.__code__) if type(inner) is FunctionType else []
     return any(each.operation == "LOAD" and each.argument in parameters for each in targets)
 
 
@@ -405,7 +399,7 @@ def _nodes(code: CodeType) -> Iterator[_Node]:
     stack: list[_Node] = []
     at_jumps: dict[int, list[_Node]] = {}  # the stack, by the jump's target
     for operation, argument, growth in _steps(code):
-        if operation == "AFTER_RETURN":  # since Python 3.12, each branch of an expression may have a copy of the function's end
+        if operation == "AFTER_RETURN":  # each branch of an expression may have a copy of the function's end
             stack = at_jumps.get(argument, stack)
             continue
         if operation.startswith("POP_JUMP"):
@@ -433,7 +427,7 @@ def _steps(code: CodeType) -> Iterator[tuple[str, Any, int]]:
             yield "UNKNOWN", None, 0
         name, value, growth = each.opname, each.argval, dis.stack_effect(each.opcode, each.arg, jump=each.opname == "SEND")
         if "_FAST" in name or name in ("LOAD_DEREF", "LOAD_GLOBAL", "STORE_DEREF"):
-            # Since Python 3.13, an instruction may access two variables.
+            # An instruction may access two variables.
             operations = [word for word in name.split("_") if word in ("LOAD", "STORE", "DELETE")]
             for operation, variable in zip(operations, value if isinstance(value, tuple) else (value,), strict=True):
                 yield operation, variable, growth if len(operations) == 1 else 1 if operation == "LOAD" else -1

@@ -46,7 +46,6 @@ from weakref import WeakKeyDictionary
 
 from ..limits import STATE_OBJECTS_MAX_COUNT
 from ..statistics import log
-from ._watching import code_of
 from .signatures import closure_of
 
 SIMPLE: Final = frozenset((type(None), bool, int, float, str, bytes))
@@ -143,7 +142,7 @@ def _attributes_text(value: Any, name: str, fields: tuple[str, ...]) -> str:
                 if is_standard(type(rebuilt)) or attribute in attributes(rebuilt):
                     continue
             text += f";{attribute!a}={_state(each)}"
-        except (TypeError, RecursionError):
+        except TypeError, RecursionError:
             raise TypeError(f"cannot derive a cache key from the attribute {attribute!r} of a {name}; {_REMEDY}") from None
     return text
 
@@ -170,7 +169,7 @@ def _parts(value: Any) -> object:
     """Return what a function or a plain object consists of, or None for any other value."""
     kind = type(value)
     if kind is FunctionType:
-        code = code_of(value)
+        code = value.__code__
         constants = [
             marshal.dumps(each.replace(co_filename=""), 2) if type(each) is type(code) else each for each in code.co_consts
         ]
@@ -184,7 +183,7 @@ def _parts(value: Any) -> object:
         return value.__qualname__, getattr(value, "__self__", None)
     if kind in (attrgetter, itemgetter, methodcaller):
         return value.__reduce__()
-    if kind is repeat:  # `next` would use up an item, and Python 3.14 has no `__reduce__` for it
+    if kind is repeat:  # `next` would use up an item, and it has no `__reduce__`
         return gc.get_referents(value)[-1], length_hint(value, -1)
     if kind is ModuleType or kind is count:
         return import_name(value.__name__) if kind is ModuleType else repr(value)
@@ -251,7 +250,7 @@ def _factory(factory: Any) -> str:
     if type(factory) is not FunctionType:
         return _state(factory)
     code, captured = factory.__code__, [each for each in closure_of(factory).values() if each is not factory]
-    # Since Python 3.14, small integers are part of the instructions.
+    # Small integers are part of the instructions.
     steps = list(dis.get_instructions(code))
     constants = [each.argval for each in steps if each.opname.endswith(("_CONST", "_SMALL_INT"))]
     constants += [each.opname for each in steps if each.opname.startswith("BUILD_")]
@@ -293,7 +292,7 @@ def is_identifiable(value: object) -> bool:
     """Return whether a key can be derived from an object, which may not have all of its attributes yet."""
     try:
         return hasattr(type(value), "__cache_key__") or stable_text(value) is not None
-    except (TypeError, RecursionError):
+    except TypeError, RecursionError:
         return False
     except AttributeError:  # a field of a dataclass
         return True

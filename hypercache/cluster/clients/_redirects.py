@@ -60,7 +60,7 @@ class MemberRedirects:
             try:
                 for batch in _batches(keys or ()):
                     link.send(RedirectedInvalidation(reader, tracking.redirect, batch, keys is None))
-            except (RequestError, MessageTooLargeError):
+            except RequestError, MessageTooLargeError:
                 link.send(RedirectedInvalidation(reader, tracking.redirect, []))
 
     def _on_lost(self, link: PeerLink, message: RedirectLost) -> None:

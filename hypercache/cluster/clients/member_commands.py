@@ -101,7 +101,7 @@ class MemberCommands:
         """Commit the record of an import, given as JSON; None forgets all. ``done`` is called later with the reply."""
         try:
             record = None if data is None else msgspec.json.decode(data, type=Import)
-        except (msgspec.MsgspecError, UnicodeDecodeError):
+        except msgspec.MsgspecError, UnicodeDecodeError:
             self._clock.callLater(0, done, error("ERR this is not the record of an import"))
         else:
             self._clock.callLater(0, self._propose, RecordImport(record), OK, done)

@@ -35,7 +35,7 @@ def user_in(certificate: Certificate, *, by: str) -> str:
             found = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
             kinds = (x509.RFC822Name, x509.DNSName, x509.UniformResourceIdentifier)
             names = [name for kind in kinds for name in found.get_values_for_type(kind)]
-    except (x509.ExtensionNotFound, x509.DuplicateExtension, x509.UnsupportedGeneralNameType, ValueError):
+    except x509.ExtensionNotFound, x509.DuplicateExtension, x509.UnsupportedGeneralNameType, ValueError:
         return ""
     return names[0] if len(names) == 1 else ""
 
@@ -45,7 +45,7 @@ def identity_in(certificate: Certificate) -> CertificateIdentity | None:
     try:
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         uris = [uri for uri in names.get_values_for_type(x509.UniformResourceIdentifier) if uri.lower().startswith(_SCHEME)]
-    except (x509.ExtensionNotFound, x509.DuplicateExtension, x509.UnsupportedGeneralNameType, ValueError):
+    except x509.ExtensionNotFound, x509.DuplicateExtension, x509.UnsupportedGeneralNameType, ValueError:
         return None
     # A certificate with two node URIs could act as either node.
     match = _NODE_URI.fullmatch(uris[0]) if len(uris) == 1 else None

@@ -269,7 +269,7 @@ class Dispatcher:
                     if response.__class__ is Deferred:
                         deferred += 1
                     responder.answer(response, cls.TYPE)
-            except (Exception, SystemExit):  # noqa: BLE001 - a handler bug must not close the link; the peer gets an error
+            except Exception, SystemExit:  # noqa: BLE001 - a handler bug must not close the link; the peer gets an error
                 repeated = responder.count_repeated(repeated)
                 responder.answer(responder.internal_error(cls.TYPE), cls.TYPE)
         responder.count_repeated(repeated)
@@ -418,7 +418,7 @@ class Dispatcher:
             # The request has already passed through this node. Reject it, but keep the link.
             responder.refuse(FrameError(message.TYPE, loop.code, f"malformed message: {loop}"), extension)
             return False
-        except (Exception, SystemExit):  # noqa: BLE001 - a handler bug must not close the link; the peer gets an error
+        except Exception, SystemExit:  # noqa: BLE001 - a handler bug must not close the link; the peer gets an error
             response = responder.internal_error(message.TYPE, extension=extension)
         if response.__class__ is Deferred:
             done = None if stream is None else partial(stream.consumed, event.size)

@@ -16,6 +16,6 @@ def seconds_since_data(connection: socket.socket) -> float:
     """Return the time since data last arrived, to within a tick of the kernel; 0 unless it is an open TCP connection."""
     try:
         state, milliseconds = _TCP_INFO.unpack(connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size))
-    except (OSError, struct.error):
+    except OSError, struct.error:
         return 0.0
     return milliseconds / 1000 if state == _ESTABLISHED else 0.0

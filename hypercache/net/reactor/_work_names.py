@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gc
 import sys
 from typing import TYPE_CHECKING, Final
 
@@ -56,15 +55,7 @@ _PLUGINS: Final = "hypercache.plugins."
 
 def work_of_thread(thread_id: int, plugin_packages: Collection[str]) -> str:
     """Return the `work_name` of another thread's stack."""
-    # Python 3.11 may collect garbage while it creates a frame object. A callback or finalizer then lets the other thread leave that
-    # frame, and the interpreter reads freed memory.
-    if collects := gc.isenabled():
-        gc.disable()
-    try:
-        return work_name(sys._current_frames().get(thread_id), plugin_packages)
-    finally:
-        if collects:
-            gc.enable()
+    return work_name(sys._current_frames().get(thread_id), plugin_packages)
 
 
 def work_name(frame: FrameType | None, plugin_packages: Collection[str]) -> str:

@@ -238,7 +238,7 @@ def read_key(what: str, name: str) -> Any:
         return load_pem_private_key(data, None)
     except TypeError:
         raise ConfigurationError(f"{what}: {name} is encrypted; keep it without a passphrase, readable by the node alone") from None
-    except (ValueError, UnsupportedAlgorithm):
+    except ValueError, UnsupportedAlgorithm:
         raise ConfigurationError(f"{what}: {name} holds no private key in PEM") from None
 
 

@@ -142,7 +142,7 @@ class Snapshots:
         number = bisect_right(newest.frame_index.offsets, offset) - 1
         try:
             frame = self._frame(newest, number)
-        except (FileNotFoundError, DeniedError):
+        except FileNotFoundError, DeniedError:
             return None
         start = offset - newest.frame_index.offsets[number]
         data = frame.data[start : start + max_bytes]

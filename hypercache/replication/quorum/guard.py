@@ -55,7 +55,7 @@ class QuorumGuard:
             return False
         wrote = any("write" in entry.flags for entry in entries)
         if not leased:
-            if all(map(_names_no_key, entries, requests)):
+            if all(map(_names_no_key, entries, requests, strict=False)):
                 # These commands belong to no slot, so the router did not make them wait for a lease.
                 return False
             if not wrote:

@@ -10,13 +10,9 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable, Hashable, Iterable, Mapping
 from itertools import islice
-from typing import Generic, TypeVar
-
-Key = TypeVar("Key", bound=Hashable)
-Kind = TypeVar("Kind", bound=Hashable)
 
 
-def later(local: Mapping[Key, int], remote: Mapping[Key, int], floor: int = 0) -> list[Key]:
+def later[Key: Hashable](local: Mapping[Key, int], remote: Mapping[Key, int], floor: int = 0) -> list[Key]:
     """Return the keys that are missing or older on the other side, ignoring stamps at or below ``floor``."""
     their_stamp = remote.get
     return [key for key, stamp in local.items() if stamp > floor and stamp > their_stamp(key, 0)]
@@ -35,7 +31,7 @@ def batch(slots: Iterable[int], slots_max: int, records_max: int = 0, count_in: 
     return selected
 
 
-class Pulls(Generic[Kind]):
+class Pulls[Kind: Hashable]:
     """FIFO queue of slots to request from one node, with at most ``window`` requests in flight.
 
     Each request has slots of one kind, for example of one store. A slot is queued at most once per kind.

@@ -111,7 +111,7 @@ class Repair:
         self._began = -inf
         self._chunks: deque[_Chunk] = deque()
         # Generator that plans the chunks of a round.
-        self._planning: Generator[None, None, None] | None = None
+        self._planning: Generator[None] | None = None
         # The slots of this round, and those in `_chunks`. The pace is in slots, because a chunk may be split.
         self._total = self._queued = 0
         # Cache until the ring changes: this node's primary slots, by the arguments of `_group`.
@@ -239,7 +239,7 @@ class Repair:
             if is_synced(store):
                 store.forgets = forgets
 
-    def _plan(self) -> Generator[None, None, None]:
+    def _plan(self) -> Generator[None]:
         """Start a round: plan which slots to compare with which members, a few slots per step."""
         self.rounds += 1
         planned_by = self._planned_by = self._replicator.ring.view

@@ -291,7 +291,7 @@ def change_users(session: Session, args: list[bytes]) -> None:
         raise CommandError("ERR this node is not in the Raft group, which stores the users")
     try:
         change = msgspec.msgpack.decode(args[1], type=Change)
-    except (msgspec.MsgspecError, UnicodeDecodeError):
+    except msgspec.MsgspecError, UnicodeDecodeError:
         raise CommandError("ERR malformed user change") from None
     session.server.users.check_supported(change)
     session.later = partial(committer.change, change, _raise_stale)

@@ -46,7 +46,7 @@ def _statm_bytes(field: int) -> int:
         # Unbuffered and binary: a buffer and a decoder take four times as long as the read.
         with open("/proc/self/statm", "rb", buffering=0) as file:  # noqa: PTH123
             return int(file.read(256).split()[field]) * os.sysconf("SC_PAGE_SIZE")
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return 0
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.logger import Logger
@@ -55,7 +55,6 @@ _MEMBER_ADVICE: Final = (
 _PROGRESS_SECONDS: Final = 5.0
 _REDIS_FILES: Final = ("dump.rdb", "appendonly.aof", "appendonlydir")
 _PERSISTENT_MODES: Final = ("snapshot", "log")
-_Result = TypeVar("_Result")
 
 
 def _journals(reactor: IReactor) -> tuple[JournalThread | KernelJournal, JournalThread]:
@@ -538,7 +537,7 @@ class LocalPersistence:
             saver.save()
 
 
-def _as_storage_error(work: Callable[[], _Result]) -> _Result:
+def _as_storage_error[Result](work: Callable[[], Result]) -> Result:
     """Call ``work``, converting OSError to StorageError."""
     try:
         return work()

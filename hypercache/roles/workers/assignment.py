@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -25,7 +25,6 @@ DIRECTORY_NAME: Final = "workers"
 """The folder in the proxy's data directory that has those of the workers."""
 
 _HIGHEST_PORT: Final = 65535
-_T = TypeVar("_T")
 
 
 class Assignment(msgspec.Struct, frozen=True):
@@ -51,7 +50,7 @@ def as_text(value: Assignment | Settings) -> str:
     return json.dumps(msgspec.to_builtins(value))
 
 
-def from_text(text: str, kind: type[_T]) -> _T:
+def from_text[T](text: str, kind: type[T]) -> T:
     """Decode the result of `as_text`."""
     data: Any = json.loads(text)
     return msgspec.convert(data, kind)

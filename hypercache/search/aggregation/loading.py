@@ -179,7 +179,7 @@ class Loader:
             elif (position := self._indexed.get(name)) is not None:
                 column = [each.sort_values[position] for each in documents]
                 if self._schema.is_json:
-                    column = list(map(BOOLEAN_NUMBERS.get, column, column))
+                    column = list(map(BOOLEAN_NUMBERS.get, column, column, strict=False))
             elif source in self._query.distances:
                 distances = {each.number: value for value, each in self._query.distances[source].measure(documents)}
                 column = [distances.get(each.number) for each in documents]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import heapq
 from itertools import islice
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.search.aggregation.limits import CHUNK_COUNT
 from hypercache.search.aggregation.values import Row, Value, size_of, sort_key
@@ -17,7 +17,6 @@ if TYPE_CHECKING:
 
     from hypercache.search.aggregation.workspace import Budget
 
-_T = TypeVar("_T")
 ORDER: Final = attrgetter("order")
 
 
@@ -28,7 +27,7 @@ def counted_sort_key(value: Value, is_descending: bool, budget: Budget) -> bytes
     return sort_key(value, is_descending)
 
 
-def sort_in_steps(items: list[_T], key: Callable[[_T], Any] | None, budget: Budget) -> Generator[None, None, list[_T]]:
+def sort_in_steps[T](items: list[T], key: Callable[[T], Any] | None, budget: Budget) -> Generator[None, None, list[T]]:
     """Return the sorted items."""
     runs = []
     for part in slices(items, CHUNK_COUNT):

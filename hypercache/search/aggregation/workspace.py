@@ -99,7 +99,7 @@ class Budget:
         return True
 
 
-def drain(items: list[_T]) -> Iterator[_T]:
+def drain[T](items: list[T]) -> Iterator[T]:
     """Remove and yield each item. Freeing a long list of rows at once would block the event loop."""
     items.reverse()
     while items:

@@ -70,7 +70,7 @@ class _Group(msgspec.Struct):
 def _add_to(sums: Scores, numbers: list[int], values: Iterable[float], factor: float) -> None:
     """Add multiples of values. The loops run in C."""
     multiples = values if factor == 1 else map(factor.__mul__, values)
-    sums.update(zip(numbers, map(add, map(sums.get, numbers, repeat(0.0)), multiples), strict=False))
+    sums.update(zip(numbers, map(add, map(sums.get, numbers, repeat(0.0)), multiples, strict=False), strict=False))
 
 
 def _count_word(texts: list[str], word: str) -> list[int]:
@@ -175,7 +175,7 @@ class Scoring:
                 leaf.fields.append(_Occurrences(condition, self._weights[condition.position], numbers, words))
         return leaf
 
-    def _add(self, node: _Leaf | _Group, chunk: BitMap, scores: Scores) -> Generator[None, None, None]:
+    def _add(self, node: _Leaf | _Group, chunk: BitMap, scores: Scores) -> Generator[None]:
         if isinstance(node, _Leaf):
             yield from self._add_term(node, chunk, scores)
         elif node.takes_best:
@@ -189,16 +189,16 @@ class Scoring:
             for part in node.parts:
                 yield from self._add(part, chunk, scores)
 
-    def _add_term(self, leaf: _Leaf, chunk: BitMap, scores: Scores) -> Generator[None, None, None]:
+    def _add_term(self, leaf: _Leaf, chunk: BitMap, scores: Scores) -> Generator[None]:
         frequencies: Scores = {} if leaf.numbers is None else dict.fromkeys(leaf.numbers & chunk, 1.0)
         for field in leaf.fields:
             yield from self._add_frequencies(field, field.numbers & chunk, frequencies)
             yield from self._matcher.spend(_FIELD_COST)
         lengths = [each.length for each in self._matcher.snapshot.documents(frequencies)]
-        _add_to(scores, list(frequencies), map(leaf.formula, frequencies.values(), lengths), leaf.weight)
+        _add_to(scores, list(frequencies), map(leaf.formula, frequencies.values(), lengths, strict=False), leaf.weight)
         yield from self._matcher.spend(_SCORE_COST * (1 + len(frequencies)))
 
-    def _add_frequencies(self, field: _Occurrences, numbers: BitMap, frequencies: Scores) -> Generator[None, None, None]:
+    def _add_frequencies(self, field: _Occurrences, numbers: BitMap, frequencies: Scores) -> Generator[None]:
         matcher, position, weight = self._matcher, field.condition.position, field.weight
         # The index may have lost the words of a document that has changed since the snapshot.
         to_split = numbers if field.words is None else numbers & matcher.snapshot.changed

@@ -385,7 +385,7 @@ def _translate_errors() -> Iterator[None]:
     """Translate LMDB errors to backend errors, except those that require resizing the map."""
     try:
         yield
-    except (lmdb.MapFullError, lmdb.MapResizedError):
+    except lmdb.MapFullError, lmdb.MapResizedError:
         raise
     except _FATAL_ERRORS as error:
         raise BackendRefusedError(f"lmdb: {error}") from None
@@ -399,7 +399,7 @@ def check_all(path: str) -> None:
         for name in (b"due", b"places", b"stores", b"records"):
             try:
                 table = environment.open_db(name, txn=transaction, create=False)
-            except (lmdb.NotFoundError, lmdb.IncompatibleError):
+            except lmdb.NotFoundError, lmdb.IncompatibleError:
                 # Files of the first release have different tables.
                 continue
             for index_key, data in transaction.cursor(db=table):

@@ -90,7 +90,7 @@ class BackfillProgress:
     def is_settled(self, store: Store) -> bool:
         """Return whether the storage nodes have all records of a store's served slots, apart from queued changes."""
         backing, owned = self.backings.get(store.name), self.owned.get(store.name)
-        return backing is not None and owned is not None and not any(map(gt, owned, backing.settled))
+        return backing is not None and owned is not None and not any(map(gt, owned, backing.settled, strict=False))
 
 
 class Backfill:
@@ -149,7 +149,9 @@ class Backfill:
     @property
     def unsettled(self) -> int:
         """The number of served slots that may have records missing from a storage node, summed over all stores."""
-        return sum(sum(map(gt, owned, self.progress.backings[name].settled)) for name, owned in self.progress.owned.items())
+        return sum(
+            sum(map(gt, owned, self.progress.backings[name].settled, strict=False)) for name, owned in self.progress.owned.items()
+        )
 
     @property
     def unfilled(self) -> int:

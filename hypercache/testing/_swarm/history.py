@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from math import inf
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from hypercache.testing.checker.histories import Outcome
 
-Command: TypeAlias = Sequence[str | int]
+type Command = Sequence[str | int]
 
 
 @dataclass(eq=False)

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-_Step = TypeVar("_Step")
 
-
-def fewest(steps: Sequence[_Step], fails: Callable[[tuple[_Step, ...]], bool]) -> tuple[_Step, ...]:
+def fewest[Step](steps: Sequence[Step], fails: Callable[[tuple[Step, ...]], bool]) -> tuple[Step, ...]:
     """Return steps that still fail, and of which no single one can be left out. All ``steps`` together must fail.
 
     Later steps are tried first, because leaving them out does not change the events before them.

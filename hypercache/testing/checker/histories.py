@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Iterable
 from enum import IntEnum
 from math import inf
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 
-Call: TypeAlias = tuple[Any, ...]
+type Call = tuple[Any, ...]
 """A call on one key: a name followed by hashable arguments, as interpreted by a model such as `RegisterModel`."""
 
 NEVER: Final = 1 << 62

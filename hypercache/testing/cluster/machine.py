@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
@@ -20,8 +20,6 @@ if TYPE_CHECKING:
 
 IDS_PER_CLUSTER: Final = 1000
 """The node ids of the second cluster begin at 1001."""
-
-_Process = TypeVar("_Process", bound=SimulatedProcess)
 
 
 class MemoryIdentity(msgspec.Struct):
@@ -56,7 +54,7 @@ class MemoryIdentity(msgspec.Struct):
         self.feature_level = level
 
 
-class Machine(Generic[_Process]):
+class Machine[Process: SimulatedProcess]:
     """A machine, numbered with the node id of its process."""
 
     def __init__(self, world: World, number: int, ahead: float, name: str) -> None:
@@ -69,7 +67,7 @@ class Machine(Generic[_Process]):
         self.overrides_file = MemoryOverrides()
         self.address = f"10.0.{number // IDS_PER_CLUSTER}.{number % IDS_PER_CLUSTER}:7379"
         self.identity = MemoryIdentity(number)
-        self.node: _Process | None = None  # None while it is down
+        self.node: Process | None = None  # None while it is down
         self.starts = 0  # number of starts
         self.is_asleep = False  # whether it is paused
         self.is_blocked = False  # whether that is because of a slow command
@@ -109,7 +107,7 @@ class Machine(Generic[_Process]):
         self.node = self._assemble(self._clock)
         self.node.start()
 
-    def _assemble(self, clock: NodeClock) -> _Process:
+    def _assemble(self, clock: NodeClock) -> Process:
         raise NotImplementedError
 
     def stop(self, *, durable: bool = True) -> None:
@@ -131,7 +129,7 @@ class Machine(Generic[_Process]):
         self._world.wires.drop_ends_of(self)
         self._world.link.drop_ends_of(self)
 
-    def _crash_disk(self, node: _Process, *, durable: bool) -> None:
+    def _crash_disk(self, node: Process, *, durable: bool) -> None:
         """Decide what remains of a process that has died. By default it has written nothing."""
 
     def sleep(self) -> None:

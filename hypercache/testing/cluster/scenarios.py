@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 
@@ -49,7 +49,7 @@ class ClusterScenario(msgspec.Struct, frozen=True, kw_only=True):
     incidents: tuple[str, ...] = ()  # if set, the run consists of these of `hypercache.testing.cluster.serving.incidents`
 
 
-ClusterScenarioMaker: TypeAlias = "Callable[[int], ClusterScenario]"
+type ClusterScenarioMaker = Callable[[int], ClusterScenario]
 """Draws a scenario from a seed."""
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 
@@ -44,7 +44,7 @@ class Scenario(msgspec.Struct, frozen=True, kw_only=True):
     jitter: float = 0.004  # maximum message latency above 1 ms, in seconds
 
 
-ScenarioMaker: TypeAlias = "Callable[[int], Scenario]"
+type ScenarioMaker = Callable[[int], Scenario]
 """Draws a scenario from a seed."""
 
 

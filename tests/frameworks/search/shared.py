@@ -28,7 +28,7 @@ def embed_many(texts: list[str], **_: object) -> list[list[float]]:
 
 
 def cosine_distance(one: list[float], other: list[float]) -> float:
-    return 1 - sum(map(operator.mul, one, other)) / math.hypot(*one) / math.hypot(*other)
+    return 1 - sum(map(operator.mul, one, other, strict=False)) / math.hypot(*one) / math.hypot(*other)
 
 
 def is_near(value: str | float, expected: float) -> bool:

@@ -134,24 +134,9 @@ def test_work_is_named_by_a_plug_in_or_else_by_the_innermost_module(modules, nam
     assert work_name(frame, {"greeter"}) == name
 
 
-@pytest.mark.parametrize("collects", [True, False])
-def test_no_garbage_is_collected_while_a_stack_is_sampled(monkeypatch, collects):
-    seen = []
-
-    class Frame:
-        f_globals = None
-
-        @property
-        def f_back(self):
-            seen.append(gc.isenabled())
-
-    monkeypatch.setattr(sys, "_current_frames", lambda: seen.append(gc.isenabled()) or {1: Frame()})
-    (gc.enable if collects else gc.disable)()
-    try:
-        assert work_of_thread(1, ()) == "event-loop"
-        assert (seen, gc.isenabled()) == ([False, False], collects)
-    finally:
-        gc.enable()
+def test_a_frame_that_its_thread_has_cleared_has_no_module(monkeypatch):
+    monkeypatch.setattr(sys, "_current_frames", lambda: {1: SimpleNamespace(f_globals=None, f_back=None)})
+    assert work_of_thread(1, ()) == "event-loop"
 
 
 def test_names_have_modules_that_exist_and_are_in_the_guide():

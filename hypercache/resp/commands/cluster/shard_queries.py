@@ -7,7 +7,7 @@ assignment refuses, because a slot would be counted twice or not at all.
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -35,7 +35,6 @@ if TYPE_CHECKING:
     from hypercache.resp.contracts import StoreLike
     from hypercache.resp.session import Session
 
-_Decoded = TypeVar("_Decoded")
 
 OTHER_RING: Final = "TRYAGAIN this node has a different ring version"
 NOT_SERVED: Final = "TRYAGAIN hash slot {slot} of the store is being taken over"
@@ -238,7 +237,7 @@ def share_flush_metadata(session: Session, args: list[bytes]) -> None:
     session.later = partial(flush_metadata, session, flushable_names(session, stores_to_flush(session, args[2])))
 
 
-def _decoded(argument: bytes, kind: type[_Decoded]) -> _Decoded:
+def _decoded[Decoded](argument: bytes, kind: type[Decoded]) -> Decoded:
     try:
         return msgspec.msgpack.decode(argument, type=kind)
     except msgspec.MsgspecError as cause:

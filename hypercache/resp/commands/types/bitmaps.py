@@ -249,7 +249,7 @@ def _combine(session: Session, operation: bytes, target: bytes, keys: list[bytes
         result: bytes = yield partial(_result_of, operation, values)
         # Peek, so that each key counts as accessed only once.
         now = _values(session.store.peek, keys)
-        if all(map(_is_same, values, now)):
+        if all(map(_is_same, values, now, strict=False)):
             break
         values = now
     else:

@@ -71,7 +71,7 @@ def _merged(session: Session, keys: list[bytes]) -> tuple[bytes, bool]:
             hll.check(value)
             registers = hll.registers_of(value)
             dense = dense or hll.is_dense(value)
-            merged = bytes(map(max, merged, registers)) if any(merged) else registers
+            merged = bytes(map(max, merged, registers, strict=False)) if any(merged) else registers
     return merged, dense
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 from zlib import crc32
 
 from hypercache.errors import CommandError
@@ -35,15 +35,13 @@ _COMPACT: Final = ("listpack", "listpackex", "intset")
 _DEFAULTS: Final = (10, Glob(b"*"), False)
 """Default count, pattern and whether only the members are returned."""
 
-_Value = TypeVar("_Value")
 
-
-def scan(
+def scan[Value](
     session: Session,
     args: list[bytes],
-    kind: type[_Value],
-    members_of: Callable[[_Value], Members],
-    expand: Callable[[_Value, bytes], Iterable[bytes]],
+    kind: type[Value],
+    members_of: Callable[[Value], Members],
+    expand: Callable[[Value, bytes], Iterable[bytes]],
     *,
     members_option: bytes = b"",
 ) -> bytes:

@@ -35,7 +35,7 @@ def parse_double(argument: bytes, refusal: str = _NOT_A_FLOAT) -> float:
 def _value_of(text: bytes) -> float | None:
     try:
         return float.fromhex(text.decode()) if b"x" in text.lower() else float(text)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
 
 

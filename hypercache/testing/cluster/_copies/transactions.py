@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass, field
 from math import inf
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.slots import has_hash_tag, slot_of
 from hypercache.values.registry import encoded
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from hypercache.testing.cluster._copies.scenarios import CopiesScenario
     from hypercache.testing.cluster.host import Host
 
-Command: TypeAlias = "tuple[bytes, ...]"
+type Command = tuple[bytes, ...]
 
 TTL_MAX_MS: Final = 1500
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from math import inf
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final
 
 import hiredis
 
@@ -17,8 +17,8 @@ if TYPE_CHECKING:
     from hypercache.testing.cluster.machine import Machine
     from hypercache.testing.cluster.world import World
 
-Command: TypeAlias = "Sequence[bytes | str | int]"
-Row: TypeAlias = "dict[str, Any]"
+type Command = Sequence[bytes | str | int]
+type Row = dict[str, Any]
 """A map in a reply of HYPERCACHE.REMOTE."""
 
 NAME: Final = "west"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 
@@ -12,7 +12,7 @@ from hypercache.testing.cluster.faults import MOVES, ClusterFaults
 from hypercache.testing.cluster.standby import incidents, promotions
 from hypercache.testing.cluster.standby.stage import Stage
 
-Incident: TypeAlias = Callable[[Stage], None]
+type Incident = Callable[[Stage], None]
 
 _NODE_FAULTS: Final = {"crash": 2.0, "upgrade": 1.0, "sleep": 1.0, "isolate": 2.0, "reset": 1.0, "lag": 0.5, "depose": 0.5}
 _SIZES: Final = ((3, 3), (3, 5), (5, 3), (4, 3))
