@@ -277,11 +277,13 @@ manifest: kubernetes
 FRAMEWORKS := $(VENV)/frameworks
 DEBIAN_FRAMEWORKS := haproxy php-cli php-illuminate-cache php-illuminate-config php-illuminate-events php-illuminate-queue
 DEBIAN_FRAMEWORKS += php-illuminate-redis php-predis php-redis ruby-sidekiq slapd
+# langchain-redis and the RedisVL of LiteLLM refuse Python 3.14.
+OLDER_ENVIRONMENT := micromamba create --yes --quiet --channel conda-forge python=3.13 pip --prefix
 frameworks: $(VENV)/.installed-dev
 	@dpkg -s $(DEBIAN_FRAMEWORKS) >/dev/null 2>&1 || ./tools/apt-install $(DEBIAN_FRAMEWORKS) || true
 	@$(call pip_install,locks/frameworks.txt,$(FRAMEWORKS))
-	@$(call pip_install,locks/frameworks-search.txt,$(FRAMEWORKS)/search)
-	@$(call pip_install,locks/frameworks-litellm.txt,$(FRAMEWORKS)/litellm)
+	@$(call pip_install,locks/frameworks-search.txt,$(FRAMEWORKS)/search,$(OLDER_ENVIRONMENT))
+	@$(call pip_install,locks/frameworks-litellm.txt,$(FRAMEWORKS)/litellm,$(OLDER_ENVIRONMENT))
 	@$(call pip_install,locks/frameworks-mem0.txt,$(FRAMEWORKS)/mem0)
 	@$(call npm_install,tests/frameworks,$(FRAMEWORKS)/node)
 
@@ -296,9 +298,9 @@ arm64: $(VENV)/.installed-dev
 	@dpkg -s $(DEBIAN_ARM64) >/dev/null 2>&1 || ./tools/apt-install $(DEBIAN_ARM64) || true
 	@test $(VENV)/arm64/.installed -nt locks/dev.txt || { rm -rf $(VENV)/arm64 && ./tools/arm64-root $(VENV)/arm64; } || true
 
-# Installs the packages of a lock file into a virtual environment.
+# Installs the packages of a lock file into a folder. The optional third argument is a command that creates the environment.
 pip_install = test $2/.installed -nt $1 || { \
-	rm -f $2/.installed && $(PYTHON) -m venv $2 && $2/bin/python $(PIP) -r $1 && touch $2/.installed; } || true
+	rm -f $2/.installed && $(or $3,$(PYTHON) -m venv) $(abspath $2) >/dev/null && $2/bin/python $(PIP) -r $1 && touch $2/.installed; } || true
 
 # Installs the locked packages of the first folder into the second.
 npm_install = test $2/.installed -nt $1/package-lock.json || { \
