@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Hashable
 from functools import partial
 from operator import attrgetter
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from twisted.internet.defer import ensureDeferred
 
@@ -294,3 +295,11 @@ class Redirects:
                 if tracking.redirect in gone:
                     tracking.lose_target()
         self._sending.discard(worker)
+
+
+# Type variables, and a flag for older versions of Python.
+Group = TypeVar("Group")
+RequestT = TypeVar("RequestT")
+Key = TypeVar("Key", bound=Hashable)
+Kind = TypeVar("Kind", bound=Hashable)
+IS_UNCHAINED: Final = True

@@ -5,6 +5,7 @@ from typing import Final
 RENAMED: Final = {
     "admin.metrics": {"Figure": "MetricSpec"},
     "admin.prometheus": {"SHOWN_BOUNDS_SECONDS": "EXPORTED_BOUNDS_SECONDS"},
+    "caching.classmethods": {"IS_UNCHAINED": "former_helpers:IS_UNCHAINED"},
     "caching.fill": {
         "Duration": "caching.policy:Duration",
         "Serializer": "caching.policy:Serializer",
@@ -20,7 +21,7 @@ RENAMED: Final = {
         "Framed": "EncodedRequest",
         "Framer": "RequestBuilder",
     },
-    "changes.outbox": {"Alike": "KeyBatch"},
+    "changes.outbox": {"Alike": "KeyBatch", "Group": "former_helpers:Group"},
     "changes.record_batches": {
         "take_later": "apply_newer_records",
         "take_records": "apply_records",
@@ -235,6 +236,8 @@ RENAMED: Final = {
     "replication.stream.full_copy": {"BaseCopy": "FullCopy"},
     "replication._legacy.recorded_failovers": {"LocalLog": "replication._local_log:LocalLog"},
     "replication._legacy.stale_writes": {"versions_of": "replication.sync._screening:versions_of"},
+    "replication.send_window": {"RequestT": "former_helpers:RequestT"},
+    "replication.sync.pulls": {"Key": "former_helpers:Key", "Kind": "former_helpers:Kind"},
     "replication.sync.anti_entropy": {"Leveller": "AntiEntropy"},
     "replication.sync.catch_up": {"CatchingUp": "CatchUp"},
     "replication.sync.handover_source": {"Farewells": "HandoverSource"},
