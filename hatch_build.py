@@ -14,8 +14,13 @@ from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 class CompiledCore(BuildHookInterface[Any]):
     """Runs tools/build_core.py. If the core cannot be built, the wheel is pure Python."""
 
+    _scratch: tempfile.TemporaryDirectory[str] | None = None
+
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         """Build in the source tree for an editable install, and in a temporary directory for a wheel."""
+        if ".".join(map(str, sys.version_info[:3])) not in self.metadata.core.python_constraint:
+            # pip refuses this Python only after the build.
+            return
         command = [sys.executable, str(Path(self.root) / "tools" / "build_core.py")]
         if version == "editable":
             subprocess.run(command, check=False)
@@ -29,5 +34,5 @@ class CompiledCore(BuildHookInterface[Any]):
 
     def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:
         """Clean up."""
-        if version != "editable":
+        if self._scratch is not None:
             self._scratch.cleanup()

@@ -93,3 +93,11 @@ def test_without_a_core_a_wheel_is_for_any_machine(tmp_path: Path) -> None:
     wheel = build("wheel", tmp_path / "wheel", CC="no-such-compiler")
     assert wheel.name.endswith("-py3-none-any.whl")
     assert ZipFile(wheel).read(f"{CORE}not_built.txt") == b"CC names no-such-compiler, which is not there\n"
+
+
+def test_no_core_is_built_for_a_python_that_pip_will_refuse(tmp_path: Path) -> None:
+    sources = copy_sources(tmp_path / "sources")
+    project = sources / "pyproject.toml"
+    project.write_text(project.read_text().replace('requires-python = ">=', 'requires-python = "<'))
+    with ZipFile(build("wheel", tmp_path / "dist", sources)) as wheel:
+        assert [name for name in wheel.namelist() if name.startswith(CORE) and name.endswith((".so", ".txt"))] == []
