@@ -8,6 +8,7 @@ import sys
 import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Self
+from urllib.error import HTTPError
 from urllib.request import urlopen
 
 import psutil
@@ -91,6 +92,9 @@ class ChaosNode(Member):
                 with urlopen(f"http://127.0.0.1:{self.admin_at}/status", timeout=STATUS_SECONDS) as page:
                     report: dict[str, Any] = json.load(page)
                     return report
+            except HTTPError as error:
+                error.close()
+                return None
             except OSError:
                 return None
 

@@ -29,6 +29,7 @@ def main() -> None:
     runner.get_loop()
     threads = ThreadPoolExecutor(4)
     socket.socketpair = partial(socket.socketpair, socket.AF_UNIX)  # Windows has an emulation
+    os.process_cpu_count = os.cpu_count  # as without sched_getaffinity
     sys.modules.update(dict.fromkeys(MISSING_MODULES))
     for module, names in MISSING_NAMES.items():
         for name in names:

@@ -11,6 +11,7 @@ import time
 import urllib.request
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self
+from urllib.error import HTTPError
 
 from tests.conftest import free_port
 
@@ -136,8 +137,12 @@ class Node:
         return Client(self.resp)
 
     def http(self, path: str) -> bytes:
-        with urllib.request.urlopen(f"http://127.0.0.1:{self.admin}{path}", timeout=10) as answer:
-            return bytes(answer.read())
+        try:
+            with urllib.request.urlopen(f"http://127.0.0.1:{self.admin}{path}", timeout=10) as answer:
+                return bytes(answer.read())
+        except HTTPError as error:
+            error.close()
+            raise
 
     def json(self, path: str) -> Any:
         return json.loads(self.http(path))
