@@ -317,6 +317,7 @@ class CachedFunction[**P, R](SyncWrapper[P]):
         - The extra attributes of a dataclass or a subclass, at any depth, unless it has ``__cache_key__``. Hidden state, such as a
           connection, raises TypeError. Functions count by their code, and plain objects by their attributes. Locks, loggers, the
           values of a ``cached_property``, and what the class's own ``__reduce__`` rebuilds or drops do not count.
+        - The version of Python, if such an attribute is a function, because its bytecode differs.
         - No global or context variables, and no later changes to a closure's variables or to a bound object that is not in the key.
 
         If an argument changes after the call has begun, the result is not stored, and a warning is logged. From then on the
