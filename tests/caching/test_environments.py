@@ -108,7 +108,9 @@ def test_every_kind_of_client_works_with_each_redis_py(site: Site, node: NodePro
 
 @pytest.mark.ecosystem
 def test_library_passes_its_tests_and_derives_the_same_keys_with_each_python(site: Site, python: str) -> None:
-    key = "from hypercache_caching import cached; print(cached(ttl=1, name='f')(lambda a, b=2: 0).key(['é', 1.5]))"
+    argument = "['é', 1.5, collections.defaultdict(lambda: True), collections.defaultdict(lambda: (0, f(None, '', -1)))]"
+    imports = "import collections; from hypercache_caching import cached"
+    key = f"{imports}; print(cached(ttl=1, name='f')(lambda a, b=2: 0).key({argument}))"
     assert site.run("-c", key, python=python) == site.run("-c", key)
     command = [python, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-m", "not ecosystem and not slow", str(HERE)]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False, timeout=BUILD_SECONDS)

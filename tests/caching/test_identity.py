@@ -130,6 +130,7 @@ def test_values_that_look_alike_have_different_keys() -> None:
         *(label, Label("a"), datetime(2020, 1, 1), datetime(2020, 1, 1, fold=1), time(1), time(1, fold=1), 0.0, -0.0, 0, False),
         *(defaultdict(list), defaultdict(int), defaultdict(), memoryview(b"abcd"), memoryview(array("i", b"abcd"))),
         *(defaultdict(lambda: 0), defaultdict(lambda: 1), defaultdict(lambda: defaultdict(int)), defaultdict(lambda: {})),  # noqa: PIE807
+        *map(defaultdict, (lambda: True, lambda: False, lambda: None, lambda: "", lambda: -1)),
         *(defaultdict(lambda: []), *(defaultdict((lambda held: lambda: held)(each)) for each in "ab")),  # noqa: PIE807
         *(re.compile("a"), re.compile("b"), re.compile("a", re.IGNORECASE)),
         *(namedtuple("Row", "price")(1), namedtuple("Row", "stock")(1), queue.Queue, asyncio.Queue),  # noqa: PYI024

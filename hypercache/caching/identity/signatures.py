@@ -21,7 +21,9 @@ POSITIONAL: Final = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
 VARIADIC: Final = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
 _CALLS: Final = ("CALL", "CALL_KW", "CALL_FUNCTION_EX")
 _SEQUENCES: Final = ("BUILD_LIST", "BUILD_TUPLE")
-_SKIPPED: Final = ("EXTENDED_ARG", "NOP", "NOT_TAKEN", "PRECALL", "KW_NAMES", "RESUME", "LIST_TO_TUPLE", "CALL_INTRINSIC_1")
+_SKIPPED: Final = ("EXTENDED_ARG", "NOP", "NOT_TAKEN", "RESUME", "CALL_INTRINSIC_1")
+_COMMON_LITERALS: Final = ("None", "True", "False", "''", "-1")
+_NEW_FUNCTION: Final = ("MAKE_FUNCTION", "SET_FUNCTION_ATTRIBUTE")
 _BINDING: Final = (("ATTRIBUTE", "bind"), ("ATTRIBUTE", "bind_partial"))
 _PASSING_PACKAGES: Final = ("pybreaker", "retrying", "stamina", "tenacity")
 """Their decorators are known to pass the arguments on, which saves the computations that would show it."""
@@ -410,6 +412,9 @@ def _nodes(code: CodeType) -> Iterator[_Node]:
         # A conditional expression jumps forward after its first value, and only one of its values stays.
         count = (operation == "JUMP_FORWARD") - growth if is_statement else 1 if operation == "ATTRIBUTE" else 1 - growth
         operands = [stack.pop() if stack else _Node("UNKNOWN") for _ in range(count)][::-1]
+        if (operation, argument) == ("CALL", 0) and operands[0].operation in _NEW_FUNCTION and operands[1] is not _NULL:
+            # A generator expression only iterates over its operand. Python 3.15 does that within the generator.
+            operands[1] = _Node("GET_ITER", None, (operands[1],))
         node = _Node(operation, argument, tuple(each for each in operands if each is not _NULL or operation not in _CALLS))
         yield node
         if not is_statement:
@@ -422,7 +427,7 @@ def _nodes(code: CodeType) -> Iterator[_Node]:
 def _steps(code: CodeType) -> Iterator[tuple[str, Any, int]]:
     """Yield the operation and argument of each instruction, and by how much it grows the stack."""
     joins = {each.argval for each in dis.get_instructions(code) if each.opname == "JUMP_FORWARD"}
-    for each in dis.get_instructions(code):
+    for each in instructions(code):
         if each.offset in joins:  # a conditional expression is not its last value
             yield "UNKNOWN", None, 0
         name, value, growth = each.opname, each.argval, dis.stack_effect(each.opcode, each.arg, jump=each.opname == "SEND")
@@ -432,7 +437,14 @@ def _steps(code: CodeType) -> Iterator[tuple[str, Any, int]]:
             for operation, variable in zip(operations, value if isinstance(value, tuple) else (value,), strict=True):
                 yield operation, variable, growth if len(operations) == 1 else 1 if operation == "LOAD" else -1
         elif name not in _SKIPPED:
-            name = {"LOAD_ATTR": "ATTRIBUTE", "LOAD_METHOD": "ATTRIBUTE", "LOAD_CONST": "CONSTANT"}.get(name, name)
+            name = {"LOAD_ATTR": "ATTRIBUTE", "LOAD_CONST": "CONSTANT"}.get(name, name)
             yield name, value, -1 - value if name == "CALL" else growth
         if name == "RETURN_VALUE":
             yield "AFTER_RETURN", each.offset + 2, 0
+
+
+def instructions(code: CodeType) -> Iterator[dis.Instruction]:
+    """Yield the instructions of code. Python 3.15 has another one for some literals, which becomes LOAD_CONST."""
+    for each in dis.get_instructions(code):
+        is_literal = each.opname == "LOAD_COMMON_CONSTANT" and each.argrepr in _COMMON_LITERALS
+        yield each._replace(opname="LOAD_CONST") if is_literal else each

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import copy
 import dataclasses
-import dis
 import gc
 import inspect
 import marshal
@@ -46,7 +45,7 @@ from weakref import WeakKeyDictionary
 
 from ..limits import STATE_OBJECTS_MAX_COUNT
 from ..statistics import log
-from .signatures import closure_of
+from .signatures import closure_of, instructions
 
 SIMPLE: Final = frozenset((type(None), bool, int, float, str, bytes))
 _IDENTIFIED_BY_STR: Final = (complex, Decimal, Fraction, UUID, PurePath, timedelta, range)
@@ -251,7 +250,7 @@ def _factory(factory: Any) -> str:
         return _state(factory)
     code, captured = factory.__code__, [each for each in closure_of(factory).values() if each is not factory]
     # Small integers are part of the instructions.
-    steps = list(dis.get_instructions(code))
+    steps = list(instructions(code))
     constants = [each.argval for each in steps if each.opname.endswith(("_CONST", "_SMALL_INT"))]
     constants += [each.opname for each in steps if each.opname.startswith("BUILD_")]
     parts = [import_name(factory.__module__), factory.__qualname__, code.co_names, constants, factory.__defaults__, captured]
