@@ -3,6 +3,7 @@
 import json
 import re
 import subprocess
+from urllib.error import HTTPError
 from urllib.parse import urlencode
 from urllib.request import ProxyHandler, build_opener
 
@@ -19,8 +20,12 @@ PANELS = json.loads((ROOT / "etc" / "grafana-dashboard.json").read_text())["pane
 
 
 def get(address, path):
-    with build_opener(ProxyHandler({})).open(f"http://{address}{path}", timeout=30) as response:
-        return response.read().decode()
+    try:
+        with build_opener(ProxyHandler({})).open(f"http://{address}{path}", timeout=30) as response:
+            return response.read().decode()
+    except HTTPError as error:
+        error.close()
+        raise
 
 
 def promtool(*arguments, given=None):

@@ -165,7 +165,7 @@ const cases = {
   },
 
   async connectRedis() {
-    const { RedisStore } = require("connect-redis");
+    const { RedisStore } = await import("connect-redis");
     const express = require("express");
     const session = require("express-session");
     const store = new RedisStore({ client: await connect() });

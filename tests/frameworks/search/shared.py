@@ -1,7 +1,6 @@
 """Shared by the cases: the server's address, and an embedding function that needs no model."""
 
 import math
-import operator
 import re
 import sys
 import zlib
@@ -28,7 +27,7 @@ def embed_many(texts: list[str], **_: object) -> list[list[float]]:
 
 
 def cosine_distance(one: list[float], other: list[float]) -> float:
-    return 1 - sum(map(operator.mul, one, other, strict=False)) / math.hypot(*one) / math.hypot(*other)
+    return 1 - math.sumprod(one, other) / math.hypot(*one) / math.hypot(*other)
 
 
 def is_near(value: str | float, expected: float) -> bool:
