@@ -8,14 +8,13 @@ import sys
 import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Self
-from urllib.error import HTTPError
-from urllib.request import urlopen
 
 import psutil
 
 from tests.chaos.wires import Wires, owner_of
 from tests.conftest import READY
 from tests.harness.processes import Member, has_workers
+from tests.http_pages import read_page
 
 if TYPE_CHECKING:
     import random
@@ -89,12 +88,7 @@ class ChaosNode(Member):
 
         def ask() -> dict[str, Any] | None:
             try:
-                with urlopen(f"http://127.0.0.1:{self.admin_at}/status", timeout=STATUS_SECONDS) as page:
-                    report: dict[str, Any] = json.load(page)
-                    return report
-            except HTTPError as error:
-                error.close()
-                return None
+                return json.loads(read_page(f"http://127.0.0.1:{self.admin_at}/status", STATUS_SECONDS))
             except OSError:
                 return None
 

@@ -3,14 +3,13 @@
 import json
 import re
 import subprocess
-from urllib.error import HTTPError
 from urllib.parse import urlencode
-from urllib.request import ProxyHandler, build_opener
 
 import pytest
 
 from tests.cli.test_dev import dev
 from tests.conftest import free_port, program, redis_server, wait_until
+from tests.http_pages import read_page
 from tests.plugins.conftest import ROOT
 
 pytestmark = pytest.mark.ecosystem
@@ -20,12 +19,7 @@ PANELS = json.loads((ROOT / "etc" / "grafana-dashboard.json").read_text())["pane
 
 
 def get(address, path):
-    try:
-        with build_opener(ProxyHandler({})).open(f"http://{address}{path}", timeout=30) as response:
-            return response.read().decode()
-    except HTTPError as error:
-        error.close()
-        raise
+    return read_page(f"http://{address}{path}", 30).decode()
 
 
 def promtool(*arguments, given=None):

@@ -8,12 +8,11 @@ import socket
 import subprocess
 import sys
 import time
-import urllib.request
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self
-from urllib.error import HTTPError
 
 from tests.conftest import free_port
+from tests.http_pages import read_page
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -137,12 +136,7 @@ class Node:
         return Client(self.resp)
 
     def http(self, path: str) -> bytes:
-        try:
-            with urllib.request.urlopen(f"http://127.0.0.1:{self.admin}{path}", timeout=10) as answer:
-                return bytes(answer.read())
-        except HTTPError as error:
-            error.close()
-            raise
+        return read_page(f"http://127.0.0.1:{self.admin}{path}", 10)
 
     def json(self, path: str) -> Any:
         return json.loads(self.http(path))

@@ -10,7 +10,6 @@ import shutil
 import signal
 import subprocess
 import sys
-import urllib.request
 
 import pytest
 import redis
@@ -19,6 +18,7 @@ from hypercache.errors import TransferError
 from hypercache.transfer.backups import s3
 from hypercache.transfer.backups.locations import writing
 from tests.conftest import PATIENCE_SECONDS, TESTS, free_port, wait_until
+from tests.http_pages import read_page
 from tests.transfer.data import connect, contents, fill, hypercache
 from tests.transfer.test_cluster import start_cluster
 from tests.transfer.test_interruptions import SIGNALS, run_patched
@@ -62,7 +62,8 @@ def bucket(tmp_path, monkeypatch):
     server = subprocess.Popen(command, env={"HOME": str(tmp_path), "PATH": os.environ["PATH"], **settings})
 
     def is_ready():
-        with contextlib.suppress(OSError), urllib.request.urlopen(f"http://{address}/minio/health/cluster", timeout=5):
+        with contextlib.suppress(OSError):
+            read_page(f"http://{address}/minio/health/cluster", 5)
             return True
         return False
 
