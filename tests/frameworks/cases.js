@@ -165,7 +165,8 @@ const cases = {
   },
 
   async connectRedis() {
-    const { RedisStore } = await import("connect-redis");
+    // It exports only an ES module, and `import` ignores NODE_PATH.
+    const { RedisStore } = await import(`${process.env.NODE_PATH}/connect-redis/dist/connect-redis.js`);
     const express = require("express");
     const session = require("express-session");
     const store = new RedisStore({ client: await connect() });
