@@ -275,8 +275,9 @@ COMMANDS_ON_A_DOCUMENT = (
 
 @pytest.mark.parametrize("words", COMMANDS_ON_A_DOCUMENT)
 @pytest.mark.parametrize("levels", [2_000, 20_000])
-def test_restored_document_that_only_the_decoder_can_descend_gives_no_other_error(levels: int, words: str) -> None:
+def test_restored_document_that_only_the_decoder_can_descend_gives_no_other_error(levels: int, words: str, monkeypatch) -> None:
     """The recursion limit applies to Python code. C code may go on until the stack is full."""
+    monkeypatch.setattr(selectors, "monotonic", lambda: 0.0)
     client, text = JSONClient(), nested(levels).encode()
     blob = Blob("ReJSON-RL", len(text))
     blob.write(0, text)
