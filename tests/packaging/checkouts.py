@@ -13,6 +13,7 @@ if TYPE_CHECKING:
 CACHING_PROJECT = "packages/hypercache-caching"
 _NAMES = ("hypercache", "packages", "twisted", "tools", "examples", "docs", "etc", "benchmarks", "locks")
 _FILES = ("Makefile", "pyproject.toml", "hatch_build.py", "README.md", "LICENSE", "CHANGELOG.md", "CONTRIBUTING.md", ".gitignore")
+_FILES += (".python-version",)
 
 
 def copy_sources(to: Path) -> Path:
