@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from urllib.request import ProxyHandler, build_opener
 
 import pytest
 import pytest_twisted
@@ -22,6 +21,7 @@ from hypercache.roles.wiring import imports
 from hypercache.transfer.progress_format import ImportProgress
 from tests.admin.test_cluster_report import HEALTHY
 from tests.conftest import newer_server, program, redis_server, wait_until
+from tests.http_pages import read_page
 
 
 def printed_rows(**report):
@@ -126,8 +126,7 @@ def test_a_real_replica_appears_in_status_doctor_and_metrics(start_node, tmp_pat
         replica.replicaof("127.0.0.1", node.resp_port)
         wait_until(lambda: findings() == [f"external replica {address} lacks data: 1 key was left out"])
         assert [address, "n1", "online"] in [line.split()[:3] for line in output("status").splitlines()]
-        with build_opener(ProxyHandler({})).open(f"http://{node.admin}/metrics", timeout=60) as response:
-            metrics = response.read().decode()
+        metrics = read_page(f"http://{node.admin}/metrics", 60).decode()
         for metric in ("online", "left_out_keys"):
             assert f'hypercache_external_replica_{metric}{{replica="{address}"}} 1.0\n' in metrics
         replica.replicaof("NO", "ONE")

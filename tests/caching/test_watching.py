@@ -83,8 +83,7 @@ def test_code_can_be_marshalled(observed: Any) -> None:
     assert observed(depth, lambda f: FunctionType(marshal.loads(marshal.dumps(f.__code__)), globals(), None, (1,)))("r1", 3) == 3
 
 
-def test_compiler_gets_the_code_of_the_function(observed: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(sys.modules, "numba", None)
+def test_compiler_gets_the_code_of_the_function(observed: Any) -> None:
     assert observed(depth, lambda f: lambda *_: f.__code__.co_code)("r1", 3) == depth.__code__.co_code
 
 

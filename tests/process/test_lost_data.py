@@ -1,11 +1,10 @@
 """What the log, ``status``, ``doctor`` and the metrics say after a real node has restarted."""
 
-from urllib.request import ProxyHandler, build_opener
-
 import pytest
 from click.testing import CliRunner
 
 from hypercache.cli import main
+from tests.http_pages import read_page
 from tests.released.nodes import Node, stop, until
 
 pytestmark = pytest.mark.process
@@ -51,8 +50,7 @@ def test_a_restart_is_reported_if_it_has_lost_data(tmp_path, mode, end, text):
         for output in (run("status"), run("doctor")):
             assert text in output
             assert ("restore a backup" in output) is bool(text)
-        with build_opener(ProxyHandler({})).open(f"http://127.0.0.1:{node.admin}/metrics", timeout=30) as response:
-            metrics = response.read().decode()
+        metrics = read_page(f"http://127.0.0.1:{node.admin}/metrics", 30).decode()
         assert f'hypercache_store_lost_slots{{store="default"}} {16384.0 * (text == LOST)}' in metrics
         is_alerted = 'hypercache_store_last_loss_timestamp_seconds{store="default"} 0.0' not in metrics
         is_unexpected = bool(text) and mode != "none"
