@@ -43,6 +43,13 @@ class BadRecord(Exception):  # noqa: N818 - the reader decides whether this is a
         self.reason = reason
         self.checksum_ok = checksum_ok  # whether the checksum is valid, which rules out a torn write
 
+    def detached(self) -> BadRecord:
+        """Return a copy without the traceback, to keep after the ``except`` block.
+
+        The traceback would form a cycle with the reader's frame, which would keep everything that was read in memory.
+        """
+        return BadRecord(self.offset, self.reason, checksum_ok=self.checksum_ok)
+
 
 def damaged(disk: Disk, name: str, offset: int, reason: str) -> LogDamagedError:
     """Return the error for a corrupt file."""

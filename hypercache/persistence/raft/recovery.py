@@ -90,7 +90,7 @@ class _Reader:
                     return True
             error = BadRecord(0, "")
         except BadRecord as found:
-            error = found
+            error = found.detached()
         self._require_torn(number, 0, error)
         return False
 
@@ -135,7 +135,7 @@ class _Reader:
                 elif offset:
                     self._take(offset, record)
         except BadRecord as error:
-            bad = error
+            bad = error.detached()
         size = self._disk.size(name)
         end = bad.offset if bad else size
         if bad is not None:

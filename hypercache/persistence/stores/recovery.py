@@ -287,7 +287,7 @@ class StoreRecovery:
                     return True
             bad_record = BadRecord(0, "")
         except BadRecord as raised:
-            bad_record = raised
+            bad_record = raised.detached()
         self._require_torn(name, 0, bad_record)
         return False
 
@@ -327,7 +327,7 @@ class StoreRecovery:
                     end = reader.offset
                     self.bytes_read = base + end
         except BadRecord as raised:
-            bad_record = raised
+            bad_record = raised.detached()
         self.segments.append((number, end))
         if bad_record is None and end == size and head is not None:
             self.bytes_read = base + size
