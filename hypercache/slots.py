@@ -18,7 +18,9 @@ SLOT_MASK: Final = SLOTS - 1
 BRACE: Final = ord("{")
 """Searching bytes for an int is 10 times faster than searching for bytes."""
 
-_ALL: Final = tuple(range(SLOTS))
+SLOT_NUMBERS: Final = tuple(range(SLOTS))
+"""One integer object for each slot. A table that uses these instead of its own takes 0.5 MiB less."""
+
 _AS_DIGITS: Final = bytes.maketrans(b"\0\1", b"01")
 _AS_FLAGS: Final = bytes.maketrans(b"01", b"\0\1")
 
@@ -70,7 +72,7 @@ def flags_of(slots: Iterable[int]) -> int:
 
 def slots_in(flags: int) -> Iterator[int]:
     """Yield the slots of a slot set in ascending order."""
-    return compress(_ALL, flags.to_bytes(SLOTS)) if flags else iter(())
+    return compress(SLOT_NUMBERS, flags.to_bytes(SLOTS)) if flags else iter(())
 
 
 def first_of(flags: int, count: int) -> int:

@@ -15,7 +15,7 @@ from hypercache.resp._limits import ASYNC_COMMAND_TIMEOUT_SECONDS
 from hypercache.resp.metadata.traits import IS_SHARE_QUERY
 from hypercache.resp.session import Session
 from hypercache.resp.table import Command, Shares, command
-from hypercache.slots import slot_of
+from hypercache.slots import SLOT_NUMBERS, slot_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -97,7 +97,8 @@ def owned_slots(session: Session) -> Sequence[int] | None:
 
 def key_slot(key: bytes) -> int:
     """Return a key's hash slot, from 0 to 16,383."""
-    return slot_of(key)
+    # An index keeps the result for each document, so equal results share one object.
+    return SLOT_NUMBERS[slot_of(key)]
 
 
 def call(session: Session, *request: bytes) -> Deferred[bytes]:

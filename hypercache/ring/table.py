@@ -13,7 +13,7 @@ from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from hypercache.ring.members import RingMember, slot_position, tokens_of
-from hypercache.slots import ALL_SLOTS, SLOTS, Placement, flags_of, spread_over_zones
+from hypercache.slots import ALL_SLOTS, SLOT_NUMBERS, SLOTS, Placement, flags_of, spread_over_zones
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -34,13 +34,12 @@ class SlotPositions:
 
     def __init__(self, placement: int) -> None:
         positions = [slot_position(slot, placement) for slot in range(SLOTS)]
-        self.clockwise = sorted(range(SLOTS), key=positions.__getitem__)  # slots in ring order
+        self.clockwise = sorted(SLOT_NUMBERS, key=positions.__getitem__)  # slots in ring order
         # Their positions in that order, shifted like the tokens of `_ranked_tokens`.
         self.bounds = [positions[slot] << _RANK_BITS for slot in self.clockwise]
         # Reorders the results of a backwards walk of the ring by slot number.
-        self.by_slot: Callable[[Sequence[int]], tuple[int, ...]] = itemgetter(
-            *[SLOTS - 1 - index for index, _ in sorted(enumerate(self.clockwise), key=itemgetter(1))]
-        )
+        backwards = self.clockwise[::-1]
+        self.by_slot: Callable[[Sequence[int]], tuple[int, ...]] = itemgetter(*sorted(SLOT_NUMBERS, key=backwards.__getitem__))
 
 
 positions_of = cache(SlotPositions)
@@ -108,9 +107,9 @@ class SlotTable:
         ordered = sorted(RingMember(each.node_id, each.vnodes, each.zone) for each in members if each.vnodes)
         ids = [member.node_id for member in ordered]
         assert len(set(ids)) == len(ids), "a node stands in the ring twice"
-        if not ids:
-            # The empty ring with which every node starts, under any placement.
-            return cls((), length, placement, ((),), (SLOTS,), (0,) * SLOTS)
+        if len(ids) <= 1:
+            # Every node starts with these rings. All slots have the same list, so they need no positions, which take 1 MiB.
+            return cls(tuple(ordered), length, placement, (tuple(ids),), (SLOTS,), (0,) * SLOTS)
         found: dict[Replicas, int] = {}
         sizes: list[int] = []
         walked: list[int] = []

@@ -40,8 +40,6 @@ _OPERATIONS_PER_WEIGHT: Final = 512
 _FAILURES_EXAMINED_COUNT: Final = 1000
 # While slots move, searches of the former and of the current slots overlap. The shares that are being collected are kept too.
 _SHARES_MAX_COUNT: Final = 2
-# Documents share one integer object for each slot.
-_SLOTS: Final = tuple(range(16_384))
 
 
 class Share:
@@ -117,7 +115,7 @@ class Index:
         if content is not None:
             extraction = None
             try:
-                new = extract(self.schema, key, _SLOTS[key_slot(key)], content, meter, number)
+                new = extract(self.schema, key, key_slot(key), content, meter, number)
                 if new is None:
                     extraction = Extraction(self.schema, content)
                     fingerprint = yield from extraction.fingerprint()

@@ -20,6 +20,7 @@ if COMPILED:
 
     divide(FEW_SLOTS)
 slots.SLOTS, slots.SLOT_MASK = FEW_SLOTS, FEW_SLOTS - 1  # type: ignore[misc]
+slots.SLOT_NUMBERS = slots.SLOT_NUMBERS[:FEW_SLOTS]  # type: ignore[misc]
 slots.ALL_SLOTS = slots.flags_of(range(FEW_SLOTS))  # type: ignore[misc]
 
 

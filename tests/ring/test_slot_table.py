@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import random
+import tracemalloc
 from itertools import chain, pairwise, product, repeat
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -15,7 +16,7 @@ from hypothesis import strategies as st
 
 from hypercache.limits import VNODES_COUNT
 from hypercache.ring import RingMember, SlotTable, difference, node_hash
-from hypercache.ring.table import _walk, positions_of
+from hypercache.ring.table import SlotPositions, _walk, positions_of
 from hypercache.slots import SLOTS, Placement, flags_of, spread_over_zones
 from tests.ring import second_ring
 
@@ -25,7 +26,6 @@ if TYPE_CHECKING:
 VECTORS = json.loads((Path(__file__).parent / "vectors.json").read_text())
 
 node_ids = st.integers(1, (1 << 64) - 1)
-some_slots = st.lists(st.integers(0, SLOTS - 1), min_size=1, max_size=5)
 some_slots = st.lists(st.integers(0, SLOTS - 1), min_size=1, max_size=5)
 weights = st.dictionaries(node_ids, st.integers(1, 40), min_size=1, max_size=8)
 
@@ -221,3 +221,19 @@ def test_slots_of_all_lists_or_of_none_are_found_without_a_pass_over_the_slots(m
     assert table.slots_where([True, False]).bit_count() == table.sizes[0]
     monkeypatch.delattr(SlotTable, "paint")
     assert [table.slots_where([each, each]).bit_count() for each in (False, True)] == [0, SLOTS]
+
+
+@pytest.mark.parametrize("placement", Placement)
+def test_a_ring_of_one_node_needs_no_slot_positions(placement: Placement, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr("hypercache.ring.table.positions_of")
+    table = SlotTable.of([RingMember(7, VNODES_COUNT)], 3, placement)
+    assert (table.members, table.sizes, table.lists) == ((RingMember(7, VNODES_COUNT),), (SLOTS,), ((7,),) * SLOTS)
+
+
+def test_slot_positions_take_little_more_than_one_mebibyte() -> None:
+    tracemalloc.start()
+    positions = SlotPositions(Placement.IN_ORDER)
+    size, _ = tracemalloc.get_traced_memory()
+    tracemalloc.stop()
+    assert len(positions.bounds) == SLOTS
+    assert size < 80 * SLOTS
