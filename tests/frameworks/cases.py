@@ -270,6 +270,13 @@ def lock() -> None:
     assert CLIENT.lock("lock", timeout=5).acquire(blocking=False)
 
 
+async def subscribed(channel: str, count: int) -> None:
+    """Wait for the subscribers of a channel. The ``subscribe`` of redis-py returns before the server has confirmed it."""
+    async with asyncio.timeout(SECONDS):
+        while CLIENT.pubsub_numsub(channel)[0][1] < count:
+            await asyncio.sleep(0.05)
+
+
 def socketio() -> None:
     import socketio
 
@@ -284,8 +291,7 @@ def socketio() -> None:
         managers[1]._handle_emit = hear
         for server in servers:
             server.manager.initialize()
-        while CLIENT.pubsub_numsub("socketio")[0][1] < len(servers):
-            await asyncio.sleep(0.05)
+        await subscribed("socketio", len(servers))
         await servers[0].emit("event", {"a": 1})
         await asyncio.wait_for(heard.wait(), SECONDS)
 
@@ -302,6 +308,8 @@ def channels() -> None:
         for layer in (RedisChannelLayer(hosts=[host]), RedisPubSubChannelLayer(hosts=[host])):
             channel = await layer.new_channel()
             await layer.group_add("group", channel)
+            if isinstance(layer, RedisPubSubChannelLayer):
+                await subscribed("asgi__group__group", 1)
             await layer.group_send("group", {"type": "event", "a": 1})
             assert (await asyncio.wait_for(layer.receive(channel), SECONDS))["a"] == 1
 
