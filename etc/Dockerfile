@@ -1,4 +1,4 @@
-# Build in a checkout: docker build -f etc/Dockerfile -t hypercache:0.7.0 .
+# Build in a checkout: docker build -f etc/Dockerfile -t hypercache:0.8.0 .
 # The container runs as a non-root user and writes only to /data, so its root file system can be read-only.
 # Ports listen on localhost until you set HYPERCACHE_RESP_LISTEN and so on; etc/compose.yaml has a complete example.
 
@@ -12,7 +12,7 @@ RUN /opt/hypercache/bin/python -P -c "import hypercache.core as core; assert cor
 RUN /opt/hypercache/bin/twistd --help
 
 FROM python:3.14-slim-bookworm
-LABEL org.opencontainers.image.title=HyperCache org.opencontainers.image.version=0.7.0
+LABEL org.opencontainers.image.title=HyperCache org.opencontainers.image.version=0.8.0
 COPY --from=build /opt/hypercache /opt/hypercache
 RUN install -d -o 10001 -g 10001 /data
 ENV PATH=/opt/hypercache/bin:$PATH HYPERCACHE_NODE_DATA_DIR=/data GLIBC_TUNABLES=glibc.malloc.hugetlb=1

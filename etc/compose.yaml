@@ -17,7 +17,7 @@ x-environment: &environment
   HYPERCACHE_PERSISTENCE_MODE: log
 
 x-node: &node
-  image: hypercache:0.7.0
+  image: hypercache:0.8.0
   # Only node-1 builds the image, because parallel builds of one tag conflict. No registry has it.
   pull_policy: never
   environment: *environment

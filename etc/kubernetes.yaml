@@ -75,7 +75,7 @@ spec:
             matchLabels: {app.kubernetes.io/name: "hypercache"}
       containers:
         - name: node
-          image: "hypercache:0.7.0"
+          image: "hypercache:0.8.0"
           securityContext:
             allowPrivilegeEscalation: false
             capabilities:

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-__version__: Final = "0.7.0"
+__version__: Final = "0.8.0"
 """The version of HyperCache."""
 
 REDIS_VERSION: Final = "7.4.0"

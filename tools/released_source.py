@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-COMMITS: Final = ("7382932", "c86b21b", "4654dcb1", "d7fc52bb", "fbc6053b", "ead51d86")
+COMMITS: Final = ("7382932", "c86b21b", "4654dcb1", "d7fc52bb", "fbc6053b", "ead51d86", "95a149d0")
 
 # The first release served its admin port with Klein, which is no longer a dependency.
 _KLEIN_STUB: Final = """

@@ -13,7 +13,7 @@
 # Top-level names that start with x-, . or _ can hold YAML anchors.
 # As a subchart, the chart accepts `enabled` for the dependency's `condition`. It does not use `global`.
 
-# One name, or a map with registry, repository, tag and digest. Quote a tag that is a number. The default is hypercache:0.7.0
+# One name, or a map with registry, repository, tag and digest. Quote a tag that is a number. The default is hypercache:0.8.0
 image:
 # Empty: the default of Kubernetes.
 imagePullPolicy: ""
