@@ -13,11 +13,12 @@ from twisted.web.server import Request, Site
 
 from hypercache.admin._limits import ADMIN_BODY_MAX_BYTES, METRICS_STEP_BYTES
 from hypercache.admin._slices import next_slice
+from hypercache.admin.hosts import host_refusal
 from hypercache.admin.responses import error_page, json_body, respond_later, with_string_ids
 from hypercache.limits import OPERATORS_MAX_COUNT
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Awaitable, Callable, Collection
 
     from twisted.internet.interfaces import IReactorTime
 
@@ -32,6 +33,13 @@ _PATHS: Final = {
     "/stats": "statistics as JSON",
     "/status": "the node's view of the cluster; 503 before it has joined",
 }
+_PROBES: Final = {
+    "/health": ("starting", "draining"),
+    "/health/live": (),
+    "/health/ready": ("starting", "draining", "not serving"),
+}
+"""The conditions in which each probe fails."""
+_ABSOLUTE_FORM: Final = re.compile(rb"https?://([^/]*)(.*)", re.IGNORECASE)  # RFC 9112, section 3.2.2
 _NOT_FOUND: Final = (
     "The requested URL was not found on the server. If you entered the URL manually please check your spelling and try again."
 )
@@ -40,7 +48,7 @@ _NOT_FOUND: Final = (
 class AdminResource(Resource):
     """Serves all routes. ``status`` and ``cluster`` return the data of theirs, or None until the node belongs to a cluster.
 
-    With a ``clock``, the event loop runs between the pieces of `/metrics`.
+    ``hosts`` has the allowed host names. With a ``clock``, the event loop runs between the pieces of `/metrics`.
     """
 
     isLeaf = True
@@ -51,19 +59,19 @@ class AdminResource(Resource):
         status: Callable[[], dict[str, Any] | None],
         cluster: Callable[[], Awaitable[dict[str, Any] | None]] | None = None,
         *,
+        hosts: Collection[str],
         dashboard: Callable[[Request, str], bytes | int | None] = lambda *_: None,
         not_ready_reason: Callable[[], str] = str,
         clock: IReactorTime | None = None,
     ) -> None:
         super().__init__()
+        self._hosts = hosts
         self._clock = clock
         self._exposition = exposition
         self._refresh: Callable[[], Awaitable[None]] | None = None
         self._pages: dict[str, Callable[[Request], bytes | int]] = {
             "/": lambda request: json_body(request, _PATHS),
-            "/health": partial(self._health, {"starting", "draining"}),
-            "/health/live": partial(self._health, set()),
-            "/health/ready": partial(self._health, {"starting", "draining", "not serving"}),
+            **{path: partial(self._health, failing) for path, failing in _PROBES.items()},
             "/metrics": lambda request: respond_later(request, self._metrics(request)),
             "/stats": lambda request: respond_later(request, self._stats(request)),
             "/status": lambda request: _report(request, status()),
@@ -86,8 +94,14 @@ class AdminResource(Resource):
         return f"it waits for {self.waits_for}" if self.waits_for else self.not_ready_reason()
 
     def render(self, request: Request) -> bytes | int:
-        """Dispatch a request by its path."""
-        path = re.sub("/+", "/", unquote(request.path))
+        """Check the host of a request, and dispatch it by its path."""
+        authorities, target = [b",".join(request.requestHeaders.getRawHeaders(b"host", []))], request.path
+        if absolute := _ABSOLUTE_FORM.fullmatch(target):
+            authorities, target = [*authorities, absolute[1]], absolute[2] or b"/"
+        path = re.sub("/+", "/", unquote(target))
+        for authority in authorities:
+            if refusal := host_refusal(authority.decode("latin-1"), self._hosts):
+                return self._refuse(request, path, refusal)
         if (response := self._dashboard(request, path)) is not None:
             return response
         page = self._pages.get(path)
@@ -98,17 +112,24 @@ class AdminResource(Resource):
             return error_page(request, 405, "Method Not Allowed", "The method is not allowed for the requested URL.")
         return page(request)
 
-    def _health(self, failing: set[str], request: Request) -> bytes:
+    def _refuse(self, request: Request, path: str, refusal: str) -> bytes:
+        """Respond to a request for another host. Load balancers send any name or none, so a probe still gives its verdict."""
+        if path in _PROBES:
+            return self._health(_PROBES[path], request, has_reason=False)
+        request.setResponseCode(403)
+        return json_body(request, {"error": refusal}, indent=None)
+
+    def _health(self, failing: Collection[str], request: Request, *, has_reason: bool = True) -> bytes:
         """Report the node's condition, with 503 if it is one of ``failing``."""
-        condition = {"status": "serving"}
+        status, details = "serving", {}
         if self.draining:
-            condition = {"status": "draining"}
+            status = "draining"
         elif self.waits_for:
-            condition = {"status": "starting", "waits_for": self.waits_for}
+            status, details = "starting", {"waits_for": self.waits_for}
         elif reason := self.not_ready_reason():
-            condition = {"status": "not serving", "reason": reason}
-        request.setResponseCode(503 if condition["status"] in failing else 200)
-        return json_body(request, condition)
+            status, details = "not serving", {"reason": reason}
+        request.setResponseCode(503 if status in failing else 200)
+        return json_body(request, {"status": status} | (details if has_reason else {}))
 
     async def _current_exposition(self) -> Exposition:
         if self._refresh is not None:

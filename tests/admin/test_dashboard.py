@@ -82,13 +82,12 @@ async def test_only_the_own_page_and_valid_logins_are_served(cluster):
         ({"Host": "[::1]:1"}, 200),
         ({"Host": "rebound.example", "Origin": "http://rebound.example"}, 403),
         ({"Host": "localhost.rebound.example"}, 403),
-        ({"Host": "[bad"}, 400),
+        ({"Host": "[bad"}, 403),
         ({"Origin": "http://127.0.0.1:1"}, 403),
         ({"Origin": "null"}, 403),
         ({"content-type": "text/plain"}, 415),
     ):
         assert (await node.http("/api/login", credentials, **headers))[0] == expected, headers
-    assert [(await node.http(path, Host="scraper.example"))[0] for path in ("/metrics", "/health", "/status")] == [200] * 3
     assert (await node.http("/api/login"))[0] == 405
     assert (await node.http("/api/login", {"user": 7}))[0] == 400
     with pytest.raises((OSError, HTTPException)):

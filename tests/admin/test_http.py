@@ -34,7 +34,9 @@ class Admin:
     def __init__(self) -> None:
         self.metrics = MessageMetrics(SCHEMA)
         self.report: dict[str, Any] | None = None
-        self.resource = AdminResource(Exposition(self.metrics, lambda: SAMPLE_STATS), lambda: self.report, clock=reactor)
+        self.resource = AdminResource(
+            Exposition(self.metrics, lambda: SAMPLE_STATS), lambda: self.report, hosts={"cache.example"}, clock=reactor
+        )
         site: Any = admin_site(self.resource)
         self.port: Any = reactor.listenTCP(0, site, interface="127.0.0.1")
 
@@ -164,7 +166,8 @@ async def test_oldest_connections_are_closed_at_the_limit_and_a_probe_is_answere
 def test_the_event_loop_runs_between_the_pieces_of_the_metrics() -> None:
     clock, request = Clock(), DummyRequest([b"metrics"])
     request.path = b"/metrics"
-    AdminResource(Exposition(MessageMetrics(SCHEMA), lambda: SAMPLE_STATS), dict, clock=clock).render(request)
+    request.requestHeaders.addRawHeader("host", "127.0.0.1")
+    AdminResource(Exposition(MessageMetrics(SCHEMA), lambda: SAMPLE_STATS), dict, hosts=(), clock=clock).render(request)
     steps = 0
     while not request.finished:
         clock.calls.pop().func()

@@ -1,16 +1,14 @@
 """Access control of the dashboard's API: the origin of a request, and logins of ACL users.
 
 A login is a bearer token that the page sends in a header. Browsers attach no such header on their own, so another site cannot use
-the login (CSRF). The Host header must name this machine, so that another site cannot become the same origin (DNS rebinding).
+the login (CSRF).
 """
 
 from __future__ import annotations
 
 import secrets
-from contextlib import suppress
 from ipaddress import IPv6Address, ip_address
 from typing import TYPE_CHECKING, Final
-from urllib.parse import urlsplit
 
 import msgspec
 
@@ -20,7 +18,7 @@ from hypercache.resp import Session
 from hypercache.resp.acl.rules import hashed
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable
 
     from twisted.web.server import Request
 
@@ -40,7 +38,6 @@ class ApiError(HyperCacheError):
 class AccessPolicy(msgspec.Struct, frozen=True):
     """Access rules of the API. The client port's protection by network address or certificate applies to the dashboard too."""
 
-    hosts: frozenset[str]  # the host names of the admin port, in lower case, besides localhost and IP addresses
     refusal: str = ""  # why logins are disabled; empty if they are enabled
     trusts_local: bool = False  # a user without a password may log in from this machine
     trusts_remote: bool = False  # likewise from other machines
@@ -48,14 +45,7 @@ class AccessPolicy(msgspec.Struct, frozen=True):
     def check_origin(self, request: Request) -> None:
         """Raise ApiError unless a request comes from the dashboard's own page, or from a program other than a browser."""
         host, origin = (request.getHeader(name) for name in (b"host", b"origin"))
-        try:
-            authority = (host or b"").decode("ascii").lower()
-            name = urlsplit(f"//{authority}").hostname or ""
-        except ValueError:
-            raise ApiError(400, "the Host header is malformed") from None
-        if name != "localhost" and name not in self.hosts and not _is_address(name):
-            raise ApiError(403, f'the host name "{name}" is not allowed; add it to admin.hosts, or use an IP address')
-        if origin is not None and origin.lower().partition(b"://")[2] != authority.encode():
+        if origin is not None and origin.lower().partition(b"://")[2] != (host or b"").lower():
             raise ApiError(403, "cross-origin requests are not allowed")
         # An HTML form cannot send this type, and a script of another origin needs a CORS preflight, which fails.
         if (request.getHeader(b"content-type") or b"").partition(b";")[0].strip().lower() != b"application/json":
@@ -66,18 +56,6 @@ class AccessPolicy(msgspec.Struct, frozen=True):
         peer = getattr(request.getClientAddress(), "host", None)
         is_local = (peer is None or _is_loopback(peer)) and not any(map(request.requestHeaders.hasHeader, _PROXY_HEADERS))
         return self.trusts_local if is_local else self.trusts_remote
-
-
-def host_names(addresses: Iterable[str]) -> frozenset[str]:
-    """Return the hosts of ``HOST`` or ``HOST:PORT`` values, in lower case."""
-    return frozenset(address.partition(":")[0].strip().lower() for address in addresses) - {""}
-
-
-def _is_address(host: str) -> bool:
-    with suppress(ValueError):
-        ip_address(host)
-        return True
-    return False
 
 
 def _is_loopback(host: str) -> bool:

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from hypercache.access._audit_destination import destination_of
 from hypercache.access._factories import authenticator_warnings, check_authenticators
+from hypercache.admin.hosts import allowed_names
 from hypercache.cluster.nodes.bootstrap import check_bootstrap
 from hypercache.config import ClusterSettings, Reading, Settings, names_in
 from hypercache.config.choices import choose
@@ -105,6 +106,7 @@ def _checks(settings: Settings, role: str, plugins: Plugins, reactor: IReactor) 
     sections = [*ports, *([CLUSTER_CLIENTS] if role == "node" and settings.resp_cluster.listen.strip() else [])]
     for section, other in combinations(sections, 2):
         yield partial(_check_addresses, settings, section, other)
+    yield partial(allowed_names, settings)
     yield partial(_check_membership, settings, role)
     yield partial(check_plugin_settings, plugins, settings.plugins)
     yield partial(check_provider, settings, plugins.auth_providers.values())

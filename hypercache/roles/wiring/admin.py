@@ -18,6 +18,7 @@ from hypercache.admin.dashboard.commands import UserCommands
 from hypercache.admin.dashboard.member import link_rows
 from hypercache.admin.dashboard.site import serve_dashboard
 from hypercache.admin.diagnosis import SHARED_SETTINGS
+from hypercache.admin.hosts import allowed_names
 from hypercache.admin.http import AdminResource
 from hypercache.admin.inspection import Inspector
 from hypercache.admin.prometheus import Exposition
@@ -119,6 +120,7 @@ class AdminWiring:
             Exposition(cluster_port.metrics, self._stats, cluster_port.plugin_host.metrics),
             status,
             self.cluster.collect,
+            hosts=allowed_names(context.settings),
             dashboard=partial(serve_dashboard, Api(policy, self.inspector, self.cluster, data)),
             not_ready_reason=lambda: not_ready_reason() or self._missing_keys(),
             clock=context.reactor,

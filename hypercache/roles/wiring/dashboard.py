@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import platform
 from typing import TYPE_CHECKING, Any
 
-from hypercache.admin.dashboard.access import AccessPolicy, host_names
+from hypercache.admin.dashboard.access import AccessPolicy
 from hypercache.admin.dashboard.keys import KeyQueries
 from hypercache.admin.dashboard.member import ClientQueries
 from hypercache.admin.dashboard.outliers import BigKeys, HotKeys
@@ -25,14 +24,13 @@ if TYPE_CHECKING:
 
 def access_policy(settings: Settings) -> AccessPolicy:
     """Return the dashboard's access policy, which is at least as strict as the client port's."""
-    hosts = host_names((*settings.admin.hosts, platform.node(), settings.node.advertise, settings.resp.advertise))
     resp, admin = (bool(tls.certificate) and tls.clients == "require" for tls in (settings.resp_tls, settings.admin_tls))
     if resp and not admin:
-        return AccessPolicy(hosts, 'the client port requires a certificate, so logins need admin_tls.clients = "require" too')
+        return AccessPolicy('the client port requires a certificate, so logins need admin_tls.clients = "require" too')
     endpoint = endpoint_string(settings.resp.listen, "resp.listen")
     # File permissions protect a Unix socket from local users.
     is_tcp = endpoint is not None and not endpoint.startswith("unix:")
-    return AccessPolicy(hosts, trusts_local=is_tcp, trusts_remote=is_tcp and _is_on_all_interfaces(endpoint or ""))
+    return AccessPolicy(trusts_local=is_tcp, trusts_remote=is_tcp and _is_on_all_interfaces(endpoint or ""))
 
 
 def _is_on_all_interfaces(endpoint: str) -> bool:
