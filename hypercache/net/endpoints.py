@@ -72,7 +72,7 @@ def make_endpoint(setting: str, what: str, reactor: IReactor) -> Any:
         directory = Path(endpoint.split(":")[1]).parent
         if not directory.is_dir():
             raise ConfigurationError(f"{what} = {setting!r} is not a valid listen address; there is no directory {directory}")
-    if endpoint.startswith(("ssl:", "tls:")):
+    if has_own_tls(endpoint):
         # Imported late: loading OpenSSL slows down the start of a node without TLS.
         from hypercache.net.tls._callbacks import NO_CALLBACKS, has_callbacks
 
@@ -82,6 +82,11 @@ def make_endpoint(setting: str, what: str, reactor: IReactor) -> Any:
         return serverFromString(reactor, endpoint)
     except Exception as error:
         raise ConfigurationError(f"{what} = {setting!r} is not a valid listen address ({error}); {_USAGE}") from error
+
+
+def has_own_tls(endpoint: str) -> bool:
+    """Return whether an endpoint string sets up TLS itself, and not through the port's TLS settings."""
+    return endpoint.strip().startswith(("ssl:", "tls:"))
 
 
 def requested_port(endpoint: str) -> int:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -15,6 +16,7 @@ from hypercache.config import load_settings
 from hypercache.errors import ConfigurationError
 from hypercache.net.addresses import advertised_address
 from hypercache.roles.wiring.ports import CLUSTER_CLIENTS, Ports
+from tests.certificates import TestAuthority
 
 
 def advertised_to_clients(*overrides: str) -> str:
@@ -70,6 +72,14 @@ def cluster_clients(*overrides: str, reactor: Any = None) -> tuple[int, str]:
 )
 def test_cluster_client_port_is_derived_from_the_client_port(overrides: list[str], port: int, told: str) -> None:
     assert cluster_clients(*overrides) == (port, told)
+
+
+@pytest.mark.filterwarnings("ignore:Passing pyOpenSSL (X509|PKey) objects:DeprecationWarning")
+def test_no_plain_port_opens_beside_an_endpoint_with_its_own_tls(tmp_path: Path) -> None:
+    files = TestAuthority(tmp_path).node(1)
+    reactor = MemoryReactorClock()
+    assert cluster_clients(f"resp.listen=ssl:6379:privateKey={files.key}:certKey={files.certificate}", reactor=reactor) == (0, "")
+    assert (len(reactor.sslServers), reactor.tcpServers) == (1, [])
 
 
 def test_cluster_client_port_in_use_is_fatal_only_if_configured() -> None:

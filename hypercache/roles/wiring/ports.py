@@ -15,7 +15,7 @@ from twisted.logger import Logger
 
 from hypercache.errors import ConfigurationError
 from hypercache.net.addresses import advertised_address, format_address, names_port
-from hypercache.net.endpoints import endpoint_string, make_endpoint, requested_port
+from hypercache.net.endpoints import endpoint_string, has_own_tls, make_endpoint, requested_port
 from hypercache.net.optional_port import offer_port, request_port
 from hypercache.net.tls.plaintext_port import PlainPort
 from hypercache.net.tls.port import port_tls
@@ -94,12 +94,13 @@ class Ports:
     async def listen_for_cluster_clients(self, factory: Any, released: Callable[[], None] | None = None) -> None:
         """Open the port for Redis Cluster clients. Call this after opening the main client port, from which the default is derived.
 
+        There is no default beside an endpoint with its own TLS, because the default port would serve the same keys without TLS.
         If ``released`` is given, the default port is closed when another node is configured to use it, and ``released`` is called.
         Raises ConfigurationError if an explicitly configured port cannot be opened.
         """
         if CLUSTER_CLIENTS in self._endpoints:
             await self.listen(CLUSTER_CLIENTS, factory)
-        elif self.port_of("resp"):
+        elif self.port_of("resp") and not has_own_tls(self._listens["resp"]):
             try:
                 self._listens[CLUSTER_CLIENTS] = default = self._default_cluster_client_address()
                 self._endpoints[CLUSTER_CLIENTS] = make_endpoint(default, f"{CLUSTER_CLIENTS}.listen", self._reactor)
