@@ -205,7 +205,7 @@ class IAuthentication(Interface):
     keys = Attribute("None, or a tuple of bytes: (signing key, verification key).")
     expires = Attribute(
         "float: Unix seconds at which the link must end; infinity for never. Shortly before, the dialer replaces it if key_id() "
-        "has changed by then."
+        "has changed by then. It is read while the link is open, so an earlier time revokes the link."
     )
 
     def verify(proof):  # noqa: N805

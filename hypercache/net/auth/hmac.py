@@ -35,22 +35,29 @@ if TYPE_CHECKING:
     from hypercache.net.auth.handshake import Handshake
 
 _BINDING_BYTES: Final = 32
+_REVOKED_KEY_SECONDS: Final = 3.0
+"""How long a link outlives its deleted key. Meanwhile a dialler with another key replaces the link without an interruption."""
 
 
 @implementer(IAuthentication)
 class SharedKeyAuthentication:
     """The proofs and session keys of one link."""
 
-    __slots__ = ("_binding", "_peer_role", "_session", "expires", "keys", "proof")
+    __slots__ = ("_binding", "_expiry", "_peer_role", "_session", "keys", "proof")
 
-    def __init__(self, session: SessionKeys, *, dialled: bool, binding: bytes, signing: bool, expires: float) -> None:
+    def __init__(self, session: SessionKeys, *, dialled: bool, binding: bytes, signing: bool, expiry: Callable[[], float]) -> None:
         own_role, self._peer_role = (DIALLER, LISTENER) if dialled else (LISTENER, DIALLER)
         sends, receives = (session.dialler, session.listener) if dialled else (session.listener, session.dialler)
         self._session = session
         self._binding = binding  # the 32-byte TLS channel binding; empty without TLS
         self.proof = proof(session, own_role, binding)
         self.keys = (sends, receives) if signing else None  # signing key and verification key, or None
-        self.expires = expires  # Unix seconds at which the link must be replaced
+        self._expiry = expiry
+
+    @property
+    def expires(self) -> float:
+        """When the link must be replaced, in Unix seconds. It changes if the link's key is revoked."""
+        return self._expiry()
 
     def verify(self, proof: bytes) -> bool:
         """Verify the peer's proof in constant time."""
@@ -112,8 +119,19 @@ class SharedKeyProvider:
             dialled=handshake.dialled,
             binding=handshake.binding,
             signing=signing,
-            expires=self._expiry(credential, handshake),
+            expiry=self._watch(credential, self._expiry(credential, handshake)),
         )
+
+    def _watch(self, credential: NodeCredential, expires: float) -> Callable[[], float]:
+        """Return a function that gives a link's expiry: ``expires``, or an earlier time once its key is deleted or changed."""
+
+        def current_expiry() -> float:
+            nonlocal expires
+            if self._keys().find(credential.key_id) != credential:
+                expires = min(expires, self._wall() + _REVOKED_KEY_SECONDS)
+            return expires
+
+        return current_expiry
 
     def _expiry(self, credential: NodeCredential, handshake: Handshake) -> float:
         """Return when a link must be replaced, in Unix seconds.

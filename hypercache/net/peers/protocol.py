@@ -82,7 +82,6 @@ class PeerLink(SendingLink):
         greeting: the peer's Hello or HelloReply; None for a base peer.
         own_greeting: this node's Hello or HelloReply; None for a base peer.
         key_id: the id of the key that authenticated the link; empty if keys are not used.
-        expires: when the link's credentials expire, in Unix seconds.
         last_received: reactor time of the last read.
         max_gap, after_gap: the listeners are called before data is handled that follows a silence of more than so many seconds.
         is_late: whether the requests that arrive may have been given up (`hypercache.cluster.links.late_requests`).
@@ -111,7 +110,7 @@ class PeerLink(SendingLink):
         self.greeting: Hello | HelloReply | None = None
         self.own_greeting: Hello | HelloReply | None = None
         self.key_id = ""
-        self.expires = inf
+        self._authentication: Any = None
         self.last_received = factory.clock.seconds()
         self.max_gap = inf
         self.after_gap: Listeners[[PeerLink]] = Listeners()
@@ -236,7 +235,7 @@ class PeerLink(SendingLink):
         keys = None
         if authentication is not None:
             keys = authentication.keys
-            self.expires = authentication.expires
+            self._authentication = authentication
         max_payload = max_frame - SIGNATURE_BYTES if keys is not None else max_frame
         if capabilities & Capability.MULTIPLEXING:
             # Larger messages are fragmented to avoid head-of-line blocking.
@@ -578,6 +577,11 @@ class PeerLink(SendingLink):
         if self.state is LinkState.CLOSING:
             self._deadline = now + LINK_LINGER_SECONDS
 
+    @property
+    def expires(self) -> float:
+        """When the link's credentials expire, in Unix seconds."""
+        return inf if self._authentication is None else float(self._authentication.expires)
+
     def check_time(self, now: float, wall: float) -> None:
         """Enforce the link's timeouts, and renew credentials that expire soon.
 
@@ -589,9 +593,10 @@ class PeerLink(SendingLink):
         elif now >= self._deadline:
             self._on_state_timeout()
         elif self.state is LinkState.CONNECTED:
-            if wall >= self.expires:
-                self.retire("its credentials have expired", ErrorCode.NOT_AUTHORIZED)
-            elif wall >= self.expires - RENEWAL_SECONDS:
+            expires = self.expires
+            if wall >= expires:
+                self.retire("its credentials have expired or are revoked", ErrorCode.NOT_AUTHORIZED)
+            elif wall >= expires - RENEWAL_SECONDS:
                 self.factory.renew(self)
             elif not self.member and self.silence(now) > self.factory.settings.idle_timeout:
                 self.retire("it was silent for too long")

@@ -106,6 +106,37 @@ def test_key_rotation_under_writes_and_clock_skew_keeps_nodes_linked(net: Networ
     assert not one.metrics.auth_failures + two.metrics.auth_failures
 
 
+@pytest.mark.parametrize(
+    "remaining", [lasting("other", 0, 1000, seed=2), lasting("leaked", 0, 1000, seed=2), lasting("leaked", 0, 1)]
+)
+@pytest.mark.parametrize("side", ["listener", "dialler"])
+def test_link_closes_when_its_key_is_deleted_replaced_or_ended(net: Network, side: str, remaining: NodeCredential) -> None:
+    files = {"listener": [lasting("leaked", 0, 1000)], "dialler": [lasting("leaked", 0, 1000)]}
+    one = keyed(net, 1, files["listener"])
+    two = keyed(net, 2, files["dialler"], (one,))
+    net.until(lambda: one.linked() and two.linked())
+    net.run(SKEW + 1)
+    files[side][:] = [remaining]
+    net.run(4)
+    two.store().put(b"k", b"v")
+    net.run(1)
+    assert not one.linked()
+    assert one.store().get(b"k") is None
+
+
+def test_deleting_a_key_that_has_a_successor_keeps_nodes_linked(net: Network) -> None:
+    keys = [lasting("leaked", 0, 1000)]
+    one = keyed(net, 1, keys)
+    two = keyed(net, 2, keys, (one,))
+    net.until(lambda: one.linked() and two.linked())
+    keys[:] = [lasting("new", 0, 1000, seed=2)]
+    for _ in range(50):
+        net.run(0.1)
+        assert one.linked()
+        assert two.linked()
+    assert [link.key_id for link in two.membership.links()] == ["new"]
+
+
 def test_link_closes_when_its_last_key_expires(net: Network) -> None:
     keys = [lasting("only", 0, 60)]
     one = keyed(net, 1, keys)
