@@ -12,6 +12,7 @@ RELEASES: Final = {
     5: "0.5.0",
     6: "0.6.0",
     7: "0.7.0",
+    8: "0.8.0",
 }
 """The first release of each feature level. A release adds a level if older members could not understand it."""
 
@@ -29,6 +30,9 @@ ONE_WAY_LEVEL: Final = 7
 
 STORE_LIMITS_LEVEL: Final = 7
 """From this level on, the limits of a store can change, and numbered stores can have limits."""
+
+USER_SOURCES_LEVEL: Final = 8
+"""From this level on, the cluster records each member's users file and passwords (docs/guide/users.md)."""
 
 FAST_FAILOVER_LEVEL: Final = 6
 """From this level on, each member records its own timeouts, and a closed port starts a failover (docs/internals/failover.md)."""
