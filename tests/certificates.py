@@ -76,6 +76,10 @@ class TestAuthority:
         """Return a node's certificate without writing it."""
         return self._authority.issue_node(identity, time.time() + start_days * DAY_SECONDS, days=days)
 
+    def server(self, *hosts: str) -> Files:
+        """Return a server's certificate for some hosts, which names no node."""
+        return self.write(f"{self._name}-server", self._authority.issue_remote("server", time.time(), hosts=hosts))
+
     def client(self, name: str = "client") -> Files:
         """Return a client's certificate, which names no node."""
         return self.write(f"{self._name}-{name}", self._authority.issue_client(name, time.time()))

@@ -76,6 +76,11 @@ def _days(default: int) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
     return click.option("--days", type=_DAYS, default=default, show_default=True, help="Validity period.")
 
 
+def _hosts(use: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
+    text = f"A name or address under which {use}; repeatable. [default: {', '.join(LOCAL_HOSTS)}]"
+    return click.option("--host", "hosts", multiple=True, metavar="NAME", help=text)
+
+
 @click.group()
 def certs() -> None:
     """Create TLS certificates: first a CA, then those of nodes, clients and remote ports."""
@@ -102,13 +107,7 @@ def ca(directory: Path, force: bool, days: int, name: str) -> None:
 @_days(CERTIFICATE_LIFE_DAYS)
 @click.option("--cluster", type=_ID, required=True, metavar="ID", help="The cluster's id (cluster.id).")
 @click.option("--node", type=_ID, required=True, metavar="ID", help="The node's id (node.id).")
-@click.option(
-    "--host",
-    "hosts",
-    multiple=True,
-    metavar="NAME",
-    help=f"A name or address under which clients reach the node; repeatable. [default: {', '.join(LOCAL_HOSTS)}]",
-)
+@_hosts("clients reach the node")
 def node(directory: Path, force: bool, days: int, cluster: int, node: int, hosts: tuple[str, ...]) -> None:
     """Create a node certificate."""
     try:
@@ -144,10 +143,11 @@ def client(directory: Path, force: bool, days: int, name: str) -> None:
 @_shared
 @_days(CERTIFICATE_LIFE_DAYS)
 @click.option("--name", required=True, help="The name of the node, or of the cluster if its nodes share the certificate.")
-def remote(directory: Path, force: bool, days: int, name: str) -> None:
+@_hosts("the other cluster reaches this one")
+def remote(directory: Path, force: bool, days: int, name: str, hosts: tuple[str, ...]) -> None:
     """Create a certificate for the port between a source and its standby."""
     try:
-        issued = _authority(directory).issue_remote(name, time.time(), days=days)
+        issued = _authority(directory).issue_remote(name, time.time(), hosts=hosts or LOCAL_HOSTS, days=days)
         certificate, key = _write(directory, f"remote-{name.replace(' ', '_')}", issued, force=force)
     except HyperCacheError as error:
         raise click.ClickException(str(error)) from None

@@ -7,6 +7,7 @@ import secrets
 import time
 from typing import TYPE_CHECKING, Any
 
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred, ensureDeferred
 
 from hypercache.config import given_settings
@@ -36,7 +37,11 @@ def program_settings(values: Mapping[str, Any] | None, file: str | os.PathLike[s
     reading = given_settings(values or {}, None if file is None else str(file))
     if reading.faults:
         raise ConfigurationError("\n".join(reading.faults))
-    return reading.settings
+    settings = reading.settings
+    if not settings.cluster_tls.ca and "cluster_tls.clients" not in reading.origins:
+        # The default is meant for nodes. Without a CA, a program is a TLS server that asks for no certificate.
+        return replace(settings, cluster_tls=replace(settings.cluster_tls, clients="none"))
+    return settings
 
 
 class _NoKeyspace:
@@ -47,6 +52,7 @@ class _NoKeyspace:
 class Program(LinkContext):
     """A `LinkContext` with plug-ins. It accepts links between `start_plugins` and `close`.
 
+    It either ``listens`` or connects.
     Raises ConfigurationError for bad settings, keys or certificates, SchemaError for a bad message, and PluginError for a plug-in.
     """
 
@@ -57,6 +63,8 @@ class Program(LinkContext):
         messages: Sequence[type[Message]],
         handlers: Mapping[type[Message], Callable[[Any, Any], Any]],
         reactor: IReactor,
+        *,
+        listens: bool,
     ) -> None:
         admission = admit_for_program(plugins, settings.plugins)
         taken, schema = admission.taken, admission.schema
@@ -74,6 +82,8 @@ class Program(LinkContext):
             rng=rng,
             wall=time.time,
             node_id=node_id,
+            dials=not listens,
+            listens=listens,
             auth_providers=[guarded_providers(each, Guard(name, reactor)) for name, each in taken[IAuthProviderFactory].items()],
             layers=[guarded_layers(each, Guard(name, reactor)) for name, each in taken[IFrameLayerFactory].items()],
             tracer=self._tracer,

@@ -61,7 +61,9 @@ class LinkFactory(Factory):
     ) -> None:
         self.settings = program_settings(settings, config)
         self.reactor = reactor or installed_reactor()
-        self._new_program = partial(Program, self.settings, list(plugins), list(messages), dict(handlers or {}), self.reactor)
+        self._new_program = partial(
+            Program, self.settings, list(plugins), list(messages), dict(handlers or {}), self.reactor, listens=True
+        )
         self._program = self._new_program()
         self.registry = forwarding_registry(lambda: self._program.host.metrics.registry)
         self._is_started = False

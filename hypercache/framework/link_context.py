@@ -43,7 +43,8 @@ class LinkContext:
     """State shared by the links of one port, or of one outgoing link. Any peer with the keys may connect.
 
     ``settings`` are read like those of the cluster port, and errors name ``cluster_tls`` as ``tls_section``. ``auth_providers`` and
-    ``layers`` are the factories of plug-ins. Raises ConfigurationError for bad keys or certificates.
+    ``layers`` are the factories of plug-ins. ``dials`` and ``listens`` decide which TLS files are required. Raises
+    ConfigurationError for bad keys or certificates.
     """
 
     def __init__(
@@ -57,6 +58,8 @@ class LinkContext:
         wall: Callable[[], float],
         node_id: int,
         tls_section: str = "cluster_tls",
+        dials: bool = True,
+        listens: bool = True,
         auth_providers: Iterable[Any] = (),
         layers: Sequence[Any] = (),
         tracer: LinkTracer | None = None,
@@ -69,7 +72,7 @@ class LinkContext:
         self._node_id = node_id
         self._schema = schema
         self.provider: Any = provider_named(settings, node_id, wall, auth_providers)
-        self.tls = port_tls(settings.cluster_tls, tls_section, clock=reactor, dials=True)
+        self.tls = port_tls(settings.cluster_tls, tls_section, clock=reactor, dials=dials, listens=listens)
         handlers = {Heartbeat: lambda _, heartbeat: HeartbeatResponse(heartbeat.timestamp, Status.SUCCESS), **handlers}
         router = Router(self._schema, [handler_of(cls, handle) for cls, handle in handlers.items()])
         self._capabilities = reduce(or_, (each.capability for each in layers), int(_CAPABILITIES))

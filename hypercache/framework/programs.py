@@ -14,6 +14,7 @@ from hypercache.framework._program import Program, program_settings
 from hypercache.framework.application import LinkFactory, Listening, open_port
 from hypercache.framework.reconnecting_link import Connector, ReconnectingLink
 from hypercache.net.addresses import parse_address
+from hypercache.net.endpoints import split_endpoint
 from hypercache.net.reactor.interfaces import installed_reactor
 
 if TYPE_CHECKING:
@@ -47,6 +48,7 @@ def listen(
         handlers: a function per class, like the methods under `hypercache.handles`.
         settings: settings by name: ``cluster.*``, ``cluster_tls.*``, ``security.*``, ``compression.*``, ``tracing.*``,
             ``log.frames`` and ``plugins.*``. A certificate that names a node also requires ``node.id``.
+            ``cluster_tls.certificate`` and ``key`` enable TLS. With ``ca``, clients need a certificate too.
         reactor: the reactor to use; None for the installed one.
         plugins: subclasses of `hypercache.Plugin`, and factories of message handlers, auth providers and frame layers. Installed
             auth providers and frame layers are added.
@@ -68,6 +70,7 @@ def connect(
     *,
     wait: float = 0,
     reconnect: bool = True,
+    server_name: str = "",
     plugins: Iterable[Any] = (),
 ) -> Deferred[ReconnectingLink]:
     """Open a link to a listening program or to a node.
@@ -84,10 +87,13 @@ def connect(
         address: a port, HOST:PORT, an endpoint string such as ``unix:/run/service``, or any Twisted client endpoint.
         messages: as for `listen`.
         handlers: as for `listen`, for requests from the peer.
-        settings: as for `listen`. Both sides need the same keys.
+        settings: as for `listen`. Both sides need the same keys. ``cluster_tls.ca`` enables TLS; add ``certificate`` and ``key``
+            if the server requires a client certificate.
         reactor: the reactor to use; None for the installed one.
         wait: the seconds for which the first connection is retried.
         reconnect: whether to replace a lost connection. If False, the loss closes the link.
+        server_name: the name or IP address that the server's certificate must have. The default is the host of the address, or
+            ``localhost`` for a Unix socket. With TLS, an endpoint object requires it.
         plugins: as for `listen`. They run until the link is closed.
 
     Returns:
@@ -114,18 +120,28 @@ def connect(
         return link
 
     handlers = {cls: handle if cls.OPENS_STREAM else with_program_link(handle) for cls, handle in (handlers or {}).items()}
-    program = Program(program_settings(settings), list(plugins), list(messages), handlers, reactor or installed_reactor())
+    program = Program(
+        program_settings(settings), list(plugins), list(messages), handlers, reactor or installed_reactor(), listens=False
+    )
     dialer = program.dialer()
-    connector = Connector(partial(_open, address, program, dialer), dialer, program.settings.cluster, reconnects=reconnect)
+    connector = Connector(
+        partial(_open, address, server_name, program, dialer), dialer, program.settings.cluster, reconnects=reconnect
+    )
     return ensureDeferred(start(ReconnectingLink(connector)))
 
 
-async def _open(address: Any, program: Program, dialer: Dialer) -> PeerLink:
+async def _open(address: Any, server_name: str, program: Program, dialer: Dialer) -> PeerLink:
     address = f"127.0.0.1:{address}" if str(address).isdecimal() else address
-    endpoint = _client_endpoint(address, program.reactor) if isinstance(address, str) else address
+    endpoint, host = _client_endpoint(address, program.reactor) if isinstance(address, str) else (address, "")
+    if program.tls is None and server_name:
+        raise ConfigurationError("server_name requires TLS: set cluster_tls.ca")
+    if program.tls is not None and not (server_name or host):
+        raise ConfigurationError("the endpoint names no host: pass server_name, the name in the server's certificate")
     program.start()
     try:
-        link = await dialer.open(address if endpoint is None else "", 0, base_peer=False, endpoint=endpoint)
+        link = await dialer.open(
+            address if endpoint is None else "", 0, base_peer=False, endpoint=endpoint, server_name=server_name or host
+        )
     except BaseException:
         program.stop()
         raise
@@ -133,13 +149,18 @@ async def _open(address: Any, program: Program, dialer: Dialer) -> PeerLink:
     return link
 
 
-def _client_endpoint(address: str, reactor: IReactor) -> Any:
-    """Return the endpoint for an endpoint string; None for HOST:PORT."""
+def _client_endpoint(address: str, reactor: IReactor) -> tuple[Any, str]:
+    """Return the endpoint for an endpoint string (None for HOST:PORT), and the host that the address names (empty for none)."""
     try:
-        parse_address(address)
+        return None, parse_address(address)[0]
     except ConfigurationError as error:
         try:
-            return clientFromString(reactor, address)
+            endpoint = clientFromString(reactor, address)
         except Exception:  # noqa: BLE001 - each parser raises its own
             raise error from None
-    return None
+    kind, arguments, options = split_endpoint(address)
+    if kind == "ssl" and "hostname" not in options:
+        raise ConfigurationError("an ssl: endpoint without hostname= accepts any server; write HOST:PORT, and set cluster_tls.ca")
+    if kind in ("tcp", "ssl", "tls"):
+        return endpoint, options.get("host") or next(iter(arguments), "")
+    return endpoint, "localhost" if kind == "unix" else ""

@@ -15,13 +15,15 @@ from twisted.logger import Logger, LogLevel
 from twisted.python.failure import Failure
 
 from hypercache.backoff import Backoff
-from hypercache.errors import LinkLostError, PassingError, PeerAbsentError
+from hypercache.errors import AuthenticationError, LinkLostError, PassingError, PeerAbsentError
 from hypercache.limits import CONNECT_TIMEOUT_SECONDS, JOIN_TIMEOUT_SECONDS, RECONNECT_FIRST_SECONDS, RECONNECT_MAX_SECONDS
 from hypercache.net.addresses import parse_address
 from hypercache.net.peers.factory import PeerFactory, PeerLink
 from hypercache.net.peers.handshake import HELLO_TIMED_OUT, HelloUnsupportedError
 from hypercache.net.peers.protocol import CONNECTION_LOST, ExpectedPeer
 from hypercache.net.tls.errors import CLOSED_IN_HANDSHAKE
+from hypercache.net.tls.names import check_name
+from hypercache.net.tls.port import peer_certificate, peer_identity
 
 if TYPE_CHECKING:
     import random
@@ -93,19 +95,24 @@ class Dialer:
         """Return the retry delay after this many consecutive failures."""
         return self._backoff.jittered(failures, self._rng)
 
-    async def open(self, address: str, expected_id: int, *, base_peer: bool, endpoint: Any = None) -> PeerLink:
+    async def open(
+        self, address: str, expected_id: int, *, base_peer: bool, endpoint: Any = None, server_name: str = ""
+    ) -> PeerLink:
         """Open a link and return it after the handshake.
 
         ``expected_id`` is the expected node id, or 0 for any. With ``base_peer``, no Hello is sent. ``endpoint`` replaces the TCP
         connection to the address, which may then be empty. Raises HelloUnsupportedError if the peer does not support Hello, and
         another HyperCacheError for other failures.
+
+        With TLS, the peer must prove its identity before anything is sent. Its certificate must be for ``server_name``. Without
+        that argument it must be for the host of the address, unless it names a node or the auth provider requires a proof.
         """
         host, port = parse_address(address) if address or endpoint is None else ("", 0)
         link = PeerLink(self._factory, dialled=True)
         link.expected_peer = ExpectedPeer(address, expected_id)
         factory: Any = _OneLink(link)
         if self._secure is not None:
-            factory = self._secure(factory, host)
+            factory = self._secure(factory, server_name or host)
         link.machine.dial()
         connecting = maybeDeferred((endpoint or self._endpoint_for(host, port)).connect, factory)
         try:
@@ -116,6 +123,8 @@ class Dialer:
         try:
             if self._secure is not None:
                 await link.when_secured()
+                if server_name or not self._is_identified_by_handshake(link):
+                    _check_server(link, server_name or host)
             if base_peer:
                 link.become_base()
             else:
@@ -127,8 +136,21 @@ class Dialer:
             raise
         return link
 
+    def _is_identified_by_handshake(self, link: PeerLink) -> bool:
+        terms = self._factory.terms
+        return terms is not None and (terms.provider.required or peer_identity(link.transport) is not None)
+
     def _tcp(self, host: str, port: int) -> Any:
         return HostnameEndpoint(self.reactor, host, port, timeout=self._connect_timeout, attemptDelay=_NEXT_ADDRESS_SECONDS)
+
+
+def _check_server(link: PeerLink, name: str) -> None:
+    """Raise AuthenticationError if the peer's certificate is for another host. Nothing that the peer has sent is read then."""
+    try:
+        check_name(peer_certificate(link.transport), name)
+    except AuthenticationError as error:
+        link.cut(str(error))
+        raise
 
 
 class Reconnector:

@@ -115,11 +115,14 @@ def is_loopback(endpoint: str) -> bool:
 
 def interface_of(endpoint: str) -> str:
     """Return the host in an endpoint string; empty if it has none."""
-    for option in endpoint.replace("\\:", "\0").split(":"):
-        name, _, value = option.partition("=")
-        if name == "interface":
-            return value.replace("\0", ":")
-    return ""
+    return split_endpoint(endpoint)[2].get("interface", "")
+
+
+def split_endpoint(endpoint: str) -> tuple[str, list[str], dict[str, str]]:
+    """Return the kind, the positional arguments and the options of an endpoint string. As in Twisted, the last option wins."""
+    kind, *parts = (part.replace("\0", ":") for part in endpoint.replace("\\:", "\0").split(":"))
+    options = {name: value for name, is_option, value in (part.partition("=") for part in parts) if is_option}
+    return kind.lower(), [part for part in parts if "=" not in part], options
 
 
 def _address(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:

@@ -107,10 +107,15 @@ class Authority:
         names: list[x509.GeneralName] = [x509.DirectoryName(_subject(name))]
         return self._issue(name, names, (ExtendedKeyUsageOID.CLIENT_AUTH,), now, days)
 
-    def issue_remote(self, name: str, now: float, *, days: float = CERTIFICATE_LIFE_DAYS) -> Issued:
-        """Like `issue_client`, but for a remote port, which is both a server and a client of the other cluster."""
+    def issue_remote(
+        self, name: str, now: float, *, hosts: Iterable[str] = LOCAL_HOSTS, days: float = CERTIFICATE_LIFE_DAYS
+    ) -> Issued:
+        """Like `issue_client`, but for a remote port, which is both a server and a client of the other cluster.
+
+        ``hosts`` are as for `issue_node`.
+        """
         uses = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH)
-        return self._issue(name, [x509.DirectoryName(_subject(name))], uses, now, days)
+        return self._issue(name, [x509.DirectoryName(_subject(name)), *map(_host, hosts)], uses, now, days)
 
     def _issue(
         self, name: str, names: list[x509.GeneralName], uses: Iterable[x509.ObjectIdentifier], now: float, days: float

@@ -42,8 +42,8 @@ class Certificates(msgspec.Struct, frozen=True):
     """The contents of a port's certificate files.
 
     Attributes:
-        chain: the port's own certificate, followed by its intermediate CAs.
-        key: the private key.
+        chain: the port's own certificate, followed by its intermediate CAs. Empty for a client without one.
+        key: the private key; None without a certificate.
         authorities: the CAs that are trusted to sign peer certificates.
     """
 
@@ -52,16 +52,17 @@ class Certificates(msgspec.Struct, frozen=True):
     authorities: tuple[Any, ...]
 
 
-def check_settings(settings: TLSSettings, section: str, *, dials: bool) -> None:
+def check_settings(settings: TLSSettings, section: str, *, dials: bool, listens: bool = True) -> None:
     """Check that the TLS settings are consistent.
 
-    ``section`` names them in errors. ``dials`` means that the port also makes outgoing connections.
+    ``section`` names them in errors. ``dials`` and ``listens`` say whether they are for outgoing and for incoming connections.
 
     Raises:
         ConfigurationError: they are inconsistent. The message says how to fix them.
     """
     if not settings.certificate:
-        given = [name for name in ("key", "ca") if getattr(settings, name)]
+        # A client needs only the CA.
+        given = [name for name in (("key", "ca") if listens else ("key",)) if getattr(settings, name)]
         if given:
             raise ConfigurationError(
                 f"{section}.certificate: is missing, while {section}.{given[0]} is set; name the certificate, or leave both out"
@@ -69,7 +70,7 @@ def check_settings(settings: TLSSettings, section: str, *, dials: bool) -> None:
         return
     if not settings.key:
         raise ConfigurationError(f"{section}.key: is missing; name the file with the key of {section}.certificate")
-    if not settings.ca and settings.clients != "none":
+    if not settings.ca and listens and settings.clients != "none":
         raise ConfigurationError(
             f"{section}.ca: is missing, and {section}.clients is {settings.clients!r}; name the file with the CAs that sign the "
             f"certificates of who connects, or set {section}.clients = 'none'"
@@ -80,18 +81,19 @@ def check_settings(settings: TLSSettings, section: str, *, dials: bool) -> None:
 
 def make_contexts(
     settings: TLSSettings, section: str, *, dials: bool
-) -> tuple[x509.Certificate, ServerContext, SSL.Context | None]:
+) -> tuple[x509.Certificate | None, ServerContext, SSL.Context | None]:
     """Read a port's files and build its TLS contexts. The arguments are as for `check_settings`.
 
     Returns:
-        The port's own certificate, the server context, and the client context (None unless ``dials``).
+        The port's own certificate (None for a client without one), the server context, and the client context (None unless
+        ``dials``).
 
     Raises:
         ConfigurationError: the files are invalid.
     """
     certificates = read_certificates(settings, section)
     accepting = ServerContext(certificates, settings, section)
-    return certificates.chain[0], accepting, client_context(certificates, settings, section) if dials else None
+    return next(iter(certificates.chain), None), accepting, client_context(certificates, settings, section) if dials else None
 
 
 def read_certificates(settings: TLSSettings, section: str) -> Certificates:
@@ -100,6 +102,8 @@ def read_certificates(settings: TLSSettings, section: str) -> Certificates:
     Raises:
         ConfigurationError: a file is unreadable or invalid, or the key does not match the certificate.
     """
+    if not settings.certificate:
+        return Certificates((), None, read_chain(f"{section}.ca", settings.ca))
     chain = read_chain(f"{section}.certificate", settings.certificate)
     key = read_key(f"{section}.key", settings.key)
     if key.public_key() != chain[0].public_key():
@@ -116,9 +120,9 @@ def date_error(certificates: Certificates, section: str, now: float) -> str | No
 
     One valid issuer and one valid authority are enough, because chains and bundles often keep expired alternatives.
     """
-    own, *intermediates = certificates.chain
-    issuers = [each for each in (*intermediates, *certificates.authorities) if each.subject == own.issuer]
-    for setting, alternatives in (("certificate", [own]), ("ca", certificates.authorities), ("certificate", issuers)):
+    own, intermediates = certificates.chain[:1], certificates.chain[1:]
+    issuers = [each for each in (*intermediates, *certificates.authorities) if own and each.subject == own[0].issuer]
+    for setting, alternatives in (("certificate", own), ("ca", certificates.authorities), ("certificate", issuers)):
         if alternatives and not any(
             each.not_valid_before_utc.timestamp() <= now <= each.not_valid_after_utc.timestamp() for each in alternatives
         ):
@@ -188,12 +192,13 @@ def _context(
     context.set_timeout(TLS_SESSION_SECONDS)
     context.set_session_id(section.encode())
     try:
-        leaf, *intermediates = certificates.chain
-        context.use_certificate(leaf)
-        for each in intermediates:
-            context.add_extra_chain_cert(each)
-        context.use_privatekey(certificates.key)
-        context.check_privatekey()
+        if certificates.chain:
+            leaf, *intermediates = certificates.chain
+            context.use_certificate(leaf)
+            for each in intermediates:
+                context.add_extra_chain_cert(each)
+            context.use_privatekey(certificates.key)
+            context.check_privatekey()
     except (SSL.Error, ValueError, TypeError) as error:
         raise ConfigurationError(f"{section}.certificate: OpenSSL refuses {settings.certificate}: {error}") from None
     store = context.get_cert_store()

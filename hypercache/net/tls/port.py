@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ipaddress
 import stat
 import time
 from pathlib import Path
@@ -27,6 +26,7 @@ from hypercache.net.tls._limits import (
 )
 from hypercache.net.tls.context import Certificates, check_settings, date_error, format_time, make_contexts, read_certificates
 from hypercache.net.tls.errors import explain, looks_like_http, looks_like_tls
+from hypercache.net.tls.names import name_indication
 from hypercache.net.tls.plaintext_port import shown
 from hypercache.net.tls.transport import Handshakes, TLSFactory
 
@@ -62,6 +62,7 @@ class PortTLS:
     Args:
         section: the name of the settings section, such as ``cluster_tls``.
         dials: whether this side also makes outgoing connections, which always requires a CA.
+        listens: whether this side accepts connections, which requires a certificate.
         handshakes_max: the maximum number of concurrent handshakes. Above it, the oldest is aborted.
         handshake_timeout: the handshake timeout, in seconds.
 
@@ -83,10 +84,11 @@ class PortTLS:
         clock: IReactorTime,
         wall: Callable[[], float] = time.time,
         dials: bool = False,
+        listens: bool = True,
         handshakes_max: int = HANDSHAKES_MAX_COUNT,
         handshake_timeout: float = TLS_HANDSHAKE_SECONDS,
     ) -> None:
-        check_settings(settings, section, dials=dials)
+        check_settings(settings, section, dials=dials, listens=listens)
         self._settings = settings
         self._section = section
         self._clock = clock
@@ -101,7 +103,7 @@ class PortTLS:
         self.identity: CertificateIdentity | None = None
         self._certificates: Certificates | None = None
         # Start from the state before the files are read, so that a concurrent change is not missed.
-        paths = [settings.certificate, settings.key, *([settings.ca] if settings.ca else [])]
+        paths = [path for path in (settings.certificate, settings.key, settings.ca) if path]
         self._watch = FileWatch(paths, clock=clock, interval=TLS_CHECK_SECONDS, changed=self._reload)
         self._load()
 
@@ -112,7 +114,7 @@ class PortTLS:
 
     def expiry_dates(self) -> dict[str, float]:
         """Return when the certificate and the last trusted authority expire, in Unix seconds, by the name of their setting."""
-        dates = {"certificate": self._not_after, "ca": self._authorities_not_after}
+        dates = {"certificate": None if self._own is None else self._own.not_valid_after_utc, "ca": self._authorities_not_after}
         return {f"{self._section}.{name}": date.timestamp() for name, date in dates.items() if date is not None}
 
     def reread(self) -> None:
@@ -145,15 +147,15 @@ class PortTLS:
     def client(self, factory: Any, host: str) -> TLSFactory:
         """Wrap a factory in client-side TLS.
 
-        The server's certificate must be signed by one of the CAs. Host names in it are ignored; the link checks which node it
-        names. ``host`` is sent as SNI, for proxies that route by it.
+        The server's certificate must be signed by one of the CAs. `hypercache.net.dialer.Dialer.open` checks whom it names.
+        ``host`` is sent as SNI.
 
         Raises:
             ConfigurationError: the port was created without ``dials``.
         """
         if not self._dials:
             raise ConfigurationError(f"{self._section}: is for a port that only listens")
-        return self._wrap(_ClientConnectionCreator(self, _server_name(host)), factory, dialled=True)
+        return self._wrap(_ClientConnectionCreator(self, name_indication(host)), factory, dialled=True)
 
     def server_context(self) -> SSL.Context:
         """Return the context for a new incoming connection."""
@@ -176,7 +178,7 @@ class PortTLS:
         fault = date_error(certificates, section, now)
         if fault is not None and self._certificates is not None and date_error(self._certificates, section, now) is None:
             raise ConfigurationError(fault)
-        identity = identity_in(own)
+        identity = None if own is None else identity_in(own)
         if self.identity is not None and identity != self.identity:
             named = f"node {identity.node_id} of cluster {identity.cluster_id}" if identity is not None else "no node"
             raise ConfigurationError(
@@ -184,21 +186,22 @@ class PortTLS:
                 f"{self.identity.cluster_id}; give the node a certificate of its own"
             )
         self.accepting, self.opening, self.identity, self._certificates = accepting, opening, identity, certificates
-        self._subject = own.subject.rfc4514_string()
-        self._not_after = own.not_valid_after_utc
+        self._own = own
         self._authorities_not_after = max((each.not_valid_after_utc for each in certificates.authorities), default=None)
-        if Path(settings.key).stat().st_mode & stat.S_IROTH:
+        if settings.key and Path(settings.key).stat().st_mode & stat.S_IROTH:
             _log.warn("{section}.key: every user of this machine can read {file}", section=section, file=settings.key)
 
     def _warn_if_expiring(self) -> None:
-        remaining = self._not_after.timestamp() - self._wall()
+        if (own := self._own) is None:
+            return
+        remaining = own.not_valid_after_utc.timestamp() - self._wall()
         if remaining < TLS_EXPIRY_WARNING_SECONDS:
             _log.warn(
                 "{section}.certificate: {subject} {ends} at {end}; replace it",
                 section=self._section,
-                subject=self._subject,
+                subject=own.subject.rfc4514_string(),
                 ends="ends" if remaining > 0 else "has ended",
-                end=format_time(self._not_after),
+                end=format_time(own.not_valid_after_utc),
             )
 
     def _reload(self) -> bool:
@@ -212,11 +215,11 @@ class PortTLS:
             return False
         self._reported = ""
         self.reloads += 1
+        loaded = self._settings.ca
+        if (own := self._own) is not None:
+            loaded = f"{own.subject.rfc4514_string()}, until {format_time(own.not_valid_after_utc)}"
         _log.info(
-            "{section}: loaded new certificates: {subject}, until {end}; open connections are not affected",
-            section=self._section,
-            subject=self._subject,
-            end=format_time(self._not_after),
+            "{section}: loaded new certificates: {loaded}; open connections are not affected", section=self._section, loaded=loaded
         )
         return True
 
@@ -255,16 +258,16 @@ class _ClientConnectionCreator:
         return connection
 
 
-def port_tls(settings: TLSSettings, section: str, *, clock: IReactorTime, dials: bool = False) -> PortTLS | None:
-    """Return the `PortTLS` for a port, or None if it has no certificate.
-
-    ``section`` names its settings. ``dials`` means that it also makes outgoing connections.
+def port_tls(
+    settings: TLSSettings, section: str, *, clock: IReactorTime, dials: bool = False, listens: bool = True
+) -> PortTLS | None:
+    """Return the `PortTLS` for a port, or None if its settings name no file. The arguments are as for `PortTLS`.
 
     Raises:
         ConfigurationError: the settings or files are invalid. The message says how to fix them.
     """
-    check_settings(settings, section, dials=dials)
-    return PortTLS(settings, section, clock=clock, dials=dials) if settings.certificate else None
+    is_on = settings.certificate or settings.key or settings.ca
+    return PortTLS(settings, section, clock=clock, dials=dials, listens=listens) if is_on else None
 
 
 def peer_certificate(transport: Any) -> Certificate | None:
@@ -294,17 +297,3 @@ def channel_binding(transport: Any) -> bytes:
 def _connection_of(transport: Any) -> SSL.Connection | None:
     handle = transport.getHandle() if hasattr(transport, "getHandle") else None
     return handle if isinstance(handle, SSL.Connection) else None
-
-
-def _server_name(host: str) -> bytes | None:
-    """Encode a host name for SNI; None for an IP address, which must not be sent (RFC 6066, 3)."""
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        pass
-    else:
-        return None
-    try:
-        return host.encode("idna") or None
-    except UnicodeError:
-        return None

@@ -79,7 +79,9 @@ class RemotePort:
 
     async def dial(self, address: str) -> PeerLink:
         """Open a link to another cluster."""
-        link = await self._dialer.open(address, 0, base_peer=False)
+        # Without the shared key, only its host name identifies the other cluster.
+        name = "" if self._env.settings.remote.key_file else parse_address(address)[0]
+        link = await self._dialer.open(address, 0, base_peer=False, server_name=name)
         if link.greeting is not None and link.greeting.cluster_address:
             link.cut("it is a cluster port")
             raise RemoteError("it is a cluster port; use the address in remote.listen")

@@ -138,6 +138,9 @@ class Session:
             reason = str(error).strip()
             reason = reason if reason.startswith("invalid URI query parameter") else reason.partition(': "')[0]
             raise BackendRefusedError(f"postgres: storage.url is invalid: {reason}") from None
+        if "sslrootcert" in given or "PGSSLROOTCERT" in os.environ:
+            # By default, libpq ignores the host name, and falls back to plain text if the CA does not match.
+            defaults["sslmode"] = os.environ.get("PGSSLMODE", "verify-full")
         # Receive text as str whatever the database encoding is.
         options: Any = defaults | given | {"client_encoding": "UTF8"}
         self._checked_at = time.monotonic()

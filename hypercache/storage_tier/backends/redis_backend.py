@@ -100,6 +100,9 @@ class RedisEngine:
 
         cls: Any = redis.cluster.RedisCluster if self._clustered else redis.Redis
         options: dict[str, Any] = {"socket_timeout": self._timeout_seconds, "socket_connect_timeout": self._timeout_seconds}
+        if self._url.startswith("rediss://"):
+            # The default before redis-py 6 accepts a certificate for any host.
+            options["ssl_check_hostname"] = True
         if not self._clustered:
             # Retry once on a connection closed by a restart, but not after a timeout.
             options["retry"] = Retry(NoBackoff(), 1, supported_errors=(redis.ConnectionError,))
