@@ -28,7 +28,7 @@ existingSecret: ""
 
 tls:
   # A secret with tls.crt, tls.key and ca.crt, as cert-manager writes it. Enables TLS on the client port and the cluster port.
-  # The admin port stays plain, for the probes.
+  # The admin port stays plain, so give Prometheus a user without permissions.
   existingSecret: ""
 
 # Any settings of etc/node.toml. Quote large numbers.
@@ -129,6 +129,8 @@ networkPolicy:
 # Requires the Prometheus operator. The job has the release's name, and the alert rules expect hypercache.
 serviceMonitor:
   enabled: false
+  # The secret with the entries `username` and `password` of the ACL user that Prometheus logs in as. Empty: RELEASE-metrics.
+  existingSecret: ""
   interval: 30s
   labels: {}
 

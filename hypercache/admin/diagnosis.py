@@ -184,11 +184,10 @@ def _resources(name: str, report: dict[str, Any], *, holds_keys: bool) -> Iterat
 
 def _security(name: str, report: dict[str, Any]) -> Iterator[Reason]:
     for section in report["unprotected_ports"]:
-        is_admin = section == "admin"
         yield (
-            NOTICE if is_admin else WARNING,
+            WARNING,
             f"other machines can reach {section}.listen of {name} without authentication",
-            "restrict the port to a trusted network" if is_admin else "configure authentication (docs/guide/security.md)",
+            "configure authentication, and remove security.insecure (docs/guide/security.md)",
         )
     for credential, each in report["expiry"].items():
         remaining = each["expires_at"] - report["clock_ms"] / 1000

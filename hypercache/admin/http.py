@@ -13,6 +13,7 @@ from twisted.web.server import Request, Site
 
 from hypercache.admin._limits import ADMIN_BODY_MAX_BYTES, METRICS_STEP_BYTES
 from hypercache.admin._slices import next_slice
+from hypercache.admin.guard import Guard, is_public
 from hypercache.admin.hosts import host_refusal
 from hypercache.admin.responses import error_page, json_body, respond_later, with_string_ids
 from hypercache.limits import OPERATORS_MAX_COUNT
@@ -60,12 +61,14 @@ class AdminResource(Resource):
         cluster: Callable[[], Awaitable[dict[str, Any] | None]] | None = None,
         *,
         hosts: Collection[str],
+        guard: Guard,
         dashboard: Callable[[Request, str], bytes | int | None] = lambda *_: None,
         not_ready_reason: Callable[[], str] = str,
         clock: IReactorTime | None = None,
     ) -> None:
         super().__init__()
         self._hosts = hosts
+        self._guard = guard
         self._clock = clock
         self._exposition = exposition
         self._refresh: Callable[[], Awaitable[None]] | None = None
@@ -94,7 +97,7 @@ class AdminResource(Resource):
         return f"it waits for {self.waits_for}" if self.waits_for else self.not_ready_reason()
 
     def render(self, request: Request) -> bytes | int:
-        """Check the host of a request, and dispatch it by its path."""
+        """Check the host and the login of a request, and dispatch it by its path."""
         authorities, target = [b",".join(request.requestHeaders.getRawHeaders(b"host", []))], request.path
         if absolute := _ABSOLUTE_FORM.fullmatch(target):
             authorities, target = [*authorities, absolute[1]], absolute[2] or b"/"
@@ -102,6 +105,8 @@ class AdminResource(Resource):
         for authority in authorities:
             if refusal := host_refusal(authority.decode("latin-1"), self._hosts):
                 return self._refuse(request, path, refusal)
+        if not is_public(path) and not self._guard.admits(request):
+            return self._health(_PROBES[path], request, has_reason=False) if path in _PROBES else self._guard.refuse(request)
         if (response := self._dashboard(request, path)) is not None:
             return response
         page = self._pages.get(path)

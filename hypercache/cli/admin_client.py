@@ -5,10 +5,12 @@ from __future__ import annotations
 import json
 import os
 import re
+from base64 import b64encode
 from contextlib import closing, suppress
 from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException
 from typing import TYPE_CHECKING, Any, Final
+from urllib.parse import unquote
 
 import click
 
@@ -59,7 +61,7 @@ class AdminPort:
         if url and is_admin_url(url):
             admin, url = url, None
         self._server = server = with_credentials(Server(url or "", ca, certificate, key, None, server_name, tls), token_file)
-        self._address, is_secure = _parse_admin(admin or _DEFAULT_ADMIN)
+        self._address, is_secure, self._login = _parse_admin(admin or _DEFAULT_ADMIN)
         self._context = server.tls_context() if is_secure or server.has_tls_options else None
 
     def status(self) -> dict[str, Any]:
@@ -94,7 +96,7 @@ class AdminPort:
         reason = "is not HyperCache 0.4.0 or later" if is_unknown else f"answers {reply}"
         raise ConfigurationError(f"{member.name} {reason}; give an admin port with --admin HOST:PORT")
 
-    def _get(self, path: str, fallback: str = "") -> dict[str, Any]:
+    def _get(self, path: str, fallback: str = "", authorization: str = "") -> dict[str, Any]:
         name, context, is_connected = format_address(*self._address), self._context, False
         try:
             with closing(HTTPConnection(*self._address, timeout=_TIMEOUT_SECONDS)) as http:
@@ -102,7 +104,7 @@ class AdminPort:
                 is_connected = True
                 if context is not None:
                     http.sock = context.wrap_socket(http.sock, server_hostname=self._server.server_name or http.host)
-                http.request("GET", path)
+                http.request("GET", path, headers={"Authorization": authorization} if authorization else {})
                 with http.getresponse() as response:
                     body = response.read(_RESPONSE_MAX_BYTES)
         except (HTTPException, OSError, ValueError) as error:
@@ -111,12 +113,24 @@ class AdminPort:
             raise ConfigurationError(
                 cause or f"no node answers at {name}: {str(error).strip()}; give the admin port with --admin HOST:PORT{hint}"
             ) from None
+        if response.status == HTTPStatus.UNAUTHORIZED:
+            return self._get_with_login(path, fallback, is_refused=bool(authorization))
         if fallback and response.status == HTTPStatus.NOT_FOUND:
             return self._get(fallback)
         if response.status != HTTPStatus.OK:
             message = _decoded(body).get("error")
             raise ConfigurationError(f"{name} answers {response.status}{f': {message}' if message else f' {response.reason}'}")
         return _report_in(body, name)
+
+    def _get_with_login(self, path: str, fallback: str, *, is_refused: bool) -> dict[str, Any]:
+        """Repeat a request with the password, which is sent only to a port that asks for it."""
+        name, (user, _, password) = format_address(*self._address), self._login.partition(":")
+        password = unquote(password) or self._server.password or ""
+        if is_refused:
+            raise ConfigurationError(f"{name} refuses the login: wrong user or password, or it requires a client certificate")
+        if not password:
+            raise ConfigurationError(f"{name} requires a login; set REDISCLI_AUTH, or write http[s]://USER:PASSWORD@{name}")
+        return self._get(path, fallback, "Basic " + b64encode(os.fsencode(f"{unquote(user) or 'default'}:{password}")).decode())
 
 
 def admin_options(function: Callable[..., None]) -> Callable[..., None]:
@@ -131,15 +145,17 @@ def names_of(report: dict[str, Any]) -> dict[int, str]:
     return {member["id"]: member["name"] or str(member["id"]) for member in report["members"]}
 
 
-def _parse_admin(text: str) -> tuple[tuple[str, int], bool]:
-    """Return the address in HOST:PORT or an HTTP URL, and whether it asks for TLS."""
+def _parse_admin(text: str) -> tuple[tuple[str, int], bool, str]:
+    """Return the address in HOST:PORT or an HTTP URL, whether it asks for TLS, and the URL's USER:PASSWORD."""
     scheme, is_url, rest = text.strip().partition("://")
-    if "@" in text or (is_url and not is_admin_url(text)):
+    if not is_admin_url(text) and (is_url or "@" in text):
         raise ConfigurationError("write an admin port as HOST:PORT or http[s]://HOST:PORT, and a client port as --url redis://…")
     if not is_url:
-        return parse_address(text), False
-    address = rest.partition("/")[0]
-    return parse_address(address if ":" in address.rpartition("]")[2] else f"{address}:{_DEFAULT_PORT}"), scheme.lower() == "https"
+        return parse_address(text), False, ""
+    login, _, location = rest.rpartition("@")
+    address = location.partition("/")[0]
+    address = address if ":" in address.rpartition("]")[2] else f"{address}:{_DEFAULT_PORT}"
+    return parse_address(address), scheme.lower() == "https", login
 
 
 def _report_in(body: bytes, name: str) -> dict[str, Any]:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 from functools import partial
-from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
@@ -21,7 +20,7 @@ from hypercache.framework._metrics import forwarding_registry
 from hypercache.framework._program import Program, program_settings
 from hypercache.net.addresses import format_address
 from hypercache.net.endpoints import make_endpoint
-from hypercache.net.exposure import check_exposure, enforce_exposure
+from hypercache.net.exposure import check_exposure, is_other_machine
 from hypercache.net.reactor.interfaces import installed_reactor
 
 if TYPE_CHECKING:
@@ -112,7 +111,7 @@ class LinkFactory(Factory):
     def buildProtocol(self, addr: IAddress | None) -> Any:
         """Return the protocol of a connection; None for one from another machine if the port has no protection."""
         try:
-            if _is_remote(addr):
+            if is_other_machine(addr):
                 check_exposure(_listening_on(self.settings, "*:0"), ["cluster"])
         except ConfigurationError:
             text = (
@@ -208,8 +207,8 @@ async def open_port(address: Any, factory: LinkFactory) -> Listening:
         raise ConfigurationError(f"cannot listen on {address}: {error}") from error
     listening = Listening(factory, port)
     try:
-        if not is_checked and _is_remote(port.getHost()):
-            enforce_exposure(_listening_on(factory.settings, listening.address), ["cluster"])
+        if not is_checked and is_other_machine(port.getHost()):
+            check_exposure(_listening_on(factory.settings, listening.address), ["cluster"])
     except ConfigurationError:
         await listening.stop()
         raise
@@ -232,21 +231,12 @@ def _server_endpoint(address: str, factory: LinkFactory) -> tuple[Any, bool]:
             raise error from None
     if endpoint is None:
         raise ConfigurationError(f"address: {address!r} is not a valid listen address")
-    enforce_exposure(_listening_on(factory.settings, address), ["cluster"])
+    check_exposure(_listening_on(factory.settings, address), ["cluster"])
     return endpoint, True
 
 
 def _listening_on(settings: Settings, address: str) -> Settings:
     return replace(settings, cluster=replace(settings.cluster, listen=address))
-
-
-def _is_remote(address: Any) -> bool:
-    """Return whether a Twisted address is an IP address outside of the loopback range."""
-    try:
-        host = ip_address(address.host)
-    except AttributeError, ValueError:
-        return False
-    return not (getattr(host, "ipv4_mapped", None) or host).is_loopback
 
 
 def _as_text(address: Any) -> str:

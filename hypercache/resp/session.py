@@ -64,6 +64,7 @@ class Session:
         "interruption",
         "is_disconnected",
         "is_finishing",
+        "is_protected",
         "keyspace",
         "last_command",
         "last_ms",
@@ -114,6 +115,7 @@ class Session:
         self.commands = self.waited_ns = 0
         self.last_command = "NULL"
         self.address = "?:0"
+        self.is_protected = False  # the client is on another machine, and cannot log in as a default user without a password
         self.library_name: bytes = b""  # from CLIENT SETINFO; empty in a command that another node or a proxy has forwarded
         self.library_version: bytes = b""
         self.capabilities = ""  # one letter for each capability from CLIENT CAPA
@@ -227,7 +229,8 @@ class Session:
         self.name: bytes = b""
         self.end_login()
         self.account, self.subject = self.server.users.default, ""
-        self.authenticated = self.server.users.is_open  # whether commands other than AUTH, HELLO, QUIT and RESET are allowed
+        # Whether commands other than AUTH, HELLO, QUIT and RESET are allowed.
+        self.authenticated = self.server.users.is_open and not self.is_protected
         self.reply_mode = REPLY_ON
         self.no_evict = False
         self.no_touch = False

@@ -13,7 +13,7 @@ from twisted.logger import Logger
 
 from hypercache.cluster_state.report import GroupStatus, status_report
 from hypercache.core import COMPILED, REASON
-from hypercache.net.exposure import enforce_exposure
+from hypercache.net.exposure import check_exposure
 from hypercache.net.reactor.epoll import epoll_reactor
 from hypercache.net.tracing import Tracer, make_exporter
 from hypercache.persistence._site_file import SiteFile
@@ -55,7 +55,7 @@ class RoleContext:
         self, role: str, settings: Settings, sections: Sequence[str], reactor: IReactor, *, has_stores: bool = False
     ) -> None:
         _log.info("the core is {core}", core="compiled" if COMPILED else f"Python alone, and slower: {REASON}")
-        enforce_exposure(settings, sections, uses_users_file=role == "node")
+        check_exposure(settings, sections, uses_users_file=role == "node")
         # The settings, with connection limits reduced to fit the open-file limit.
         self.settings = settings = fit_to_fd_limit(settings)
         # The epoll wrapper makes client sockets cheaper.

@@ -126,7 +126,8 @@ async def test_logins_and_changes_are_in_the_audit_log(cluster, tmp_path):
     [
         ((), [True, False, False]),
         (("resp.listen=10.0.0.5:6379",), [True, False, False]),
-        (("resp.listen=0.0.0.0:6379",), [True, True, True]),
+        (("resp.listen=0.0.0.0:6379",), [True, False, False]),
+        (("resp.listen=0.0.0.0:6379", "security.insecure=true"), [True, True, True]),
         (("resp.listen=unix:/run/cache.sock",), [False, False, False]),
         (("resp.listen=off",), [False, False, False]),
     ],

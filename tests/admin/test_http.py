@@ -16,6 +16,7 @@ from twisted.logger import capturedLogs, formatEvent
 from twisted.web.test.requesthelper import DummyRequest
 
 from hypercache.admin._limits import METRICS_STEP_BYTES
+from hypercache.admin.guard import Guard
 from hypercache.admin.http import AdminResource, admin_site
 from hypercache.admin.prometheus import Exposition
 from hypercache.limits import OPERATORS_MAX_COUNT
@@ -35,7 +36,11 @@ class Admin:
         self.metrics = MessageMetrics(SCHEMA)
         self.report: dict[str, Any] | None = None
         self.resource = AdminResource(
-            Exposition(self.metrics, lambda: SAMPLE_STATS), lambda: self.report, hosts={"cache.example"}, clock=reactor
+            Exposition(self.metrics, lambda: SAMPLE_STATS),
+            lambda: self.report,
+            guard=Guard(None, None, is_protected=True),
+            hosts={"cache.example"},
+            clock=reactor,
         )
         site: Any = admin_site(self.resource)
         self.port: Any = reactor.listenTCP(0, site, interface="127.0.0.1")
@@ -167,7 +172,13 @@ def test_the_event_loop_runs_between_the_pieces_of_the_metrics() -> None:
     clock, request = Clock(), DummyRequest([b"metrics"])
     request.path = b"/metrics"
     request.requestHeaders.addRawHeader("host", "127.0.0.1")
-    AdminResource(Exposition(MessageMetrics(SCHEMA), lambda: SAMPLE_STATS), dict, hosts=(), clock=clock).render(request)
+    AdminResource(
+        Exposition(MessageMetrics(SCHEMA), lambda: SAMPLE_STATS),
+        dict,
+        guard=Guard(None, None, is_protected=True),
+        hosts=(),
+        clock=clock,
+    ).render(request)
     steps = 0
     while not request.finished:
         clock.calls.pop().func()

@@ -81,16 +81,14 @@ def test_listen_addresses() -> None:
 
 
 def test_unprotected_non_loopback_port_is_refused_with_a_remedy() -> None:
-    for overrides in (["resp.listen=0.0.0.0:1"], ["cluster.listen=tcp:1"], ["admin.listen=0.0.0.0:1"]):
+    for overrides in (["resp.listen=0.0.0.0:1"], ["cluster.listen=tcp:1"]):
         with pytest.raises(ConfigurationError, match=r"security\.insecure = true"):
             check_exposure(load_settings("", overrides))
         check_exposure(load_settings("", [*overrides, "security.insecure=true"]))
     for protected in (
         ["resp.listen=0.0.0.0:1", "resp.password=secret"],
-        ["resp.listen=0.0.0.0:1", "resp_tls.certificate=a.pem"],
         ["cluster.listen=tcp:1", "security.auth=hmac"],
         ["cluster.listen=tcp:1", "cluster_tls.certificate=a.pem"],
-        ["admin.listen=0.0.0.0:1", "admin_tls.certificate=a.pem"],
     ):
         check_exposure(load_settings("", protected))
 

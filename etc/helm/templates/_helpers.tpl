@@ -16,8 +16,6 @@
 - --set=resp.password_file=/run/secrets/hypercache/password
 - --set=security.auth=hmac
 - --set=security.key_file=/run/secrets/hypercache/keys
-# Allows the admin port without client certificates, which probes cannot present.
-- --set=security.insecure=true
 {{- if .Values.tls.existingSecret }}
 {{- range list "resp_tls" "cluster_tls" }}
 - --set={{ . }}.certificate=/run/secrets/tls/tls.crt
@@ -25,6 +23,21 @@
 - --set={{ . }}.ca=/run/secrets/tls/ca.crt
 {{- end }}
 {{- end }}
+{{- end }}
+
+{{/* The names of a pod and of its headless service, for admin.hosts. Takes the name of the service. */}}
+{{- define "hypercache.adminHosts" -}}
+{{- $names := list }}
+{{- range $host := list . (printf "$(POD).%s" .) }}
+  {{- range list "" ".$(NAMESPACE)" ".$(NAMESPACE).svc" ".$(NAMESPACE).svc.cluster.local" }}
+    {{- $names = append $names (print $host .) }}
+  {{- end }}
+{{- end -}}
+- {name: HYPERCACHE_ADMIN_HOSTS, value: {{ join "," $names | quote }}}
+{{- end }}
+
+{{- define "hypercache.metricsSecret" -}}
+{{ .Values.serviceMonitor.existingSecret | default (printf "%s-metrics" .Release.Name) }}
 {{- end }}
 
 {{/* The arguments of a node for the remote port. */}}

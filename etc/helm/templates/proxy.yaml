@@ -79,7 +79,7 @@ spec:
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
             - {name: HYPERCACHE_RESP_SECOND_PASSWORD_FILE, value: /run/secrets/hypercache/second-password}
-            - {name: HYPERCACHE_RESP_CLIENT_SCOPE, value: cluster}
+            {{- include "hypercache.adminHosts" (printf "%s-proxies" .Release.Name) | nindent 12 }}
             - {name: INDEX, valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}}
           {{- include "hypercache.ports" . | nindent 10 }}
           {{- include "hypercache.probes" . | nindent 10 }}

@@ -10,5 +10,10 @@ spec:
   selector:
     matchLabels: {{ include "hypercache.selector" . }}
   endpoints:
-    - {port: admin, path: /metrics, interval: {{ quote .Values.serviceMonitor.interval }}}
+    - port: admin
+      path: /metrics
+      interval: {{ quote .Values.serviceMonitor.interval }}
+      basicAuth:
+        username: {name: {{ include "hypercache.metricsSecret" . | quote }}, key: username}
+        password: {name: {{ include "hypercache.metricsSecret" . | quote }}, key: password}
 {{- end }}

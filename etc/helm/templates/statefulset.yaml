@@ -67,7 +67,7 @@ spec:
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
             - {name: HYPERCACHE_RESP_SECOND_PASSWORD_FILE, value: /run/secrets/hypercache/second-password}
-            - {name: HYPERCACHE_RESP_CLIENT_SCOPE, value: cluster}
+            {{- include "hypercache.adminHosts" (printf "%s-nodes" .Release.Name) | nindent 12 }}
             # A removed node joins again with its old volume only in a new pod.
             - {name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}
             {{- $zone := ternary "metadata.labels['topology.kubernetes.io/zone']" "spec.nodeName" .Values.zones.enabled }}

@@ -7,13 +7,13 @@ the login (CSRF).
 from __future__ import annotations
 
 import secrets
-from ipaddress import IPv6Address, ip_address
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from hypercache.admin.dashboard._limits import DASHBOARD_LOGIN_SECONDS, DASHBOARD_LOGINS_MAX_COUNT
 from hypercache.errors import CommandError, HyperCacheError
+from hypercache.net.exposure import is_other_machine
 from hypercache.resp import Session
 from hypercache.resp.acl.rules import hashed
 
@@ -53,14 +53,12 @@ class AccessPolicy(msgspec.Struct, frozen=True):
 
     def trusts(self, request: Request) -> bool:
         """Return whether the sender of a request may log in without a password."""
-        peer = getattr(request.getClientAddress(), "host", None)
-        is_local = (peer is None or _is_loopback(peer)) and not any(map(request.requestHeaders.hasHeader, _PROXY_HEADERS))
-        return self.trusts_local if is_local else self.trusts_remote
+        return self.trusts_local if is_local(request) else self.trusts_remote
 
 
-def _is_loopback(host: str) -> bool:
-    address = ip_address(host)
-    return ((address.ipv4_mapped if isinstance(address, IPv6Address) else None) or address).is_loopback
+def is_local(request: Request) -> bool:
+    """Return whether a request comes from this machine, and not through a reverse proxy."""
+    return not is_other_machine(request.getClientAddress()) and not any(map(request.requestHeaders.hasHeader, _PROXY_HEADERS))
 
 
 class _Login(msgspec.Struct, frozen=True):

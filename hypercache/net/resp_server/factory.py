@@ -21,6 +21,7 @@ from hypercache.limits import (
     VALUE_MAX_BYTES,
 )
 from hypercache.net._limits import FOREIGN_REPORTS_SECONDS, REFUSED_CLIENTS_MAX_COUNT
+from hypercache.net.exposure import is_other_machine
 from hypercache.net.log_limiter import LogLimiter
 from hypercache.net.reactor.close import hang_up
 from hypercache.net.reactor.periodic import PeriodicTask
@@ -71,6 +72,7 @@ class ClientFactory(Factory):
     Attributes:
         server: the node context for commands; set during wiring.
         user_of: maps a client certificate to a user name; None if certificates do not identify users.
+        is_protected: whether clients on other machines need a password, even if the default user has none.
         after_feed: called after the commands of each read have run.
         reserve: those of the `clients` that are beyond ``max_clients``.
         next_id: returns the id of a new connection.
@@ -98,6 +100,7 @@ class ClientFactory(Factory):
         self.wall = wall
         self.clients: dict[int, ClientProtocol] = {}
         self.user_of = user_of
+        self.is_protected = True
         self.after_feed = after_feed or _nothing
         self.next_id: Callable[[], int] = count(1).__next__
         self.reserve = Reserve(self)
@@ -204,7 +207,7 @@ class ClientFactory(Factory):
 
     def buildProtocol(self, addr: IAddress | None) -> ClientProtocol:
         """Return the protocol of a new connection."""
-        return ClientProtocol(self, self.next_id())
+        return ClientProtocol(self, self.next_id(), is_protected=self.is_protected and is_other_machine(addr))
 
     def drain(self, drained: Callable[[], None]) -> None:
         """Close each connection once its replies are sent or it stalls. Call ``drained`` when none is left."""

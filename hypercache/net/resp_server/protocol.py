@@ -51,9 +51,11 @@ class ClientProtocol(Protocol):
     transport: Any
     _replies: OutputBuffer
 
-    def __init__(self, factory: ClientFactory, number: int) -> None:
+    def __init__(self, factory: ClientFactory, number: int, *, is_protected: bool) -> None:
         self.factory = factory
         self.session = Session(number, factory.server.keyspace, factory.server, int(factory.wall() * 1000))
+        if is_protected:
+            self.session.is_protected, self.session.authenticated = True, False
         limits = factory.limits
         self._parser = RequestParser(value_max_bytes=limits.value_max, buffer_max_bytes=limits.query_buffer)
         self._engine = engine_for(self.session, factory.table, self._parser, self._ready, shares_memory=True)

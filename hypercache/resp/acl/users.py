@@ -38,6 +38,10 @@ _AS_SET: Final = b"as-set"
 _REVOKED_MAX_COUNT: Final = 16
 _GUESTS_MAX_COUNT: Final = 256
 _NAME_CHECKED_BYTES: Final = 1024
+PROTECTED_MODE: Final = (
+    "DENIED the default user has no password, so only clients on the server's machine may use it. Set resp.password, or log in as "
+    "another user"
+)
 _WRONGPASS: Final = "WRONGPASS invalid username-password pair or user is disabled."
 _REFUSED: Final = error(_WRONGPASS)
 _SUBSCRIBE: Final = {CHANNEL: b"subscribe", PATTERN: b"psubscribe", SHARD: b"ssubscribe"}
@@ -196,6 +200,9 @@ class Users:
     def authenticate(self, session: Session, name: bytes, password: bytes) -> None:
         """Log the session in with a local password. Raises CommandError for an unknown or disabled user or a wrong password."""
         account = self.get(name)
+        if account is self.default and self.is_open and session.is_protected:
+            self.refuse(session, name, "the user has no password, and the client is on another machine")
+            raise CommandError(PROTECTED_MODE)
         if account is None or not _password_matches(account.user, password):
             self.refuse(session, name, "wrong password, or the user does not exist or is disabled")
             raise CommandError(_WRONGPASS)
@@ -356,7 +363,7 @@ class Users:
             if session.account is not account:
                 continue
             if account is self.default and (self.is_open or not self.settled):
-                session.authenticated = self.is_open
+                session.authenticated = self.is_open and (session.authenticated or not session.is_protected)
             client.refresh_session()
             if _must_close(session):
                 self._disconnect(client)

@@ -7,6 +7,7 @@ from functools import partial
 from typing import Final
 
 from hypercache.resp.acl._audit import DENIED
+from hypercache.resp.acl.users import PROTECTED_MODE
 from hypercache.resp.commands.server.transactions import name_after_select, selected_store
 from hypercache.resp.execution._reserved import TOO_MANY_CLIENTS
 from hypercache.resp.execution._watched_writes import watch_delay
@@ -114,7 +115,8 @@ class Executor:
         if not session.authenticated and not entry.before_auth:
             if not session.server.sentinel.is_public(entry, request):
                 session.server.users.audit.record(session, DENIED, reason="not logged in", object=entry.name)
-                return self._refuse(entry, "NOAUTH Authentication required.")
+                is_denied = session.is_protected and session.server.users.is_open
+                return self._refuse(entry, PROTECTED_MODE if is_denied else "NOAUTH Authentication required.")
             permissions = None
         if session.reservation is not None and not session.reservation.admits(entry):
             session.reservation.refuse()

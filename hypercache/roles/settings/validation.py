@@ -75,8 +75,7 @@ def validation_errors(reading: Reading, role: str, reactor: IReactor) -> list[st
 
 def validation_warnings(reading: Reading, role: str) -> list[str]:
     """Return the warnings that a role with valid settings logs at start-up."""
-    sections = (*PORTS[role], *([CLUSTER_CLIENTS, "remote"] if role == "node" else []))
-    warnings = check_exposure(reading.settings, sections, uses_users_file=role == "node")
+    warnings: list[str] = []
     if role == "node":
         warnings += sizing_warnings(reading.settings.memory.limit, reading.settings.memory.maxmemory)
     if reading.settings.plugins.sections:

@@ -18,13 +18,14 @@ from hypercache.admin.dashboard.commands import UserCommands
 from hypercache.admin.dashboard.member import link_rows
 from hypercache.admin.dashboard.site import serve_dashboard
 from hypercache.admin.diagnosis import SHARED_SETTINGS
+from hypercache.admin.guard import Guard
 from hypercache.admin.hosts import allowed_names
 from hypercache.admin.http import AdminResource
 from hypercache.admin.inspection import Inspector
 from hypercache.admin.prometheus import Exposition
 from hypercache.admin.traffic import Traffic, TrafficHistory, summarize
 from hypercache.core import COMPILED
-from hypercache.net.exposure import unprotected_ports
+from hypercache.net.exposure import is_protected, unprotected_ports
 from hypercache.resp.commands.cluster.continuity import has_importer
 from hypercache.resp.execution.import_source import importer_count
 from hypercache.roles._limits import HEALTH_CLIENTS_SHARE
@@ -121,6 +122,7 @@ class AdminWiring:
             status,
             self.cluster.collect,
             hosts=allowed_names(context.settings),
+            guard=Guard(server, None if data is None else data.logins, is_protected=is_protected(context.settings, "admin")),
             dashboard=partial(serve_dashboard, Api(policy, self.inspector, self.cluster, data)),
             not_ready_reason=lambda: not_ready_reason() or self._missing_keys(),
             clock=context.reactor,
@@ -225,7 +227,7 @@ class AdminWiring:
 
 
 def _client_hosts(clients: ClientFactory) -> list[dict[str, Any]]:
-    """Return the hosts with the most connections, if few are left. The admin port has no login, so users are left out."""
+    """Return the hosts with the most connections, if few are left. The report needs no permission, so users are left out."""
     if clients.reserve.ordinary_count < HEALTH_CLIENTS_SHARE * clients.limits.max_clients:
         return []
     return [{"host": each.host, "connections": each.connections, "idle": each.idle} for each in clients.reserve.holders()]

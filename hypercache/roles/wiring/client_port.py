@@ -20,6 +20,7 @@ from hypercache.cluster_state._client_ids import base_id
 from hypercache.errors import ConfigurationError
 from hypercache.limits import DRAIN_SECONDS, STORE_NAME_MAX_BYTES
 from hypercache.net.auth.certificates import user_in
+from hypercache.net.exposure import is_protected
 from hypercache.net.peers.function_handler import FunctionHandler
 from hypercache.net.reactor._loop_monitor import loop_monitor_of
 from hypercache.net.resp_server.factory import ClientFactory, ClientLimits
@@ -81,6 +82,7 @@ def make_client_factory(
     limits = client_limits(settings)
     limits.memory_max = clients_memory(context.settings.memory)
     clients = ClientFactory(table, limits, clock=context.reactor, wall=context.wall, user_of=user_of, after_feed=after_feed)
+    clients.is_protected = is_protected(context.settings, "resp")
     clients.next_id = count(base_id(context.identity.node_id, context.identity.boot, context.wall()) + 1).__next__
     return clients
 

@@ -14,7 +14,6 @@ from hypercache.cluster.control.replay import ReplayFilter
 from hypercache.errors import StorageError
 from hypercache.listeners import Listeners
 from hypercache.net.auth.users_file import UsersFile
-from hypercache.net.exposure import enforce_exposure
 from hypercache.persistence.directory_probe import LOG_DIRECTORY
 from hypercache.persistence.disk import DirectoryDisk
 from hypercache.persistence.io_worker import JournalThread, make_journal
@@ -34,7 +33,6 @@ from hypercache.raft_stores.users import ClusterUsers
 from hypercache.releases import FEATURE_LEVEL
 from hypercache.replication.resolvers import ConflictResolvers
 from hypercache.roles.process.tuning import report_failure
-from hypercache.roles.wiring.ports import CLUSTER_CLIENTS
 from hypercache.serving import Request, StoreKind
 
 if TYPE_CHECKING:
@@ -200,9 +198,6 @@ class RaftWiring:
         if self._settings.resp.users_file:
             server.users.file = UsersFile(self._settings.resp.users_file)
         self.users.serve(server.users)
-        if server.users.file is not None and server.users.is_open and server.users.file.requires_login():
-            # The cluster's default user overrides the file, which therefore protects no port.
-            enforce_exposure(self._settings, ("resp", CLUSTER_CLIENTS))
 
     def start(self) -> None:
         """Start the maintenance of stores and users."""

@@ -11,6 +11,7 @@ from hypercache.admin.dashboard.outliers import BigKeys, HotKeys
 from hypercache.levels import RAFT
 from hypercache.net.addresses import ANYWHERE
 from hypercache.net.endpoints import endpoint_string, interface_of
+from hypercache.net.exposure import is_protected
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -30,7 +31,8 @@ def access_policy(settings: Settings) -> AccessPolicy:
     endpoint = endpoint_string(settings.resp.listen, "resp.listen")
     # File permissions protect a Unix socket from local users.
     is_tcp = endpoint is not None and not endpoint.startswith("unix:")
-    return AccessPolicy(trusts_local=is_tcp, trusts_remote=is_tcp and _is_on_all_interfaces(endpoint or ""))
+    is_open = is_tcp and _is_on_all_interfaces(endpoint or "") and not is_protected(settings, "resp")
+    return AccessPolicy(trusts_local=is_tcp, trusts_remote=is_open)
 
 
 def _is_on_all_interfaces(endpoint: str) -> bool:

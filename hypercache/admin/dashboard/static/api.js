@@ -18,27 +18,23 @@ export const login = {
   },
 };
 
-async function request(path, options) {
+async function request(path, options = {}) {
+  const token = login.current()?.token;
+  // With the first header, the node does not make the browser ask for a password.
+  const headers = { "x-requested-with": "dashboard", ...options.headers, ...(token && { authorization: `Bearer ${token}` }) };
   let response, body;
   try {
-    response = await fetch(path, { ...options, cache: "no-store", signal: AbortSignal.timeout(TIMEOUT_MS) });
+    response = await fetch(path, { ...options, headers, cache: "no-store", signal: AbortSignal.timeout(TIMEOUT_MS) });
     body = await response.json();
   } catch {
     throw new ApiError(0, "the node that serves this page does not answer");
   }
+  if (response.status === 401 && token && token === login.current()?.token) login.set(null);
   if (!response.ok) throw new ApiError(response.status, body.error);
   return body;
 }
 
 export const getCluster = () => request("cluster");
 
-export async function call(route, parameters = {}) {
-  const token = login.current()?.token;
-  const headers = { "content-type": "application/json", ...(token && { authorization: `Bearer ${token}` }) };
-  try {
-    return await request(`api/${route}`, { method: "POST", headers, body: JSON.stringify(parameters) });
-  } catch (error) {
-    if (error.status === 401 && token && token === login.current()?.token) login.set(null);
-    throw error;
-  }
-}
+export const call = (route, parameters = {}) =>
+  request(`api/${route}`, { method: "POST", headers: { "content-type": "application/json" }, body: JSON.stringify(parameters) });

@@ -36,6 +36,8 @@ const PAGES = Object.values(GROUPS).flat();
 
 const byId = (id) => document.getElementById(id);
 let leaving = new AbortController();
+// Whether all pages require a login, as they do on other machines.
+let isGuarded = false;
 
 /** Shows the cluster's state in the header. Without a report, the page keeps its last data in grey. */
 function showConnection(cluster) {
@@ -57,7 +59,7 @@ function openPage() {
     if (!signal.aborted) update(byId("problem"), errors.refresh ?? errors.action);
   }
 
-  const create = route.needsUser && !login.current() ? loginPage : route.create;
+  const create = (route.needsUser || isGuarded) && !login.current() ? loginPage : route.create;
   const page = create({ attempt: (action) => report("action", action), signal, parameters: new URLSearchParams(query) });
   document.title = `${route.title} · HyperCache`;
   update(byId("title"), route.title);
@@ -68,7 +70,22 @@ function openPage() {
   showAccount(byId("account"));
 
   async function refresh() {
-    const cluster = await getCluster().catch((error) => (showConnection(null), Promise.reject(error)));
+    if (isGuarded && create === loginPage) {
+      update(byId("verdict"), badge("Not logged in", "dot"));
+      byId("page").classList.remove("stale");
+      return page.refresh();
+    }
+    let cluster;
+    try {
+      cluster = await getCluster();
+    } catch (error) {
+      if (error.status === 401) {
+        isGuarded = true;
+        return openPage();
+      }
+      showConnection(null);
+      throw error;
+    }
     showConnection(cluster);
     if (!signal.aborted) await page.refresh(cluster);
   }
