@@ -92,13 +92,12 @@ spec:
             - --listen=0.0.0.0:7379
             - --resp=0.0.0.0:6379
             - --admin=0.0.0.0:8379
+            - --set=admin.hosts=hypercache-nodes,hypercache-nodes.$(NAMESPACE),hypercache-nodes.$(NAMESPACE).svc,hypercache-nodes.$(NAMESPACE).svc.cluster.local,$(POD).hypercache-nodes,$(POD).hypercache-nodes.$(NAMESPACE),$(POD).hypercache-nodes.$(NAMESPACE).svc,$(POD).hypercache-nodes.$(NAMESPACE).svc.cluster.local
             - --set=resp.advertise=$(POD).hypercache-nodes.$(NAMESPACE).svc
             - --set=cluster.bootstrap_expect=3
             - --set=resp.password_file=/run/secrets/hypercache/password
             - --set=security.auth=hmac
             - --set=security.key_file=/run/secrets/hypercache/keys
-            # Allows the admin port without client certificates, which probes cannot present.
-            - --set=security.insecure=true
             - "--set=log.format=json"
             - "--set=memory.maxmemory=1gb"
             - "--set=persistence.mode=log"
@@ -106,7 +105,6 @@ spec:
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
             - {name: HYPERCACHE_RESP_SECOND_PASSWORD_FILE, value: /run/secrets/hypercache/second-password}
-            - {name: HYPERCACHE_RESP_CLIENT_SCOPE, value: cluster}
             # A removed node joins again with its old volume only in a new pod.
             - {name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}
             - {name: HYPERCACHE_NODE_ZONE, valueFrom: {fieldRef: {fieldPath: "spec.nodeName"}}}

@@ -16,10 +16,12 @@ from hypercache.cli import main
 from hypercache.cluster_state.remotes import hold_reason
 from hypercache.cluster_state.state import ControlState, Remote, Role
 from hypercache.config import Settings
+from hypercache.errors import AuthenticationError
 from hypercache.net.metrics import MessageMetrics
 from hypercache.wire.messages import SCHEMA
 from tests.admin.sample_stats import SAMPLE_STATS
 from tests.admin.test_cluster_report import HEALTHY
+from tests.certificates import TestAuthority
 from tests.cli.test_remote import RAFT_STORE, SOURCE, STANDBY
 from tests.net.sockets import until
 from tests.resp.exchange import EngineClient
@@ -138,3 +140,15 @@ async def test_the_credentials_of_the_remote_port_are_reported_and_reloaded(clus
     run("certs", "remote", "--dir", tmp_path, "--name=a", "--force")
     node.service.reload(Settings(), Settings())
     assert expiry_dates()["remote_tls.certificate"] > before + 300 * 86_400
+
+
+@pytest.mark.medium
+@pytest_twisted.ensureDeferred
+async def test_a_remote_port_without_a_key_checks_the_host_name(cluster, tmp_path):
+    files = TestAuthority(tmp_path / "certs").server("localhost")
+    tls = [f"remote_tls.{name}={getattr(files, name)}" for name in ("certificate", "key", "ca")]
+    (node,) = await cluster(1, "remote.listen=0", *tls)
+    remote_port, port = node.service.parts.remote_port, node.service.ports.port_of("remote")
+    assert (await remote_port.dial(f"localhost:{port}")).secure
+    with pytest.raises(AuthenticationError, match="it names localhost"):
+        await remote_port.dial(f"127.0.0.1:{port}")

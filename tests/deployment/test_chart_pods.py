@@ -127,3 +127,10 @@ def test_clients_are_admitted_to_the_port_for_redis_cluster(listen, ports):
     found = objects(yaml.dump({"settings": {"resp_cluster": {"listen": listen}}, "networkPolicy": {"enabled": True}}), PROXIES)
     assert admitted_ports(found, NODES, {"podSelector": {}}) == {6379, *ports}
     assert admitted_ports(found, PROXY, {"podSelector": {}}) == {6379}
+
+
+def test_no_pod_is_insecure_and_prometheus_logs_in():
+    found = objects("{}", *ALL_OPTIONS, PROXIES, "--set=serviceMonitor.enabled=true")
+    assert "insecure" not in json.dumps(found)
+    (endpoint,) = next(each for each in found if each["kind"] == "ServiceMonitor")["spec"]["endpoints"]
+    assert endpoint["basicAuth"] == {key: {"name": "cache-metrics", "key": key} for key in ("username", "password")}

@@ -39,6 +39,11 @@ def test_all_files_are_installed_with_the_package():
     assert shared == {name: f"share/hypercache/{Path(name).relative_to('etc')}" for name in tracked or shared}
 
 
+@pytest.mark.parametrize("name", ["kubernetes.yaml", "compose.yaml", "Dockerfile", "helm/templates/_helpers.tpl"])
+def test_no_deployment_is_insecure(name):
+    assert "insecure" not in (ETC / name).read_text().lower()
+
+
 @pytest.mark.parametrize(
     ("unit", "role"), [("hypercache", "node"), ("hypercache-proxy", "proxy"), ("hypercache-storage", "storage")]
 )

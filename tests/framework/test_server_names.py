@@ -7,13 +7,15 @@ import socket
 import pytest
 import pytest_twisted
 from twisted.internet import reactor
+from twisted.internet.defer import ensureDeferred
 from twisted.internet.endpoints import TCP4ClientEndpoint
 
-from hypercache import connect, listen
+from hypercache import Node, connect, listen
 from hypercache.errors import AuthenticationError, ConfigurationError, HyperCacheError, NotConnectedError
 from hypercache.net.auth.keyfile import add_key
 from tests.certificates import TestAuthority
-from tests.framework.test_custom_links import Add, Sum, key
+from tests.framework.test_custom_links import Add, Sum
+from tests.net.auth.handshakes import key
 from tests.net.sockets import until
 
 MESSAGES = [Add, Sum]
@@ -155,3 +157,17 @@ async def test_a_server_with_a_ca_decides_about_clients_without_a_certificate(pr
         await programs.serve("127.0.0.1", **{"cluster_tls.clients": "require"})
     with pytest.raises(ConfigurationError, match="other machines"):
         await programs.serve("127.0.0.1", address="0.0.0.0:0")
+
+
+@pytest.mark.medium
+@pytest_twisted.ensureDeferred
+async def test_a_node_checks_the_host_of_a_peer_whose_certificate_names_no_node(programs, tmp_path, log_lines):
+    port, own = await programs.serve("other.example"), programs.authority.node(1)
+    tls = {f"cluster_tls.{name}": getattr(own, name) for name in ("certificate", "key", "ca")}
+    node = Node({"node.id": 1, "node.data_dir": tmp_path / "data", "cluster.join": [f"localhost:{port}"], **tls})
+    starting = ensureDeferred(node.start()).addErrback(lambda _: None)
+    try:
+        await until(lambda: any("certificate is not for localhost" in line for line in log_lines))
+    finally:
+        starting.cancel()
+        await node.stop()

@@ -109,6 +109,13 @@ def test_the_manifest_forms_a_cluster(kubernetes):
     with Ledger(service(kubernetes, "hypercache")).during():
         doctor = kubernetes.pods["hypercache-0"].container.execute("hypercache", "doctor")
     assert doctor.returncode == 0, doctor.stdout
+    other, status = (
+        kubernetes.pods["hypercache-1"].container,
+        ("hypercache", "status", "--admin=hypercache-0.hypercache-nodes:8379"),
+    )
+    assert "requires a login" in other.execute(*status).stdout
+    logged_in = other.execute("env", f"REDISCLI_AUTH={PASSWORD}", *status)
+    assert logged_in.returncode == 0, logged_in.stdout
 
 
 def test_the_network_policies_admit_someone_to_each_open_port_and_clients_only_to_theirs(release, kubernetes):

@@ -25,7 +25,7 @@
 {{- end }}
 {{- end }}
 
-{{/* The names of a pod and of its headless service, for admin.hosts. Takes the name of the service. */}}
+{{/* The argument that allows the names of a pod and of its headless service at the admin port. Takes the name of the service. */}}
 {{- define "hypercache.adminHosts" -}}
 {{- $names := list }}
 {{- range $host := list . (printf "$(POD).%s" .) }}
@@ -33,7 +33,7 @@
     {{- $names = append $names (print $host .) }}
   {{- end }}
 {{- end -}}
-- {name: HYPERCACHE_ADMIN_HOSTS, value: {{ join "," $names | quote }}}
+- --set=admin.hosts={{ join "," $names }}
 {{- end }}
 
 {{- define "hypercache.metricsSecret" -}}

@@ -71,6 +71,7 @@ spec:
             - --listen=0.0.0.0:7379
             - --resp=0.0.0.0:6379
             - --admin=0.0.0.0:8379
+            {{- include "hypercache.adminHosts" (printf "%s-proxies" .Release.Name) | nindent 12 }}
             - --set=resp.advertise=$(POD).{{ $pods }}
             {{- include "hypercache.security" . | nindent 12 }}
             {{- include "hypercache.settings" (list . .Values.settings "settings") | trim | nindent 12 }}
@@ -79,7 +80,6 @@ spec:
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
             - {name: HYPERCACHE_RESP_SECOND_PASSWORD_FILE, value: /run/secrets/hypercache/second-password}
-            {{- include "hypercache.adminHosts" (printf "%s-proxies" .Release.Name) | nindent 12 }}
             - {name: INDEX, valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}}
           {{- include "hypercache.ports" . | nindent 10 }}
           {{- include "hypercache.probes" . | nindent 10 }}

@@ -56,6 +56,7 @@ spec:
             - --listen=0.0.0.0:7379
             - --resp=0.0.0.0:6379
             - --admin=0.0.0.0:8379
+            {{- include "hypercache.adminHosts" (printf "%s-nodes" .Release.Name) | nindent 12 }}
             - --set=resp.advertise=$(POD).{{ $nodes }}
             - --set=cluster.bootstrap_expect={{ .Values.bootstrapExpect }}
             {{- include "hypercache.security" . | nindent 12 }}
@@ -67,7 +68,6 @@ spec:
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
             - {name: HYPERCACHE_RESP_SECOND_PASSWORD_FILE, value: /run/secrets/hypercache/second-password}
-            {{- include "hypercache.adminHosts" (printf "%s-nodes" .Release.Name) | nindent 12 }}
             # A removed node joins again with its old volume only in a new pod.
             - {name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}
             {{- $zone := ternary "metadata.labels['topology.kubernetes.io/zone']" "spec.nodeName" .Values.zones.enabled }}
