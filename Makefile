@@ -195,7 +195,6 @@ $(VENV)/.build-tools: $(VENV)/bin/python pyproject.toml locks/dev.txt
 
 # `core` compiles the core, so the install hook is disabled.
 define install
-	@$(BIN)/python -m pip uninstall --quiet --yes hypercache 2>/dev/null  # former name of hypercache-server; both own the same files
 	HATCH_BUILD_NO_HOOKS=true $(BIN)/python $(PIP) -c locks/dev.txt -e
 endef
 

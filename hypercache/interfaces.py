@@ -4,8 +4,8 @@ A method that returns a coroutine or a generator counts as having raised an exce
 Deferred in place of a result that is needed at once.
 
 A plug-in is rejected if it does not provide ``IPlugin``, does not fully implement its interface, or has a name that is taken. Of
-two plug-ins with one name, that of the module whose name sorts first wins. A plug-in can replace only those built-in names that
-later releases have added, such as ``digest`` or ``s3fifo``. A module in ``plugins.disabled`` is not imported.
+two plug-ins with one name, that of the module whose name sorts first wins. A plug-in cannot replace a built-in.
+A module in ``plugins.disabled`` is not imported.
 """
 
 from __future__ import annotations

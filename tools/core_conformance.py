@@ -33,7 +33,6 @@ if TYPE_CHECKING:
     from hypercache.proxy.reads import ProxyReads
     from hypercache.proxy.router import ProxyRouter, _ChangeToken
     from hypercache.raft_stores.gateway import _StoreLog
-    from hypercache.raft_stores.stores import RefusingLog
     from hypercache.replication._copies.copies import Copies
     from hypercache.replication.quorum.feed import QuorumFeed
     from hypercache.replication.quorum.guard import QuorumGuard
@@ -59,6 +58,7 @@ if TYPE_CHECKING:
     from hypercache.resp.execution.blocking import WaitQueues
     from hypercache.resp.execution.engine import Engine
     from hypercache.resp.execution.long_running import ScriptScheduler
+    from hypercache.resp.execution.refusing_log import RefusingLog
     from hypercache.resp.glob import Glob
     from hypercache.resp.lua.cache import Script, ScriptCache
     from hypercache.resp.lua.runner import Scripting, ScriptRun

@@ -1,6 +1,6 @@
 """Reads the signatures and docstrings of Python objects, for tools/api_pages.py.
 
-The imported object says where it is defined, which resolves lazy exports and former names. The text comes from the source, because
+The imported object says where it is defined, which resolves lazy exports. The text comes from the source, because
 attributes have no docstrings at run time, and because annotations would print differently on each Python version.
 """
 

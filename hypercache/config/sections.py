@@ -11,7 +11,6 @@ import msgspec
 from hypercache import limits
 from hypercache.config import _limits
 from hypercache.config.bounds import Spec
-from hypercache.former_names.orders import FormerOrders
 from hypercache.masking import MASK, masked_repr, masked_value
 from hypercache.releases import FEATURE_LEVEL_MAX
 
@@ -23,8 +22,8 @@ WITH_SUBSECTIONS: Final = ("plugins", "jwt")
 """These sections have the values of ``[section.NAME]`` in their field ``sections``."""
 
 
-class _Section(msgspec.Struct, frozen=True, forbid_unknown_fields=True, metaclass=FormerOrders):
-    """A new field comes last, because programs may pass the others by position."""
+class _Section(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A group of settings. Its `repr` hides the secret ones."""
 
     def __repr__(self) -> str:
         return masked_repr(self, _secret_keys(type(self)))

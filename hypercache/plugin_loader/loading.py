@@ -30,7 +30,7 @@ from hypercache.interfaces import (
     IStorageBackendFactory,
     IStorePluginFactory,
 )
-from hypercache.plugin_loader.validation import INTERFACES, REPLACEABLE_NAMES, Admission
+from hypercache.plugin_loader.validation import INTERFACES, Admission
 from hypercache.resp.table import Command
 from hypercache.store import EvictionPolicy
 from hypercache.wire import SCHEMA, Message, Schema
@@ -145,8 +145,6 @@ def log_plugins(plugins: Plugins) -> None:
     """Log the plug-ins that were loaded and those that failed."""
     for plugin in plugins.found:
         _log.info("plug-in {name} ({interface}) from {module}", name=plugin.name, interface=plugin.interface, module=plugin.module)
-        if plugin.name in REPLACEABLE_NAMES.get(plugin.interface, ()):
-            _log.warn("the plug-in {name} replaces the built-in of that name; plugins.disabled turns it off", name=plugin.name)
     for plugin in plugins.disabled:
         if plugin.reason:
             _log.info("{complaint}", complaint=complaint(plugin))

@@ -56,14 +56,6 @@ INTERFACES: Final = (
 )
 """The interfaces that a plug-in may provide."""
 
-REPLACEABLE_NAMES: Final[Mapping[str, frozenset[str]]] = {
-    IRESPCommand.__name__: frozenset(
-        ("commandlog", "delex", "delifeq", "digest", "hotkeys", "msetex", "sentinel", "waitaof", "xackdel", "xdelex")
-    ),
-    IEvictionPolicy.__name__: frozenset(("s3fifo",)),
-}
-"""By interface, the built-in names that were free in release c86b21b. An installed plug-in keeps such a name. Add each new one."""
-
 _BUILT_IN_TYPES: Final = ("string", "list", "set", "zset", "hash", "stream")
 
 _BUILT_IN_NAMES: Final[Mapping[Any, frozenset[str]]] = {
@@ -81,7 +73,7 @@ class Admission(LinkAdmission):
 
     def __init__(self) -> None:
         super().__init__()
-        self.built_in |= {each: names - REPLACEABLE_NAMES.get(each.__name__, set()) for each, names in _BUILT_IN_NAMES.items()}
+        self.built_in |= _BUILT_IN_NAMES
         self.rules |= {
             IRESPCommand: self._check_command,
             IEvictionPolicy: self._check_policy,

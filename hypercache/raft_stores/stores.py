@@ -26,7 +26,7 @@ from hypercache.raft_stores.snapshot_chunks import END, frame, frame_in_pieces, 
 from hypercache.resp.execution.batch import batch_keys
 from hypercache.resp.execution.effects import logged_value
 from hypercache.resp.execution.import_source import IMPORTER_BIT
-from hypercache.resp.execution.refusing_log import RefusingLog as RefusingLog
+from hypercache.resp.execution.refusing_log import RefusingLog
 from hypercache.resp.replies import error, null_array
 from hypercache.store import EvictionPolicy, Store, built_in_policies, policy_named
 from hypercache.values import encoded

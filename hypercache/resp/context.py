@@ -105,6 +105,12 @@ class ServerContext:
     of `hypercache.resp.state`, which cost a second attribute lookup.
     """
 
+    __slots__ = (
+        "admission", "auto_sharding", "channels", "clients", "cluster", "config", "core", "halts", "keyspace", "local", "monitor",
+        "packing", "process", "rng", "router", "scheduler", "scripting", "sentinel", "stats", "table", "trackers", "unsupported",
+        "users", "value_max_bytes", "waiting",
+    )  # fmt: skip
+
     redis_version = REDIS_VERSION
     uses_legacy_rules = False  # true only for some Raft log entries (`hypercache.raft_stores.batches.CURRENT_RULES`)
     estimates_stream_nodes = False  # likewise

@@ -10,7 +10,6 @@ from hypercache.levels import ASYNC
 from hypercache.resp.replies import OK, array, integer
 from hypercache.resp.reply_scanner import elements
 from hypercache.resp.table import Command, Part
-from hypercache.resp.table import Shares as Shares  # plug-ins import it from here
 from hypercache.slots import slot_of
 
 if TYPE_CHECKING:

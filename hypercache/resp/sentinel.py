@@ -28,7 +28,6 @@ from hypercache.resp._limits import (
 from hypercache.resp.metadata.traits import DISCOVERY
 from hypercache.resp.pubsub.channels import CHANNEL
 from hypercache.resp.sentinel_events import EVENT_CHANNELS, MasterState, events
-from hypercache.resp.sentinel_events import SWITCH_MASTER as SWITCH_MASTER
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Sequence

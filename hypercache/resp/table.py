@@ -13,7 +13,6 @@ from typing import Any, Final, Literal
 import msgspec
 
 from hypercache.errors import CommandError
-from hypercache.former_names.orders import FormerOrders
 from hypercache.resp._limits import ASYNC_COMMAND_TIMEOUT_SECONDS
 from hypercache.resp.metadata.categories import categories_of
 from hypercache.resp.metadata.traits import IS_SHARE_QUERY, MAY_PUBLISH, RUNS_TRANSACTION, SEES_QUEUES, Trait
@@ -131,7 +130,7 @@ class Shares(msgspec.Struct, frozen=True):
     same_assignment: bool = False
 
 
-class Command(msgspec.Struct, metaclass=FormerOrders):
+class Command(msgspec.Struct):
     """A command, or a subcommand of a container such as CLIENT.
 
     Attributes:
@@ -294,13 +293,6 @@ class Command(msgspec.Struct, metaclass=FormerOrders):
         self.may_publish = self.runs_script or MAY_PUBLISH in self.traits
         self.may_write = "write" in self.flags or (self.runs_script and "readonly" not in self.flags)
         self.may_span = has_atomic_keys or reaches_further or RUNS_TRANSACTION in self.traits
-
-    def inherit_traits(self, replaced: Command) -> None:
-        """Add the traits of the command that this one replaces, and likewise for its subcommands."""
-        self.traits |= replaced.traits
-        self._apply_traits()
-        for name in self.subcommands.keys() & replaced.subcommands.keys():
-            self.subcommands[name].inherit_traits(replaced.subcommands[name])
 
     def fresh(self) -> Command:
         """Return a copy with its own counters, set to zero."""
@@ -479,8 +471,6 @@ class CommandTable:
             if IS_SHARE_QUERY in entry.traits:
                 self.share_queries[entry.name] = entry
                 continue
-            if entry.name in self.commands:
-                entry.inherit_traits(self.commands[entry.name])
             self.commands[entry.name] = entry
         # Commands by all-lower-case and all-upper-case name, for the hot path.
         self.by_spelling: dict[bytes, Command] = {}
@@ -502,7 +492,7 @@ class CommandTable:
         return table
 
     def extended(self, commands: Iterable[Command]) -> CommandTable:
-        """Return a new table with additional commands. A command replaces one of the same name, and inherits its traits."""
+        """Return a new table with additional commands. A command replaces one of the same name."""
         return CommandTable([*self.commands.values(), *self.share_queries.values(), *commands])
 
     def find(self, name: bytes) -> Command | None:

@@ -14,7 +14,8 @@ from hypercache.testing.cluster._copies.simulation import COPIES_SECONDS, Copies
 from hypercache.testing.cluster.quorum_scenarios import DATAPLANE_SECONDS, simulate_data
 from hypercache.testing.cluster.simulation import CLUSTER_SECONDS, simulate_cluster
 from hypercache.testing.cluster.standby.simulation import STANDBY_SECONDS, simulate_standby
-from hypercache.testing.raft.simulation import SimulationError, simulate
+from hypercache.testing.raft.simulation import simulate
+from hypercache.testing.sim._reports import SimulationError
 from hypercache.testing.sim.seeds import run_seeds
 
 _KINDS: Final[dict[str, tuple[Callable[..., Any], float]]] = {

@@ -22,8 +22,8 @@ _strings: Final = msgspec.msgpack.Decoder(list[bytes])
 class Hash(dict[bytes, bytes]):
     """A hash value. Change it only through `put` and `discard`."""
 
-    # `deadlines` and `order` let a hash turn into an `ExpiringHash` and back without being copied. `until` is a former name.
-    __slots__ = ("_fields", "deadlines", "order", "size", "until", "versions")
+    # `deadlines` and `order` let a hash turn into an `ExpiringHash` and back without being copied.
+    __slots__ = ("_fields", "deadlines", "order", "size", "versions")
 
     def __init__(self, pairs: Iterable[tuple[bytes, bytes]] = ()) -> None:
         super().__init__(pairs)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-from types import SimpleNamespace
 
 import pytest
 from twisted.logger import capturedLogs, eventAsText, formatEvent
@@ -45,13 +44,6 @@ def test_hello_changes_the_connection_only_if_the_login_succeeds(cluster):
 def test_local_password_reaches_no_authenticator(cluster):
     cluster.logged_in("admin", "secret")
     assert cluster.first.calls == []
-
-
-def test_former_check_for_an_authenticator_still_works(cluster):
-    users, request = cluster.node(1).clients.server.users, [b"AUTH"]
-    session = SimpleNamespace(current_request=request)
-    assert [users.needs_authenticator(session, request, b"admin", each) for each in (b"secret", b"other")] == [False, True]
-    assert not users.needs_authenticator(session, [b"AUTH"], b"admin", b"other")
 
 
 def test_invalid_token_does_not_become_the_open_default_user(cluster):

@@ -26,7 +26,7 @@ import redis.asyncio
 
 from hypercache import cached, invalidate_tags
 from hypercache.caching import keys
-from hypercache.caching.fill import invalidation
+from hypercache.caching.requests import invalidation
 from hypercache.caching.statistics import describe
 
 

@@ -38,11 +38,6 @@ def test_folder_imports_under_another_name_without_the_server_and_without_posix(
     assert run(ALONE, tmp_path) == ("f:698aa7ed980c7f6eb413c83d2f20dbd3\n", "")
 
 
-def test_limits_keep_their_released_names_without_redis_py(tmp_path: Path) -> None:
-    program = "import sys; sys.modules['redis'] = None; from hypercache.limits import CACHED_LEASE_SECONDS as s; print(s)"
-    assert run(program, tmp_path) == ("30.0\n", "")
-
-
 def test_longest_lease_is_that_of_the_server() -> None:
     assert limits.FILL_LEASE_MAX_SECONDS == server_limits.FILL_LEASE_MAX_SECONDS
 

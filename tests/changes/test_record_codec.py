@@ -14,7 +14,7 @@ from hypercache.changes.outbox import COPIED
 from hypercache.changes.record_codec import RECORD, TOMBSTONE, TYPED, entry, set_message, stamp_in, value_in, value_set
 from hypercache.changes.stamps import is_too_far_ahead
 from hypercache.errors import MalformedMessageError
-from hypercache.replication.quorum.records import apply_if_newer, current_record, stamp_of
+from hypercache.replication.quorum.records import apply_if_newer, current_record
 from hypercache.storage_tier.records import StoredRecord, pack, unpack
 from hypercache.store import Keyspace, Store
 from hypercache.values import Encoded, decoded, encoded
@@ -105,4 +105,4 @@ def test_a_value_of_any_type_reaches_a_replica_of_a_quorum() -> None:
     here, there = source(), Store("default", origin=2, rng=random.Random(2))
     apply_if_newer(there, current_record(here, b"k"))
     assert there.peek(b"k") == COUNTER
-    assert stamp_of(there, b"k") == stamp_of(here, b"k")
+    assert there.last_stamp(b"k") == here.last_stamp(b"k")

@@ -45,7 +45,7 @@ def test_error_reply_fails_only_its_request(connection):
 
 def test_pushes_are_not_replies(connection):
     pushed = []
-    connection.on_push = pushed.append
+    connection.on_push.subscribe(pushed.append)
     answered = connection.request("PING")
     connection.dataReceived(b">2\r\n+invalidate\r\n*1\r\n$1\r\na\r\n+PONG\r\n")
     assert answered.result == b"PONG"
@@ -54,7 +54,7 @@ def test_pushes_are_not_replies(connection):
 
 def test_lost_connection_fails_pending_and_new_requests(connection):
     lost = []
-    connection.lost = lost.append
+    connection.lost.subscribe(lost.append)
     waiting = connection.request("GET", "a")
     connection.connectionLost(Failure(ConnectionDone()))
     assert isinstance(failure_of(waiting), LinkLostError)

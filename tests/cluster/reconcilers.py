@@ -128,8 +128,8 @@ class Node:
         )
         self.reconciler.plans.stats = lambda plan: self.stats(plan)
         self.reconciler.is_in_sync = lambda: self.is_in_sync()
-        self.driver.changed = self.reconciler.schedule_check
-        self.machine.control.changed = lambda before, behind: self.reconciler.schedule_check()
+        self.driver.changed.subscribe(self.reconciler.schedule_check)
+        self.machine.control.changed.subscribe(lambda before, behind: self.reconciler.schedule_check())
         self.driver.start()
         self.reconciler.start()
 

@@ -23,7 +23,7 @@ class Expiring:
         self.events: list[bytes] = []
         monkeypatch.setattr(KeyspaceEvents, "happened", self._happened)
         for number in cluster.running():
-            cluster.node(number).server.events.classes = "Ex"
+            cluster.node(number).server.config.events.classes = "Ex"
 
     def _happened(self, store: Any, family: str, event: str, key: bytes) -> None:
         if event == "expired":

@@ -9,7 +9,7 @@ import pytest
 from hypercache.cluster.control.features import FEATURES, FeatureGate, unsupported_features
 from hypercache.cluster.nodes.members import CAPABILITIES
 from hypercache.cluster_state.state import ControlState, Member, MemberState, NodeKind
-from hypercache.plugin_loader.validation import PLUGIN_CAPABILITIES
+from hypercache.framework._admission import PLUGIN_CAPABILITIES
 from hypercache.resp import Session, built_in_commands
 from hypercache.resp.replies import OK
 from hypercache.resp.table import command
@@ -83,7 +83,7 @@ def test_a_missing_backup_feature_keeps_commands_compiled() -> None:
 
 def test_the_gate_reports_and_logs_each_change_once(log_lines: list[str]) -> None:
     gate, changes = FeatureGate(1), []
-    gate.changed = lambda unsupported: changes.append(set(unsupported))
+    gate.changed.subscribe(lambda unsupported: changes.append(set(unsupported)))
     for state in (cluster(), cluster(old(NodeKind.PROXY)), cluster(old(NodeKind.PROXY)), cluster()):
         gate.update(state)
     assert changes == [{"DATABASE_MAP", "UNSHARDED", "DATABASE_RULES", "USERS", *BY_LEVEL}, BY_LEVEL]

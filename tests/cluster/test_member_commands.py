@@ -121,13 +121,13 @@ def test_weight_and_drain_commands_set_vnodes() -> None:
             requests.append((node_id, vnodes))
 
     client = EngineClient()
-    client.server.members = Members()
+    client.server.cluster.members = Members()
     reply = client.run("HYPERCACHE.NODE", "LIST")
     assert b"vnodes\r\n:64\r\n" in reply and b"slots\r\n:9000\r\n" in reply and b"level\r\n:1\r\n" in reply
     client.run("HYPERCACHE.NODE", "WEIGHT", "7", "4096")
     assert requests == [(7, 4096)]
     other = EngineClient()
-    other.server.members = Members()
+    other.server.cluster.members = Members()
     other.run("HYPERCACHE.NODE", "DRAIN", "7")
     assert requests == [(7, 4096), (7, 0)]
 
@@ -148,7 +148,7 @@ def test_invalid_node_id_is_rejected(word: str) -> None:
             raise AssertionError("nothing was to be asked")
 
     client = EngineClient()
-    client.server.members = Members()
+    client.server.cluster.members = Members()
     assert client.run("HYPERCACHE.NODE", "REMOVE", word).startswith(b"-ERR a node's id is a number")
     assert client.run("HYPERCACHE.NODE", "DRAIN", word).startswith(b"-ERR a node's id is a number")
     assert client.run("HYPERCACHE.NODE", "WEIGHT", word, "1").startswith(b"-ERR a node's id is a number")

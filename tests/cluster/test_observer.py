@@ -207,7 +207,7 @@ def push_state(observer: ClusterObserver, state: ControlState) -> None:
 def alone(left: Any = lambda: None) -> tuple[ClusterObserver, list[tuple[int, int]]]:
     observer = ClusterObserver(Identity(), left)  # type: ignore[arg-type]
     seen: list[tuple[int, int]] = []
-    observer.applied = lambda before, after: seen.append((before.version, after.version))
+    observer.applied.subscribe(lambda before, after: seen.append((before.version, after.version)))
     return observer, seen
 
 

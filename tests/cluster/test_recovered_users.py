@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
-from hypercache.cluster.control.recovered_users import last_state, last_users
+from hypercache.cluster.control.recovered_users import last_state
 from hypercache.cluster_state.commands import (
     ChangeLibraries,
     ChangeMetadata,
@@ -44,8 +44,8 @@ def test_users_come_from_the_snapshot_and_later_entries() -> None:
         entry(3, ChangeUsers((UserChange("new", b"off", b"on"),))),
     ]
     found = Recovered(HardState(), SnapshotMeta(7, 1, Configuration((1,))), entries)
-    assert last_users(storage, found) == {"old": b"on", "new": b"on"}
-    assert last_users(storage, replace(found, snapshot=SnapshotMeta(0, 0, Configuration((1,))))) == {"new": b"on"}
+    assert last_state(storage, found).users == {"old": b"on", "new": b"on"}
+    assert last_state(storage, replace(found, snapshot=SnapshotMeta(0, 0, Configuration((1,))))).users == {"new": b"on"}
 
 
 def test_a_retried_proposal_counts_once() -> None:

@@ -206,7 +206,7 @@ def test_machine_restored_from_a_snapshot_gives_the_same_state_and_outcomes(comm
 def test_changed_callback_fires_only_on_changes() -> None:
     machine = ControlMachine()
     seen: list[tuple[int, int]] = []
-    machine.changed = lambda before, after: seen.append((before.version, after.version))
+    machine.changed.subscribe(lambda before, after: seen.append((before.version, after.version)))
     machine.apply(1, 0, encode_command(node(1)))
     machine.apply(2, 0, encode_command(node(1)))
     machine.membership_changed((1,), ())

@@ -250,7 +250,7 @@ def test_a_replica_recovers_a_value_that_was_small_between_two_deltas(is_compile
     other = replica_of(node)
     stamp = other.store.table.stamp_of(b"k")
     for command in ([b"LTRIM", b"k", b"0", b"1"], [b"RPUSH", b"k", *[b"v" * 50] * 500], [b"LPOP", b"k"]):
-        assert other.store.apply_commands(b"k", records.bulks(command), 0, stamp + (1 << 64), stamp, replay)
+        assert other.store.apply_commands(b"k", bulks(command), 0, stamp + (1 << 64), stamp, replay)
         stamp += 1 << 64
         other.settle() if is_compiled else in_python(other.settle)
         assert other.again(*LOG, disk=copied(other.disk)).held() == other.held()
@@ -294,7 +294,7 @@ def log_with(*deltas: bytes) -> SimulatedDisk:
 
 
 def test_a_deadline_change_as_earlier_releases_logged_it_is_recovered(in_python: Any) -> None:
-    disk = log_with(b"*0\r\n", records.bulks([b"LPOP", b"k"]), b"")
+    disk = log_with(b"*0\r\n", bulks([b"LPOP", b"k"]), b"")
     held = StoreNode(copied(disk), *LOG, boot=2).held()
     assert (held[b"k"][2], held) == (4 << 80, in_python(lambda: StoreNode(copied(disk), *LOG, boot=2)).held())
 
@@ -303,7 +303,7 @@ def test_a_deadline_change_as_earlier_releases_logged_it_is_recovered(in_python:
     "command", ["SADD k a", "LSET k 9999 a", "LTRIM k 1 0", "LPOP other", "APPEND k a", "LINSERT k", "UNKNOWN"]
 )
 def test_a_logged_command_that_fails_is_reported_as_damage(command: str, in_python: Any) -> None:
-    disk = log_with(records.bulks([b"LPOP", b"k"]) + records.bulks(command.encode().split()))
+    disk = log_with(bulks([b"LPOP", b"k"]) + bulks(command.encode().split()))
 
     def outcome() -> Any:
         try:

@@ -128,7 +128,7 @@ async def main(reactor):
 react(main)
 """
 ALLOWED = {
-    *("framework", "net", "wire", "config", "interfaces", "plugins", "core", "values", "former_names", "cluster_state"),
+    *("framework", "net", "wire", "config", "interfaces", "plugins", "core", "values", "cluster_state"),
     *("version", "errors", "limits", "releases", "backoff", "token_bucket", "listeners", "waiters", "masking", "levels", "slots"),
     *("_hook_results", "_tasks"),
 }

@@ -35,7 +35,7 @@ def client_factory(clock: Any = reactor, wall: Any = time.time, **limits: Any) -
     )
     server.value_max_bytes = 512 << 20
     server.table = factory.table
-    server.parameters = Parameters([])
+    server.config.parameters = Parameters([])
     factory.server = server
     return factory
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 import shlex
-import subprocess
 import sys
 import tomllib
 from typing import TYPE_CHECKING, Any
@@ -18,14 +17,10 @@ from hypercache.errors import ConfigurationError
 from hypercache.net.tracing.spans import make_exporter
 from hypercache.storage_tier.backends.postgres_backend import PostgresBackendFactory
 from hypercache.storage_tier.backends.redis_backend import RedisBackendFactory
-from tests.conftest import BUILD_SECONDS
-from tests.packaging.checkouts import copy_sources
-from tests.packaging.test_core_installed import Environment
 from tests.plugins.conftest import ROOT
 
 if TYPE_CHECKING:
     from collections.abc import Callable
-    from pathlib import Path
 
 PLACES = (
     "hypercache",
@@ -81,22 +76,3 @@ def test_missing_extra_is_reported_with_its_pip_command(
     with pytest.raises(ConfigurationError, match=re.escape(command)):
         start()
     assert f"`{command}`" in PAGE
-
-
-@pytest.mark.ecosystem
-def test_an_environment_with_the_old_distribution_is_upgraded_as_the_page_says(tmp_path: Path) -> None:
-    old, new = copy_sources(tmp_path / "old"), copy_sources(tmp_path / "new")
-    project = old / "pyproject.toml"
-    project.write_text(project.read_text().replace('name = "hypercache-server"', 'name = "hypercache"'))
-    environment = Environment(tmp_path / "environment")
-    # The build is faster without a compiler.
-    environment.install(old, CC="no-such-compiler")
-    remove = "pip uninstall --yes hypercache hypercache-server"
-    assert f"$ {remove}\n$ pip install .\n" in (ROOT / "docs" / "guide" / "upgrading.md").read_text()
-    command = [sys.executable, "-m", "pip", "--python", environment.python, *shlex.split(remove)[1:]]
-    subprocess.run(command, check=True, capture_output=True, timeout=BUILD_SECONDS)
-    environment.install(new, CC="no-such-compiler")
-    # test_core_build.py covers the other build failures.
-    assert environment.core() == "False it was not built: CC names no-such-compiler, which is not there"
-    installed = {path.name.partition("-")[0] for path in environment.directory.glob("lib/*/site-packages/*.dist-info")}
-    assert installed == {"hypercache_server"}

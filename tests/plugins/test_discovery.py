@@ -207,6 +207,8 @@ def test_dropin_cache_is_neither_read_nor_written(plugin_module: Callable[..., P
         (policy("p").replace('name = "p"', "name = property(lambda self: 1 / 0)"), "inspecting it failed: ZeroDivisionError"),
         (AUTH.format(name="hmac"), "the name 'hmac' is built in"),
         (command("get"), "the name 'get' is built in"),
+        (command("digest"), "the name 'digest' is built in"),
+        (policy("s3fifo"), "the name 's3fifo' is built in"),
         (command("Test.Reverse"), "the name 'Test.Reverse' must be in lower case"),
         (command("test reverse"), "the name 'test reverse' must be in lower case, without spaces"),
         (command("test.reverse", 0), "its arity must be a non-zero integer, not 0"),

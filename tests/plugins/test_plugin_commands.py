@@ -10,10 +10,11 @@ from twisted.internet.task import Clock
 
 from hypercache.config import LoadingSettings
 from hypercache.resp.commands.cluster.shard_queries import share_keys
-from hypercache.resp.placement import Shares, added
+from hypercache.resp.placement import added
 from hypercache.resp.replies import OK, bulk, integer, nil
 from hypercache.resp.reply_scanner import elements
-from hypercache.resp.table import EVERYWHERE, Command, Needs, command
+from hypercache.resp.shares import Shares
+from hypercache.resp.table import Command, Needs, command
 from hypercache.slots import SLOTS
 from hypercache.storage_tier.loading.read_through import OriginSource
 from hypercache.wire.messages import CommandReply
@@ -186,8 +187,3 @@ def test_exception_in_splitting_or_joining_is_an_error_reply_and_reported(facts:
 def test_plugin_command_with_shares_applies_to_all_slots() -> None:
     assert count.everywhere
     assert not trim.everywhere
-
-
-def test_everywhere_lookup_includes_plugin_commands() -> None:
-    assert {"dbsize", "keys", "scan", "randomkey", "flushdb", "flushall", "plug.count"} <= EVERYWHERE
-    assert "plug.trim" not in EVERYWHERE

@@ -118,15 +118,15 @@ class ProxyWire(Wire):
 
 def pusher_of(node: Node) -> Invalidator:
     """Return the node's near cache invalidator, creating it if necessary."""
-    if node.server.near is None:
+    if node.server.cluster.near is None:
         clock = node.net.clock
         changes = Changes(node.keyspace, clock)
-        node.server.near = Invalidator(changes, clock=clock, view_of=lambda slot: 1)
+        node.server.cluster.near = Invalidator(changes, clock=clock, view_of=lambda slot: 1)
         node.handler = CommandHandler(
             node.server, node.server.table, clock=clock, wall=node.net.wall, after=changes.schedule_dispatch
         )
-    assert isinstance(node.server.near, Invalidator)
-    return node.server.near
+    assert isinstance(node.server.cluster.near, Invalidator)
+    return node.server.cluster.near
 
 
 class Proxy:

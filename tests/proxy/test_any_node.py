@@ -110,8 +110,8 @@ class ProxyFixture:
         self.client = ClusterClient(
             any_node, self.proxy.server.table, self.proxy.keyspace, self.observer, clock=net.clock, timeout=5.0
         )
-        self.stores = self.proxy.server.stores = ProxyStores(self.client, self.proxy.keyspace)
-        self.members = self.proxy.server.members = ProxyMembers(self.client, 99, lambda: {7: 16384})
+        self.stores = self.proxy.server.cluster.stores = ProxyStores(self.client, self.proxy.keyspace)
+        self.members = self.proxy.server.cluster.members = ProxyMembers(self.client, 99, lambda: {7: 16384})
 
     def receive_state(self, state: ControlState) -> None:
         """Apply a cluster state to the proxy."""

@@ -257,7 +257,7 @@ def test_error_replies_are_counted_but_error_like_values_are_not() -> None:
     client = proxy.client()
     assert client.run("SET", "k", "x\r\n-ERR no error\r\n") == OK
     assert client.raw(request("GET", "k") + request("INCR", "k")).endswith(b"-ERR value is not an integer or out of range\r\n")
-    assert proxy.server.error_replies == 1
+    assert proxy.server.stats.error_replies == 1
     assert proxy.server.table.commands["incr"].failures == 1
     assert proxy.server.table.commands["get"].failures == 0
 

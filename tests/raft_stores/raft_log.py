@@ -102,8 +102,8 @@ class RaftNode:
         self.stores = ClusterStores(
             self.log, self.machine, self.client.keyspace, built_in_policies(), self.clock, resolver_registry
         )
-        self.machine.on_control = self.stores.changed
-        self.client.server.stores = self.stores
+        self.machine.on_control.subscribe(self.stores.changed)
+        self.client.server.cluster.stores = self.stores
 
     def create(self, name: str = "accounts", level: str = "raft", **options: Any) -> None:
         self.log.commit(proposal(CreateStore(name, level, **options)))

@@ -30,7 +30,7 @@ class SharedLibraries:
 
     def __init__(self) -> None:
         self.control = ControlMachine(founded().state)
-        self.control.changed = self._changed
+        self.control.changed.subscribe(self._changed)
         self.clock = Clock()
         self.nodes = [ClusterLibraries(self, self, self.clock) for _ in range(3)]  # type: ignore[arg-type]
 

@@ -29,7 +29,7 @@ class SharedUsers:
         state = founded().state
         members = {number: replace(member, capabilities=int(Capability.USERS)) for number, member in state.members.items()}
         self.control = ControlMachine(replace(state, members=members))
-        self.control.changed = self._changed
+        self.control.changed.subscribe(self._changed)
         self.clock = Clock()
         self.level: Deferred[None] = Deferred()
         self.doors = [EngineClient() for _ in range(count)]

@@ -42,11 +42,11 @@ def started(configured: dict[int, str] | None = None) -> tuple[RaftNode, Connect
 
     def changed(before: ControlState, after: ControlState) -> None:
         node.stores.changed(before, after)
-        server.database_map.update(after.databases)
+        server.config.database_map.update(after.databases)
 
-    node.machine.on_control = changed
-    server.database_map.configured = configured or {}
-    server.database_map.update({})
+    node.machine.on_control[:] = [changed]
+    server.config.database_map.configured = configured or {}
+    server.config.database_map.update({})
     return node, connection
 
 

@@ -32,8 +32,8 @@ class Node:
         self.machine = machine
         Gateway(self.member.driver, machine.stores, self.group.clock)
         stores = ClusterStores(self.member.driver, machine, self.client.keyspace, built_in_policies(), self.group.clock)
-        machine.on_control = stores.changed
-        self.client.server.stores = stores
+        machine.on_control.subscribe(stores.changed)
+        self.client.server.cluster.stores = stores
 
     def send(self, *args: bytes | str | int) -> bytes:
         return self.client.raw(request(*args))

@@ -252,7 +252,7 @@ def test_digests_are_proposed_while_a_member_is_older() -> None:
 def test_a_suspended_script_restarts_if_the_base_of_an_overlay_changes() -> None:
     node = with_large_hash()
     changes = [("hset", "k", "m1", 7)]
-    node.client.server.scripting.write_log = lambda *_: write(node, *changes.pop()) if changes else None
+    node.client.server.scripting.environment.write_log = lambda *_: write(node, *changes.pop()) if changes else None
     script = "redis.call('hset', 'k', 'x', 1) redis.log(3, '') while redis.pcall('hget', 'k', 'm1') ~= '7' do end return 1"
     assert node.run("eval", script, 0) == integer(1)
     assert node.run("hlen", "k") == integer(1001)

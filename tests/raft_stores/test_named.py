@@ -26,7 +26,7 @@ class Follower:
         self.machine: ClusterMachine = make_machine()
         self.keyspace: Keyspace = self.client.keyspace
         self.stores = ClusterStores(ListLog(), self.machine, self.keyspace, built_in_policies(), Clock())
-        self.machine.on_control = self.stores.changed
+        self.machine.on_control.subscribe(self.stores.changed)
         node.log.machines.append(self.machine)
 
 

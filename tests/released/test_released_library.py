@@ -12,17 +12,17 @@ from zope.interface import implementer
 from zope.interface.verify import verifyObject
 
 from hypercache.config import Settings
-from hypercache.consensus.driver import ConsensusLimits
 from hypercache.interfaces import IFrameLayer, IFrameLayerFactory
-from hypercache.layers.stack import FrameLayer
+from hypercache.net.layers.stack import FrameLayer
 from hypercache.net.metrics import MessageMetrics
+from hypercache.net.tracing import Tracer, mark_traced
 from hypercache.raft import Options
+from hypercache.raft_driver.driver import ConsensusLimits
 from hypercache.slots import slot_of
 from hypercache.store import Keyspace, built_in_policies, policy_named
-from hypercache.testing.group import SimulatedGroup
-from hypercache.testing.nemesis import Faults, Nemesis
-from hypercache.testing.node import NodeSettings
-from hypercache.tracing import Tracer, mark_traced
+from hypercache.testing.raft.group import SimulatedGroup
+from hypercache.testing.raft.nemesis import Faults, Nemesis
+from hypercache.testing.raft.node import NodeSettings
 from hypercache.wire import SCHEMA, Decoder, Extension, encode_extended
 from hypercache.wire.document import message_table
 from hypercache.wire.messages import Heartbeat
@@ -47,28 +47,28 @@ hypercache.errors DeadlineError BusyError RefusedError CommandError BackendError
 hypercache.errors StorageError
 hypercache.errors DiskFullError LogDamagedError
 hypercache.store DEFAULT_STORE Candidate EvictionPolicy Keyspace Record Store built_in_policies policy_named store_name
-hypercache.storage StoredRecord
-hypercache.tracing Exporter Span Tracer current_trace make_exporter mark_traced
+hypercache.storage_tier StoredRecord
+hypercache.net.tracing Exporter Span Tracer current_trace make_exporter mark_traced
 hypercache.raft Raft Options Configuration RaftLog Ready Progress
 hypercache.slots slot_of
 hypercache.config Settings
-hypercache.layers.stack FrameLayer LinkView RefusedFrame
-hypercache.loading.read_through Loaded
-hypercache.replication.vectors Version
+hypercache.net.layers.stack FrameLayer LinkView RefusedFrame
+hypercache.storage_tier.loading.read_through Loaded
+hypercache.changes.version_vectors Version
 hypercache.net.services Services
-hypercache.net.peer PeerContext
+hypercache.net.peers.factory PeerContext
 hypercache.net.metrics MessageMetrics LinkCounters
-hypercache.net.retrying Retrying
-hypercache.auth.handshake Handshake
-hypercache.auth.identity mismatch
+hypercache.net.peers.retry Retrying
+hypercache.net.auth.handshake Handshake
+hypercache.net.auth.identity mismatch
 hypercache.resp.replies bulk nil
 hypercache.resp.table command Command CommandTable
 hypercache.resp.session Session
-hypercache.consensus.driver ConsensusLimits
-hypercache.consensus.contracts Storage Journal Transport StateMachine
-hypercache.testing.group SimulatedGroup
-hypercache.testing.nemesis Faults Nemesis
-hypercache.testing.node NodeSettings
+hypercache.raft_driver.driver ConsensusLimits
+hypercache.raft_driver.contracts Storage Journal Transport StateMachine
+hypercache.testing.raft.group SimulatedGroup
+hypercache.testing.raft.nemesis Faults Nemesis
+hypercache.testing.raft.node NodeSettings
 """
 """Those that a page gives with their module, and those in `__all__` of a package."""
 

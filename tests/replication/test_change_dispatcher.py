@@ -106,7 +106,7 @@ def test_poll_without_changes_dispatches_nothing() -> None:
     noted.changes.drain()
     assert looked() == [("changed", "default", [b"c"], []), ("turned",)]
     assert looked() == []
-    noted.changes.awaited = lambda: True
+    noted.changes._awaited = lambda: True
     assert looked() == [("turned",)]
 
 

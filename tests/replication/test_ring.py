@@ -8,7 +8,7 @@ from unittest.mock import patch
 import pytest
 
 from hypercache.replication.sync.anti_entropy import AntiEntropy
-from hypercache.slots import SLOTS, slot_of, slots_in
+from hypercache.slots import ALL_SLOTS, SLOTS, flags_of, slot_of, slots_in
 from hypercache.wire import ErrorCode, Status
 from hypercache.wire.messages import (
     DigestRequest,
@@ -259,7 +259,7 @@ def test_tombstones_outlive_their_ttl_while_a_member_is_offline(net: Network) ->
 
     for node in cluster.nodes:
         node.store()._tombstones.ttl_ms = 1000
-        node.replication.repair.deletions_seen_until = lambda: None if is_there else 0
+        node.replication.repair._deletions.seen_until = lambda: None if is_there else 0
     cluster.write(KEYS)
     cluster.sync()
     is_there = False
@@ -334,7 +334,7 @@ def test_syncing_member_pulls_from_the_acting_primaries_and_reports_when_done(fi
     five.ring.become(five.nodes, live=others)
     five.net.run(0.2)
     again = five.restart(empty)
-    again.replication.catching_up.on_in_sync = lambda: told.append(True)
+    again.replication.catching_up.on_in_sync.subscribe(lambda: told.append(True))
     five.net.until(lambda: len(again.linked()) == 4)
     five.ring.become(five.nodes, syncing=[again])
     assert not again.replication.catching_up.is_in_sync
@@ -439,7 +439,7 @@ def test_two_nodes_compare_their_slots_from_opposite_ends(net: Network, monkeypa
     for (node, other), expected in zip((nodes, nodes[::-1]), (slots, slots[::-1]), strict=True):
         anti_entropy = node.replication.anti_entropy
         with patch.object(anti_entropy, "digest_of", wraps=anti_entropy.digest_of) as digest_of:
-            anti_entropy.sync(other.identity.node_id, slots, lambda job, in_sync: None)
+            anti_entropy.sync(other.identity.node_id, flags_of(slots), lambda job, in_sync: None)
             cluster.quiet()
         assert [call.args[1] for call in digest_of.call_args_list] == expected
 
@@ -713,11 +713,11 @@ def test_members_sync_with_a_small_frame_limit(net: Network) -> None:
     cluster.ring.become([one, two])
     for key in keys[:1000]:
         one.store().drop_slot(slot_of(key))
-    one.replication.anti_entropy.sync(two.identity.node_id, range(SLOTS), lambda job, level: None)
+    one.replication.anti_entropy.sync(two.identity.node_id, ALL_SLOTS, lambda job, level: None)
     net.until(lambda: len(cluster.held(one)) == 3000, 30)
     for key in keys[:1000]:
         two.store().drop_slot(slot_of(key))
-    one.replication.anti_entropy.sync(two.identity.node_id, range(SLOTS), lambda job, level: None)
+    one.replication.anti_entropy.sync(two.identity.node_id, ALL_SLOTS, lambda job, level: None)
     net.until(lambda: len(cluster.held(two)) == 3000, 30)
 
 

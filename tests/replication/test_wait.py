@@ -74,12 +74,12 @@ def test_blocked_wait_returns_zero_when_a_primary_dies(cluster: SimulatedCluster
 def test_a_copy_counts_once_it_is_acknowledged(cluster: SimulatedCluster) -> None:
     node = cluster.world.hosts[1].node
     assert node is not None
-    assert node.server.copies is not None
+    assert node.server.cluster.copies is not None
     cluster.pause(3)
     write(cluster)
     cluster.run(0.01)
     counts: list[int] = []
-    node.server.copies.written.count(node.keyspace.stores["default"], 2, 0.2, counts.append)
+    node.server.cluster.copies.written.count(node.keyspace.stores["default"], 2, 0.2, counts.append)
     cluster.run(0.5)
     assert counts == [1]
 
@@ -91,7 +91,7 @@ class Log:
 
     def __init__(self, cluster: SimulatedCluster, number: int) -> None:
         self.delayed: list[Callable[[bool], None]] | None = None
-        cluster.world.hosts[number].node.server.saving = self
+        cluster.world.hosts[number].node.server.local.saving = self
 
     def sync(self, done: Callable[[bool], None]) -> None:
         if self.delayed is None:

@@ -68,7 +68,7 @@ class EngineClient:
         )
         self.server.value_max_bytes = 512 << 20
         self.server.table = table or built_in_commands()
-        self.server.parameters = Parameters([Parameter("maxmemory-policy", lambda: "noeviction")])
+        self.server.config.parameters = Parameters([Parameter("maxmemory-policy", lambda: "noeviction")])
         self.now_ms = NOW_MS
         self.connect()
 

@@ -17,7 +17,7 @@ TOO_LARGE = b"-ERR the reply would exceed the output limit (resp.output_max)\r\n
 
 def client_with(value: bytes) -> EngineClient:
     client = EngineClient()
-    client.server.output_max = lambda: LIMIT
+    client.server.config.output_max = lambda: LIMIT
     client.run("SET", "string", value)
     client.run("SADD", "set", value)
     client.run("HSET", "hash", "f", value)

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from hypercache.errors import MalformedMessageError
 from hypercache.resp import replies
-from hypercache.resp.reply_scanner import are_replies, elements, reply_end, split_replies
+from hypercache.resp.reply_scanner import elements, reply_end, split_replies
 
 _SCALARS = st.one_of(
     st.binary(max_size=20).map(replies.bulk),
@@ -50,10 +50,12 @@ def test_truncated_or_miscounted_bulk_strings_are_detected(values: list[bytes], 
     each = [replies.bulk(value) for value in values]
     data = b"".join(each)
     assert split_replies(data, len(each)) == each
-    assert are_replies(data, len(each))
-    assert not are_replies(data, len(each) + 1)
-    assert not are_replies(data, len(each) - 1)
-    assert are_replies(data[: len(data) + cut], len(each)) is (cut == 0)
+    wrong = [(data, len(each) + 1), (data, len(each) - 1)]
+    if cut:
+        wrong.append((data[: len(data) + cut], len(each)))
+    for received, count in wrong:
+        with pytest.raises(MalformedMessageError):
+            split_replies(received, count)
 
 
 @pytest.mark.medium

@@ -2,15 +2,10 @@
 
 from __future__ import annotations
 
-from pkgutil import resolve_name
-
 import pytest
 
-from hypercache.plugin_loader.commands import checked_command
 from hypercache.resp import built_in_commands
 from hypercache.resp.metadata import traits
-from hypercache.resp.replies import OK
-from hypercache.resp.table import command, container
 
 COMMANDS = [each for entry in built_in_commands().commands.values() for each in (entry, *entry.subcommands.values())]
 EXPECTED = {
@@ -50,10 +45,6 @@ EXPECTED = {
 }
 
 
-def plugin(name, **more):
-    return checked_command(command(name, -1, group="plug", **more)(lambda session, args: OK))
-
-
 @pytest.mark.parametrize("trait", [name for name in vars(traits) if name.isupper()])
 def test_trait_is_declared_by_exactly_its_commands(trait):
     assert {entry.name for entry in COMMANDS if getattr(traits, trait) in entry.traits} == set(EXPECTED[trait].split())
@@ -65,27 +56,3 @@ def test_only_the_shard_variant_of_publish_has_a_key():
 
 def test_only_the_wrapper_of_scripts_is_an_internal_script_command():
     assert [entry.name for entry in COMMANDS if entry.runs_script and entry.between_nodes] == ["hypercache.as"]
-
-
-def test_replacement_inherits_the_traits_of_its_name():
-    waitaof = plugin("waitaof", traits={traits.NO_MULTI})
-    client = container("client", "", [plugin("client|pause"), plugin("client|new")], group="plug")
-    table = built_in_commands().extended([waitaof, client, plugin("exec")])
-    assert table.named(b"waitaof").traits == {traits.WAITS, traits.NO_MULTI}
-    assert table.named(b"client|pause").traits == {traits.ALLOW_PAUSED}
-    assert not table.named(b"client|new").traits
-    assert table.named(b"exec").may_span
-    assert waitaof.traits == {traits.NO_MULTI}
-
-
-@pytest.mark.parametrize(
-    ("former", "trait"),
-    [
-        ("commands.server.transactions:NEVER_QUEUED", "RUNS_IN_MULTI"),
-        ("execution.batch:AT_PRIMARY", "JOINS_BATCH"),
-        ("execution.pause:MAY_REPLICATE", "COUNTS_AS_WRITE"),
-        ("pubsub.commands:ALLOWED", "ALLOW_SUBSCRIBED"),
-    ],
-)
-def test_released_sets_of_names_follow_the_traits(former, trait):
-    assert resolve_name(f"hypercache.resp.{former}") == set(EXPECTED[trait].split())

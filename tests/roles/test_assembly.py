@@ -13,7 +13,6 @@ from twisted.internet.task import deferLater
 from hypercache import Node
 from hypercache.cluster_state.state import ControlState
 from hypercache.errors import CommandError
-from hypercache.former_names.attributes import ATTRIBUTES
 from tests.roles.opened_node import OpenedNode
 
 
@@ -93,9 +92,8 @@ async def test_a_node_loads_before_it_joins_and_drains_before_it_leaves(tmp_path
     calls = record(expected)
     node = Node({"node.data_dir": str(tmp_path), "persistence.mode": "log"})
     await node.start()
-    missing = [name for name in ATTRIBUTES["roles.node"]["NodeService"] if not hasattr(node._running, name)]
     await node.stop()
-    assert (calls, missing) == (expected, [])
+    assert calls == expected
 
 
 @pytest.mark.medium
@@ -116,7 +114,7 @@ async def test_a_stop_while_the_stores_load_changes_no_file(tmp_path, monkeypatc
 
     monkeypatch.setattr("hypercache.roles.wiring.persistence.PERSIST_LOAD_SLICE_SECONDS", 0)
     started = node.start()
-    persistence = node._running.persistence
+    persistence = node._running.parts.data.persistence
     await node.stop()
     await started
     await deferLater(reactor, 0)
@@ -124,7 +122,7 @@ async def test_a_stop_while_the_stores_load_changes_no_file(tmp_path, monkeypatc
     assert persistence.loading
 
     await node.start()
-    count, is_complete = await node.execute("DBSIZE"), node._running.persistence.complete
+    count, is_complete = await node.execute("DBSIZE"), node._running.parts.data.persistence.complete
     recorded = json.loads((tmp_path / "identity.json").read_text())["boot"]
     await node.stop()
     assert (count, recorded) == (40, 2)
@@ -153,7 +151,7 @@ async def test_a_second_stop_waits_until_the_first_has_saved_the_stores(tmp_path
     node = Node({"node.data_dir": str(tmp_path), "persistence.mode": "snapshot"})
     await node.start()
     await node.execute("SET", "key", "value")
-    persistence = node._running.persistence
+    persistence = node._running.parts.data.persistence
     first = node.stop()
     await node.stop()
     saves = persistence.stats()["rdb_saves"]

@@ -122,7 +122,9 @@ async def test_links_stay_compiled_with_every_layer(pair, in_python, tmp_path, m
     await second.execute("SELECT", "jobs")
     await write_and_read(second, TEXT)
     assert {name: in_python[name] for name in FREQUENT if in_python[name] > FEW} == {}
-    await until(lambda: all(node._running.keyspace.stores["default"].peek(b"key:7") == TEXT + b"7" for node in (first, second)))
+    await until(
+        lambda: all(node._running.parts.data.keyspace.stores["default"].peek(b"key:7") == TEXT + b"7" for node in (first, second))
+    )
 
 
 @pytest.mark.medium
@@ -135,7 +137,9 @@ async def test_large_values_are_forwarded_and_replicated_by_the_core(pair, in_py
     await write_and_read(second, TEXT * 50)
     assert {name: in_python[name] for name in FREQUENT if in_python[name] > FEW} == {}
     await until(
-        lambda: all(node._running.keyspace.stores["default"].peek(b"key:7") == TEXT * 50 + b"7" for node in (first, second))
+        lambda: all(
+            node._running.parts.data.keyspace.stores["default"].peek(b"key:7") == TEXT * 50 + b"7" for node in (first, second)
+        )
     )
 
 

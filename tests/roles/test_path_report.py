@@ -22,6 +22,10 @@ pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
 ALL = "clients, commands, forwarding, links, replication"
 
 
+def peers_of(node):
+    return node._running.parts.data.sharding.replication.replicator.peers.values()
+
+
 @pytest_twisted.async_yield_fixture
 async def start(tmp_path, monkeypatch):
     """Return a function that starts a node and returns it with its log line about the paths."""
@@ -53,7 +57,7 @@ async def fallbacks(node):
     fields = dict(line.removeprefix("compiled_").split(":", 1) for line in lines if line.startswith("compiled_"))
     reasons = {path: value.removeprefix("no (")[:-1] for path, value in fields.items() if value != "yes"}
     service = node._running
-    metrics = Exposition(service.cluster_port.metrics, service.stats.all).render("")[0].decode()
+    metrics = Exposition(service.cluster_port.metrics, service.parts.server.stats.all).render("")[0].decode()
     assert len(fields) >= 5
     for path in fields:
         assert f'hypercache_path_compiled{{path="{path}",reason="{reasons.get(path, "")}"}} {int(path not in reasons)}.0' in metrics
@@ -73,7 +77,7 @@ async def test_cluster_with_tls_and_a_log_is_compiled(start, tmp_path, in_python
     routers = [node._running.clients.server.router for node in nodes]
     await until(
         lambda: all(
-            len(set(router.view.primaries)) == 2 and router.waiting_of(nodes[0]._running.keyspace.by_index(0)) is None
+            len(set(router.view.primaries)) == 2 and router.waiting_of(nodes[0]._running.parts.data.keyspace.by_index(0)) is None
             for router in routers
         ),
         30,
@@ -82,7 +86,10 @@ async def test_cluster_with_tls_and_a_log_is_compiled(start, tmp_path, in_python
     in_python.clear()
     await write_and_read(nodes[1], b"value")
     assert {name: in_python[name] for name in FREQUENT if in_python[name] > FEW} == {}
-    await until(lambda: all(peer.is_steady for node in nodes for peer in node._running.replicator.peers.values()), 30)
+    await until(
+        lambda: all(peer.is_steady for node in nodes for peer in peers_of(node)),
+        30,
+    )
     for node in nodes:
         assert await fallbacks(node) == {}
 
@@ -93,7 +100,7 @@ async def test_batch_delay_is_reported_once_there_is_a_replica(start):
     first, _ = await start({"cluster.listen": "0", "cluster.batch_delay": 0.001})
     assert await fallbacks(first) == {}
     await start({"cluster.listen": "0", "cluster.join": [first.address]})
-    await until(lambda: any(peer.link is not None for peer in first._running.replicator.peers.values()), 30)
+    await until(lambda: any(peer.link is not None for peer in peers_of(first)), 30)
     assert await fallbacks(first) == {"replication": "cluster.batch_delay is set"}
 
 

@@ -9,10 +9,11 @@ from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
-from twisted.internet.defer import Deferred, ensureDeferred
+from twisted.internet.defer import ensureDeferred
 from twisted.internet.task import Clock
 from twisted.internet.testing import MemoryReactorClock, StringTransport
 
+from hypercache.cluster_state._client_ids import worker_of
 from hypercache.cluster_state.worker_ids import worker_id
 from hypercache.config import load_settings, read_settings
 from hypercache.errors import BusyError, DeadlineError, LinkLostError
@@ -25,13 +26,11 @@ from hypercache.roles.workers import channel as channel_module
 from hypercache.roles.workers._limits import (
     WORKER_ACCEPT_RETRY_SECONDS,
     WORKER_HUNG_SECONDS,
-    WORKER_INVALIDATIONS_MAX_BYTES,
     WORKER_REQUEST_SECONDS,
 )
 from hypercache.roles.workers.assignment import Assignment, as_text, from_text, worker_settings
 from hypercache.roles.workers.channel import Channel
-from hypercache.roles.workers.connections import Dispatcher, worker_of
-from hypercache.roles.workers.others import Redirects
+from hypercache.roles.workers.connections import Dispatcher
 from hypercache.roles.workers.process import WorkerProcess
 from hypercache.roles.workers.totals import add
 from hypercache.tap import Options
@@ -132,29 +131,6 @@ def test_requests_to_a_frozen_process_time_out_are_limited_and_fail_at_its_exit(
     channel.connectionLost(None)
     assert second == outcome(channel.request("report")) == [LinkLostError]
     lost.assert_called_once()
-
-
-def test_invalidations_for_a_slow_worker_collapse_into_a_disconnection():
-    clock, sent, responses = Clock(), [], []
-
-    async def request(topic, timeout, worker, messages):
-        sent.append(messages)
-        responses.append(Deferred())
-        return await responses[-1]
-
-    redirects, tracking = Redirects(1, 2, SimpleNamespace(request=request), clock), Mock(redirect=66)
-    assert [redirects.is_remote(each) for each in (65, 66, 67, -62)] == [False, True, False, False]
-    redirects.send(tracking, [b"first"])
-    clock.advance(0)
-    for key in (b"second", bytes(WORKER_INVALIDATIONS_MAX_BYTES), b"last"):
-        redirects.send(tracking, [key])
-    clock.advance(0)
-    assert sent == [{66: [[b"first"]]}]
-    responses[0].callback([])
-    assert sent[1:] == [{66: [(), [b"last"]]}]
-    tracking.lose_target.assert_not_called()
-    responses[1].callback([66])
-    tracking.lose_target.assert_called_once()
 
 
 # Supervision

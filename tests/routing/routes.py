@@ -122,7 +122,7 @@ class Node:
             sections={},
         )
         self.server.table = table
-        self.server.parameters = Parameters([])
+        self.server.config.parameters = Parameters([])
         self.router = self.server.router = Router(
             self.ring,
             replicas=net.replicas,

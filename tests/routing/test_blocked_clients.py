@@ -28,7 +28,7 @@ class Link:
     is_late = reports_positions = ended = False
 
     def __init__(self, node: Node) -> None:
-        self.told = node.server.channels.came
+        self.told = node.server.channels.key_ready
 
     def carries(self, message_type: int) -> int:
         return 1 << 20
@@ -39,8 +39,8 @@ def waiting_net(nodes: int = 2, *, replicas: int = 1, primary: int = 0) -> Route
     net = RouterNet(nodes, replicas=replicas, primary=primary)
     for node in net.nodes.values():
         node.server.waiting = WaitQueues(node.server, net.clock)
-        node.server.fill_leases = FillLeaseIssuer(net.clock, node.server.rng)
-        node.server.channels.notify_node = lambda link, *what: net.clock.callLater(LATENCY_SECONDS, link.told, *what)
+        node.server.local.fill_leases = FillLeaseIssuer(net.clock, node.server.rng)
+        node.server.channels.remote.notify_node = lambda link, *what: net.clock.callLater(LATENCY_SECONDS, link.told, *what)
         for wire in node.wires.values():
             wire.context = Context()
             wire.context.link = Link(node)

@@ -261,7 +261,7 @@ def test_error_goes_only_to_its_client_and_is_counted_once(served: ServedNode) -
     served.turn()
     error = b"-ERR value is not an integer or out of range\r\n"
     assert [caller.received() for caller in callers] == [integer(2), error + integer(2), integer(3)]
-    assert served.node.server.error_replies == 1
+    assert served.node.server.stats.error_replies == 1
 
 
 def test_keyless_commands_run_in_python_at_any_position(served: ServedNode) -> None:

@@ -232,7 +232,7 @@ def test_only_sampled_commands_leave_the_compiled_path(in_python, monkeypatch, c
     monkeypatch.setattr(Sampler, "_draw", lambda self: 49)
     net = RouterNet(count)
     node = net.nodes[1]
-    node.server.tracer = Tracer(TracingSettings(sample=0.02), rng=random.Random(1), wall=net.wall, node_id=1)
+    node.server.process.tracer = Tracer(TracingSettings(sample=0.02), rng=random.Random(1), wall=net.wall, node_id=1)
     client, commands = node.client(), [request("SET", number, 1) for number in range(600)]
     replies = b"".join(client.raw(b"".join(commands[at : at + depth])) for at in range(0, 600, depth))
     assert (replies, len(in_python)) == (OK * 600, 12)

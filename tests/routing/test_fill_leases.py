@@ -42,7 +42,7 @@ def run(client: Client, *command: bytes | str | int) -> Any:
 
 
 def stats(net: RouterNet, node: int = 1) -> dict[str, int]:
-    issuer = net.nodes[node].server.fill_leases
+    issuer = net.nodes[node].server.local.fill_leases
     assert issuer is not None
     return {name.removeprefix("fill_leases_"): count for name, count in issuer.stats().items() if count}
 
@@ -65,8 +65,8 @@ def route(request: pytest.FixtureRequest) -> tuple[RouterNet, bytes, Callable[[]
         return net, net.key_of(1), net.nodes[1 if request.param == "primary" else 2].client
     proxy = Proxy(net, near=(request.param == "near cache") << 20)
     proxy.server.waiting = WaitQueues(proxy.server, net.clock)
-    net.nodes[1].server.channels.notify_node = lambda _, *what: net.clock.callLater(
-        LATENCY_SECONDS, proxy.server.channels.came, *what
+    net.nodes[1].server.channels.remote.notify_node = lambda _, *what: net.clock.callLater(
+        LATENCY_SECONDS, proxy.server.channels.key_ready, *what
     )
     return net, net.key_of(1), proxy.client
 
@@ -285,7 +285,7 @@ def test_invalid_fetch_is_refused(net: RouterNet, client: Client, arguments: str
 @pytest.mark.parametrize("command", [f"{FETCH} k 1000", f"{RELEASE} k token", "SET k v IFLEASE token"])
 def test_leases_need_level_async_and_an_upgraded_cluster(net: RouterNet, command: str) -> None:
     client = EngineClient()
-    client.server.fill_leases = FillLeaseIssuer(net.clock, random.Random(1))
+    client.server.local.fill_leases = FillLeaseIssuer(net.clock, random.Random(1))
     client.session.store.level = QUORUM
     assert client.run(*command.split()) == b"-ERR fill leases require a store of level async\r\n"
     assert in_mixed_cluster(client).run(*command.split()).startswith(b"-ERR fill leases are not supported by cluster member old")

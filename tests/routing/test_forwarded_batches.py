@@ -38,7 +38,7 @@ def test_error_reply_keeps_its_position_and_is_counted_once() -> None:
     sent = request("SET", key, "x") + request("INCR", key) + request("GET", key)
     assert client.raw(sent) == OK + b"-ERR value is not an integer or out of range\r\n" + bulk(b"x")
     server = net.nodes[1].server
-    assert server.error_replies == 1
+    assert server.stats.error_replies == 1
     assert server.table.commands["incr"].failures == 1
 
 
@@ -48,7 +48,7 @@ def test_a_value_that_looks_like_an_error_is_a_value() -> None:
     client = net.nodes[1].client()
     for key in (net.key_of(2), net.key_of(1)):
         assert client.raw(request("SET", key, value) + request("GET", key)) == OK + bulk(value)
-    assert net.nodes[1].server.error_replies == 0
+    assert net.nodes[1].server.stats.error_replies == 0
 
 
 def test_replies_too_large_for_one_frame_are_fetched_in_several() -> None:

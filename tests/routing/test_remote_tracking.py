@@ -64,7 +64,7 @@ class RecordingLink:
         server = node.server
         changes = self.changes[number] = Changes(node.keyspace, clock)
         server.trackers.clock = clock
-        server.near = Invalidator(changes, clock=clock, view_of=lambda slot: 1)
+        server.cluster.near = Invalidator(changes, clock=clock, view_of=lambda slot: 1)
         self.elsewhere[number] = RemoteTracking(server.trackers)
         self.tracked[number] = TrackingSink(server.trackers, changes)
         node.handler = CommandHandler(server, server.table, clock=clock, wall=self.net.wall, after=changes.schedule_dispatch)

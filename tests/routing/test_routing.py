@@ -459,7 +459,7 @@ def test_node_without_a_ring_waits_for_it() -> None:
 
 def test_command_is_sampled_only_at_the_clients_node() -> None:
     net = RouterNet(2)
-    tracer = net.nodes[2].server.tracer = RecordingTracer(1)
+    tracer = net.nodes[2].server.process.tracer = RecordingTracer(1)
     key = net.key_of(2)
     assert net.nodes[1].client().raw(request("SET", key, "v") + request("GET", key)) == OK + bulk(b"v")
     assert tracer.spans == []

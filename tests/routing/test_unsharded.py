@@ -172,12 +172,12 @@ def test_other_nodes_are_busy_while_the_primary_is(monkeypatch: pytest.MonkeyPat
     sharded.run("SELECT", 5)
     net.nodes[1].server.scheduler.clock = net.clock
     monkeypatch.setattr(type(primary.scripting), "is_busy", property(lambda scripting: scripting is primary.scripting))
-    primary.busy_primaries.script_continues()
+    primary.admission.busy_primaries.script_continues()
     net.clock.pump([0.001] * 3)
     assert run_all(client, "MULTI; INCR a").startswith(OK + b"-BUSY Redis is busy running a script")
     assert sharded.run("PING") == b"+PONG\r\n"
     if ending == "the script ends":
-        primary.busy_primaries.script_ended()
+        primary.admission.busy_primaries.script_ended()
     net.clock.pump([0.001 if ending == "the script ends" else BUSY_NOTICE_SECONDS] * 3)
     assert client.run("EXEC").startswith(b"-EXECABORT Transaction discarded because of previous errors")
 

@@ -51,7 +51,7 @@ def test_pipelined_scripts_are_answered_in_order() -> None:
         request("EVALSHA", count.upper().lower(), 1, "a"),
     )
     assert client.raw(b"".join(sent) * 30).endswith(OK + integer(6) + integer(21) + bulk(b"6") * 2 + integer(7))
-    client.server.settle()
+    client.server.stats.settle()
     assert client.server.table.commands["evalsha"].calls == 60
     assert client.server.table.commands["incr"].calls == 60
 
@@ -129,7 +129,7 @@ def test_script_cache_evicts_the_least_recently_used() -> None:
 @pytest.mark.usefixtures("alone")
 def test_functions_run_in_the_core_until_they_are_replaced() -> None:
     client = EngineClient()
-    client.server.libraries = AgreedLibraries()
+    client.server.cluster.libraries = AgreedLibraries()
     library = (
         "#!lua name=l\nlocal calls = 0 redis.register_function('count', function(keys, args) calls = calls + 1 "
         "return {calls, redis.call('incrby', keys[1], args[1])} end) "

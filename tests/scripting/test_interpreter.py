@@ -174,7 +174,7 @@ def test_long_strings_that_differ_in_few_bytes_do_not_collide() -> None:
 @pytest.mark.skipif(not COMPILED, reason="without the core, the start of a node says that it is slower")
 def test_a_lupa_that_the_core_cannot_use_is_reported_once(monkeypatch: pytest.MonkeyPatch) -> None:
     client, warnings = EngineClient(), []
-    client.server.scripting.warn = warnings.append
+    client.server.scripting.environment.warn = warnings.append
     assert client.run("EVAL", "return 1", 0) == integer(1)
     assert warnings == []
     monkeypatch.setattr("hypercache.core._compiled.runtime_for", lambda *_: None)

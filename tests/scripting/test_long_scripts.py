@@ -257,7 +257,7 @@ def test_script_changes_are_reported_together() -> None:
     changes = Changes(node.keyspace, node.net.clock)
     changes.add(Copies())
     changes.script_suspended = lambda: node.server.scheduler.suspended
-    node.server.scheduler.on_idle = changes.schedule_dispatch
+    node.server.scheduler.on_idle.subscribe(changes.schedule_dispatch)
     client = node.client()
     client.send(request("EVAL", f"redis.call('set', 'a', 1) {LONG} redis.call('set', 'b', 1)", 0))
     changes.schedule_dispatch()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING, Any
 
-from hypercache.testing.raft.simulation import SimulationError
+from hypercache.testing.sim._reports import SimulationError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

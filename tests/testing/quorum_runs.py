@@ -8,7 +8,7 @@ from contextlib import nullcontext
 
 import hypercache.testing.few_slots  # noqa: F401 - must precede any import that uses the slot count
 from hypercache.testing.cluster.quorum_scenarios import scripted, simulate_data
-from hypercache.testing.raft.simulation import SimulationError
+from hypercache.testing.sim._reports import SimulationError
 from hypercache.testing.sim.seeds import discard_logs
 
 from .quorum_mutants import MUTANTS, NO_SYNC, SCRIPT_OF

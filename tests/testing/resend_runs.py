@@ -18,7 +18,7 @@ from hypercache.testing._runner import Preset, play_phases
 from hypercache.testing.cluster.faults import ClusterFaults, ClusterNemesis
 from hypercache.testing.cluster.world import World
 from hypercache.testing.raft.invariants import InvariantError
-from hypercache.testing.raft.simulation import Outcome
+from hypercache.testing.sim._reports import Outcome
 from hypercache.values.registry import encoded
 from hypercache.wire.messages import FailoverResponse
 from tests.testing.planting import Mutants

@@ -10,7 +10,7 @@ import hypercache.testing.few_slots  # noqa: F401 - must precede any import that
 from hypercache.testing.cluster.standby import incidents, promotions
 from hypercache.testing.cluster.standby.scenarios import StandbyScenario
 from hypercache.testing.cluster.standby.simulation import simulate_standby
-from hypercache.testing.raft.simulation import SimulationError
+from hypercache.testing.sim._reports import SimulationError
 from hypercache.testing.sim.seeds import discard_logs
 
 from .standby_mutants import MUTANTS

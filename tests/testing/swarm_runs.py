@@ -20,7 +20,7 @@ from hypercache.testing._swarm.faults.nemesis import SwarmNemesis
 from hypercache.testing._swarm.load import WORKLOADS
 from hypercache.testing._swarm.scenario import Memory, Step, StoreSpec, SwarmScenario
 from hypercache.testing._swarm.simulation import simulate_swarm
-from hypercache.testing.raft.simulation import SimulationError
+from hypercache.testing.sim._reports import SimulationError
 from hypercache.testing.sim.seeds import prepare_process
 
 from .planting import Mutants

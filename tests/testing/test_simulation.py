@@ -20,7 +20,8 @@ from hypercache.testing.raft.cells import CellOperation, Cells, cell_command, ce
 from hypercache.testing.raft.group import SimulatedGroup
 from hypercache.testing.raft.load import CellLoad
 from hypercache.testing.raft.node import NodeSettings, SimulatedNode
-from hypercache.testing.raft.simulation import Scenario, SimulationError, play, scenario_of, simulate
+from hypercache.testing.raft.simulation import Scenario, play, scenario_of, simulate
+from hypercache.testing.sim._reports import SimulationError
 from hypercache.testing.sim.seeds import run_seeds
 
 from .mutants import MUTANTS

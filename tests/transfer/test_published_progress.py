@@ -4,8 +4,8 @@ import pytest
 from msgspec.structs import replace
 
 from hypercache.cli.transfer_progress import Display
-from hypercache.resp.commands.cluster.continuity import IMPORTER_PREFIX
 from hypercache.resp.commands.server.client import check_name
+from hypercache.resp.state._write_watch import IMPORTER_PREFIX
 from hypercache.transfer import progress
 from hypercache.transfer.connection import Connection, Server
 from hypercache.transfer.progress import ProgressMeter, Sample, publishing

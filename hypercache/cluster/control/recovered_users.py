@@ -21,14 +21,7 @@ from hypercache.raft_driver.applier import opened
 from hypercache.raft_stores.snapshot_chunks import frames
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-
     from hypercache.persistence.raft.log import RaftStorage, Recovered
-
-
-def last_users(storage: RaftStorage, recovered: Recovered) -> Mapping[str, bytes]:
-    """Return the users of `last_state`."""
-    return last_state(storage, recovered).users
 
 
 def last_state(storage: RaftStorage, recovered: Recovered) -> ControlState:

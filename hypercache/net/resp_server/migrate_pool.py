@@ -124,7 +124,7 @@ class TargetConnections:
         return len(self._idle)
 
     def send(self, target: Target, requests: list[list[bytes]], done: Done) -> None:
-        """Send commands that each get a one-line reply (`hypercache.resp.commands.keys.migrate.Targets.send`)."""
+        """Send commands that each get a one-line reply (`hypercache.resp.commands.keys.migrate.MigrationPool.send`)."""
         data = b"".join(map(bulks, requests))
         pooled = next((connection for connection, key in self._idle.items() if key == _pool_key(target)), None)
         if pooled is not None:

@@ -32,7 +32,6 @@ from hypercache.persistence.stores._limits import (
     PERSIST_READ_BYTES,
     PERSIST_RECORD_MAX_BYTES,
 )
-from hypercache.resp.replies import bulks
 from hypercache.values import Encoded
 from hypercache.wire import Operation
 from hypercache.wire.events import Extended
@@ -49,7 +48,7 @@ if TYPE_CHECKING:
     from hypercache.persistence.disk import Disk
     from hypercache.store import Store
     from hypercache.store._relocation import Move, Swap
-    from hypercache.store.operation_log import Delta, LoggedOperation
+    from hypercache.store.operation_log import Delta
     from hypercache.store.table import Frozen, Row
     from hypercache.values._pieces import Piece
 
@@ -228,10 +227,6 @@ class Batch:
         follows, stamp, commands = delta
         message = ReplicateData(_APPLY, ttl_of(deadline, stamp), store.decode(), key, commands)
         self._add_extended(message, stamp, More(follows=follows))
-
-    def add_delta(self, store: bytes, key: bytes, deadline: int, change: LoggedOperation) -> None:
-        """Like `put_delta`, for one decoded command."""
-        self.put_delta(store, key, deadline, (change.follows, change.stamp, bulks(change.command)))
 
     def move(self, move: Move) -> None:
         """Add the move of a value. The log must have its source at `Move.follows`."""

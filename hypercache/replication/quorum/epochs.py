@@ -82,7 +82,3 @@ class Epochs:
         """Return True if the slot's current epoch is ``epoch`` or a fork of it."""
         found = self.by_slot.get(slot)
         return found is not None and found.token is epoch.token
-
-
-Tenures = Epochs
-"""The name used by earlier releases."""

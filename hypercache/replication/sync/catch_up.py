@@ -139,8 +139,6 @@ class CatchUp:
         """Whether this boot has all data that the active ring assigns to it."""
         return self._started and (not self._syncing or not any(without(slots, self._gained) for slots in self._missing.values()))
 
-    is_level = is_in_sync  # the name used by earlier releases
-
     @property
     def behind(self) -> int:
         """Number of slots not yet in sync."""

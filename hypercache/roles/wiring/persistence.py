@@ -28,8 +28,8 @@ from hypercache.persistence.stores.saver import Saver, save_points
 from hypercache.persistence.stores.segments import ALWAYS, FSYNC, StoreSegments
 from hypercache.persistence.stores.synced_epochs import SyncedEpochs
 from hypercache.raft_stores.command_replay import Replayer
-from hypercache.raft_stores.stores import RefusingLog
 from hypercache.resp.commands.server.save import LOADING
+from hypercache.resp.execution.refusing_log import RefusingLog
 from hypercache.roles._limits import PERSIST_CHECK_SECONDS, PERSIST_LOAD_SLICE_SECONDS
 from hypercache.roles.process.tuning import report_failure
 from hypercache.store.replica import MS_SHIFT

@@ -24,6 +24,4 @@ WORKER_OUTPUT_SECONDS: Final = 1.0
 WORKER_LOG_LINE_MAX_BYTES: Final = 1 << 20
 # While no worker takes connections, the supervisor tries again at this interval.
 WORKER_ACCEPT_RETRY_SECONDS: Final = 0.02
-# The invalidations that the former class `Redirects` queues for another worker.
-WORKER_INVALIDATIONS_MAX_BYTES: Final = 4 << 20
 WORKER_REMOVAL_RETRY_SECONDS: Final = 5.0

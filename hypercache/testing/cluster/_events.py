@@ -11,7 +11,7 @@ from twisted.logger import formatEvent, globalLogPublisher
 
 from hypercache.testing.cluster.machine import Machine
 from hypercache.testing.cluster.raft_log import GroupMember
-from hypercache.testing.raft.simulation import Trace
+from hypercache.testing.sim._reports import Trace
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence

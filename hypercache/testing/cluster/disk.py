@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from hypercache.cluster_state.state import LogPosition
-from hypercache.raft_stores.stores import RefusingLog
+from hypercache.resp.execution.refusing_log import RefusingLog
 from hypercache.store import DEFAULT_STORE
 from hypercache.testing.cluster._device import Device
 

@@ -13,7 +13,7 @@ from hypercache.testing.cluster.scripts import SCRIPTS, SKEW_SECONDS
 from hypercache.testing.cluster.simulation import simulate_cluster
 
 if TYPE_CHECKING:
-    from hypercache.testing.raft.simulation import Outcome
+    from hypercache.testing.sim._reports import Outcome
 
 DATAPLANE_SECONDS: Final = 20.0
 _SETTINGS: Final = ("resp.databases=1", "cluster.forward_timeout=1", "cluster.relay=false")

@@ -27,7 +27,7 @@ from hypercache.testing.cluster.serving.waits import WaitLoad
 from hypercache.testing.cluster.transfers import ACCOUNTS, TransferLoad
 from hypercache.testing.cluster.world import World
 from hypercache.testing.raft.invariants import InvariantError
-from hypercache.testing.raft.simulation import Outcome, Trace
+from hypercache.testing.sim._reports import Outcome, Trace
 
 if TYPE_CHECKING:
     from collections.abc import Callable

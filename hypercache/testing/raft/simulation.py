@@ -18,10 +18,7 @@ from hypercache.testing.raft.invariants import InvariantError
 from hypercache.testing.raft.load import CellLoad
 from hypercache.testing.raft.nemesis import FAULT_KINDS, Faults, Nemesis
 from hypercache.testing.raft.node import NodeSettings, SimulatedNode
-from hypercache.testing.sim._reports import TRACE_EVENTS as TRACE_EVENTS
-from hypercache.testing.sim._reports import Outcome as Outcome
-from hypercache.testing.sim._reports import SimulationError as SimulationError
-from hypercache.testing.sim._reports import Trace as Trace
+from hypercache.testing.sim._reports import Outcome, SimulationError, Trace
 
 _RECOVERY_SECONDS: Final = 10.0
 _TICK_SECONDS: Final = 0.5

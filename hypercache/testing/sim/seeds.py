@@ -10,7 +10,8 @@ from functools import partial
 
 from twisted.logger import globalLogBeginner
 
-from hypercache.testing.raft.simulation import Outcome, SimulationError, simulate
+from hypercache.testing.raft.simulation import simulate
+from hypercache.testing.sim._reports import Outcome, SimulationError
 from hypercache.wire.messages import SCHEMA
 from hypercache.wire.schema import declare
 

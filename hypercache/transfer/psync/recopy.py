@@ -72,9 +72,6 @@ class Recopier:
         """The offset at which the next copy must be written."""
         return self._copies[0].offset if self._copies else None
 
-    def source_is_at(self, offset: int) -> None:
-        """Do nothing. Release 4654dcb1 needed the offset to find keys that expired early, which import mode prevents."""
-
     def observe(self, database: int, command: Command, reply: Any) -> None:
         """Check the target's reply to a command that succeeded at the source."""
         if isinstance(reply, ReplyError) or (self._names and self._may_read_stale_key(command)):

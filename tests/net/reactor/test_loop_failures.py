@@ -80,7 +80,7 @@ async def test_a_loop_that_keeps_failing_reports_it(epoll_loop: EpollReactor, mo
         raise MemoryError
 
     monkeypatch.setattr(epoll_loop, "_serve", fail)
-    epoll_loop.on_failure = lambda: epoll_loop.callLater(0, reported.append, len(attempts))
+    epoll_loop.on_failure.subscribe(lambda: epoll_loop.callLater(0, reported.append, len(attempts)))
     epoll_loop.callFromThread(tuple)
     await until(lambda: reported, SECONDS)
     assert reported == [LOOP_FAILURES_MAX_COUNT]

@@ -75,7 +75,7 @@ async def test_pending_replies_arrive_before_eof(
     remote = await sockets.dial(await sockets.listen(ENDPOINT, factory, epoll_loop))
     remote.transport.pauseProducing()
     remote.transport.write(request(b"GET", b"k"))
-    await until(lambda: factory.server.commands_processed and factory.bytes_out)
+    await until(lambda: factory.server.stats.commands_processed and factory.bytes_out)
     end(factory, next(iter(factory)))
     remote.transport.resumeProducing()
     await until(lambda: remote.lost)

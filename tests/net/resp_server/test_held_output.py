@@ -26,7 +26,7 @@ class Client:
     def __init__(self, **limits: Any) -> None:
         factory = client_factory(Clock(), **limits)
         self.server = factory.server
-        self.server.barrier = self
+        self.server.cluster.barrier = self
         self.rounds: list[Callable[[], None]] = []
         self.transport = StringTransport()
         protocol = factory.buildProtocol(None)

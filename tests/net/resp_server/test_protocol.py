@@ -451,7 +451,7 @@ def test_downgrading_a_pause_to_write_releases_reads() -> None:
     admin.dataReceived(request(b"CLIENT", b"PAUSE", b"10000", b"ALL"))
     client.dataReceived(request(b"GET", b"k"))
     assert wire.value() == b""
-    factory.server.pause_writes_only = True
+    factory.server.admission.pause_writes_only = True
     clock.advance(0.02)
     assert wire.value() == b"$-1\r\n"
 

@@ -17,7 +17,7 @@ from tests.resp.exchange import EngineClient, request
 
 def traced_client(tracer: Tracer | None, **options: bytes) -> EngineClient:
     client = EngineClient(**options)  # type: ignore[arg-type]
-    client.server.tracer = tracer
+    client.server.process.tracer = tracer
     client.connect()
     return client
 
@@ -90,12 +90,12 @@ def test_sampling_does_not_change_replies() -> None:
     for data in script:
         assert traced.raw(data) == plain.raw(data)
     for each in (plain, traced):
-        each.server.settle()
+        each.server.stats.settle()
         each.engine.note()
     for entry in ("get", "set", "mget", "incr", "ping"):
         assert traced.server.table.commands[entry].calls == plain.server.table.commands[entry].calls
     assert traced.session.commands == plain.session.commands
-    assert traced.server.commands_processed == plain.server.commands_processed
+    assert traced.server.stats.commands_processed == plain.server.stats.commands_processed
 
 
 def test_rate_0_records_nothing() -> None:
@@ -216,8 +216,8 @@ def test_paused_command_is_traced_once_when_it_runs() -> None:
     tracer = RecordingTracer()
     client = traced_client(tracer)
     client.run("CLIENT", "PAUSE", 100)
-    client.server.pause_until_ms = client.now_ms + 100
-    client.server.pause_writes_only = True
+    client.server.admission.pause_until_ms = client.now_ms + 100
+    client.server.admission.pause_writes_only = True
     assert client.raw(request("HYPERCACHE.TRACE", TRACEPARENT) + request("SET", "k", "v")) == b"+OK\r\n"
     assert client.raw(b"") == b""
     assert tracer.spans == []

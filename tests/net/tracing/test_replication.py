@@ -39,7 +39,7 @@ def trace_node(node: Replica) -> RecordingTracer:
 def compiled_event_loop(node: Replica, tracer: RecordingTracer) -> EngineClient:
     client = EngineClient()
     client.keyspace = client.server.keyspace = node.keyspace
-    client.server.tracer = tracer
+    client.server.process.tracer = tracer
     client.now_ms = node.now_ms()
     client.connect()
     return client

@@ -211,7 +211,7 @@ def client_of(node: StoreNode, table: CommandTable | None = None) -> EngineClien
     """Return a client of a node's stores. Its writes do not end the reactor iteration."""
     client = EngineClient(table=table)
     client.keyspace = client.server.keyspace = node.keyspace
-    client.server.saving = node.kept
+    client.server.local.saving = node.kept
     client.now_ms = node.now_ms
     client.connect()
     return client

@@ -2,24 +2,18 @@ from __future__ import annotations
 
 import random
 from collections import deque
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from twisted.internet.task import Clock
 
-from hypercache.changes.dispatcher import Changes
 from hypercache.changes.journal import drain_journal
 from hypercache.changes.outbox import COPIED, Change
 from hypercache.changes.record_codec import RECORD, TOMBSTONE
 from hypercache.limits import DELTA_VALUE_MIN_BYTES, TRANSFER_PART_BYTES
-from hypercache.replication.full_mesh import FullMesh
 from hypercache.replication.stream._limits import REPLICATION_PUT_OFF_MAX_COUNT, REPLICATION_SLICE_COUNT
 from hypercache.replication.stream.backfill import Backfill
 from hypercache.replication.stream.feed import FLUSH_COMMAND, Feed
 from hypercache.replication.stream.recipient import NullRecipient
-from hypercache.replication.stream.replicator import RingReplicator
-from hypercache.replication.stream.unit_feed import UnitFeed
 from hypercache.slots import SLOTS, slot_of
 from hypercache.store import Keyspace, Store
 from hypercache.values import encoded, type_of
@@ -303,34 +297,6 @@ def test_key_whose_slot_has_moved_is_not_sent(checks_keys: bool, sent: list[byte
     assert [each[1] for each in source.produce()] == sent
 
 
-def test_unit_feed_accepts_the_recipient_of_earlier_releases() -> None:
-    names = ("needs_key", "needs_whole_units", "is_resyncing", "reference_to", "on_full")
-    recipient = SimpleNamespace(**{name: getattr(NullRecipient(), name) for name in names})
-    source = Source()
-    feed = source.feed = UnitFeed(source.keyspace.stores, max_frame=1 << 20, recipient=recipient)
-    feed.supported = feed.checks_keys = True
-    source.store.put(b"key", b"its value")
-    source.drain()
-    _, frames = feed.next_unit(NOW_MS, 1, 0, lambda count: 1)
-    assert b"its value" in b"".join(map(joined, frames))
-
-
-def test_replicator_accepts_the_feed_factory_of_earlier_releases() -> None:
-    source, clock = Source(), Clock()
-    changes = Changes(source.keyspace, clock)
-    replicator = RingReplicator(source.keyspace, changes, FullMesh(5), clock=clock, wall=float, make_feed=lambda _: source.feed)
-    assert replicator._peer_of(6).feed is source.feed
-    assert not source.feed.recipient.needs_key("default", b"k")
-
-
-def test_key_check_of_earlier_releases_can_be_assigned() -> None:
-    source = Source()
-    for key in (b"moved", b"kept"):
-        source.store.put(key, b"v")
-    source.feed.holds = lambda store, key: key == b"kept"
-    assert [each[1] for each in source.produce()] == [b"kept"]
-
-
 def test_changes_take_priority_over_backfill_without_starving_it() -> None:
     source = Source(outbox_max=10_000)
     for number in range(6000):
@@ -404,7 +370,7 @@ def test_refused_reference_falls_back_to_the_value_unless_the_peer_is_full(answe
 def test_changes_deferred_by_a_full_peer_are_reported_and_resent_after_deletions() -> None:
     source = Source()
     told: list[tuple[str, int]] = []
-    source.feed.full = lambda store, count: told.append((store, count))
+    source.feed.recipient.on_full = lambda store, count: told.append((store, count))
     for number in range(20):
         source.store.put(b"%d" % number, b"v")
     assert len(source.produce()) == 1

@@ -29,7 +29,7 @@ def decode(answer: bytes) -> object:
 @pytest.fixture
 def client() -> EngineClient:
     client = EngineClient()
-    client.server.topology = FixedTopology(
+    client.server.cluster.topology = FixedTopology(
         1,
         [
             TopologyNode(1, "10.0.0.1", 6379, 7379, is_self=True),
@@ -75,7 +75,7 @@ def test_plain_client_port_is_listed_as_a_replica(client: EngineClient) -> None:
         TopologyNode(1, "10.0.0.1", 9379, 7379, is_self=True, plain_port=6379),
         TopologyNode(3, "10.0.0.3", 9379, 7379),
     ]
-    client.server.topology = FixedTopology(1, nodes, [1] * SLOTS)
+    client.server.cluster.topology = FixedTopology(1, nodes, [1] * SLOTS)
     plain = format_node_id(1, plain=True).decode()
     other = f"{THREE} 10.0.0.3:9379@7379 master - 0 0 1 connected\n"
     assert decode(client.run("cluster", "nodes")) == (
@@ -105,7 +105,7 @@ def test_info_says_that_slots_are_not_served(client: EngineClient) -> None:
 
 def test_node_without_a_client_address_is_omitted(client: EngineClient) -> None:
     nodes = [TopologyNode(1, is_self=True, port=6379), TopologyNode(2, "10.0.0.2"), TopologyNode(3, port=6379)]
-    client.server.topology = FixedTopology(1, nodes, [1, 2, 3] + [1] * (SLOTS - 3))
+    client.server.cluster.topology = FixedTopology(1, nodes, [1, 2, 3] + [1] * (SLOTS - 3))
     assert decode(client.run("cluster", "slots")) == [
         [0, 0, ["", 6379, ONE, []]],
         [3, SLOTS - 1, ["", 6379, ONE, []]],
@@ -119,7 +119,7 @@ def test_node_without_a_client_address_is_omitted(client: EngineClient) -> None:
 
 
 def test_large_replies_are_cached_per_topology_and_protocol(client: EngineClient) -> None:
-    topology = client.server.topology
+    topology = client.server.cluster.topology
     assert topology is not None
     for resp in (2, 3):
         client.run("hello", resp)
@@ -132,7 +132,7 @@ def test_large_replies_are_cached_per_topology_and_protocol(client: EngineClient
 
 def test_cluster_nodes_slot_ranges_are_cached_per_topology(client: EngineClient) -> None:
     client.run("cluster", "nodes")
-    client.server.topology.reply_cache["ranges", 3] = b" kept"
+    client.server.cluster.topology.reply_cache["ranges", 3] = b" kept"
     assert b" kept\n" in client.run("cluster", "nodes")
 
 
@@ -204,7 +204,7 @@ def test_unsupported_subcommand_suggests_the_alternative(client: EngineClient, a
 
 def test_standalone_node_is_the_primary_of_all_slots() -> None:
     client = EngineClient()
-    client.server.run_id = "00000000000000ff" + "1" * 24
+    client.server.process.run_id = "00000000000000ff" + "1" * 24
     own_id = format_node_id(0xFF).decode()
     assert decode(client.run("cluster", "slots")) == [[0, SLOTS - 1, ["", 0, own_id, []]]]
     assert decode(client.run("cluster", "myid")) == own_id
@@ -254,7 +254,7 @@ class Waiting:
 
 def wait_of(client: EngineClient) -> Waiting:
     waiting: Any = Waiting()
-    client.server.copies = waiting
+    client.server.cluster.copies = waiting
     return waiting
 
 
@@ -296,5 +296,5 @@ def test_wait_does_not_block_in_a_transaction(client: EngineClient) -> None:
 
 def test_wait_returns_immediately_if_writes_are_majority_acknowledged(client: EngineClient) -> None:
     written: Any = SimpleNamespace(guaranteed_replicas=lambda store: 2)
-    client.server.copies = WaitService(client.server, written, Clock())
+    client.server.cluster.copies = WaitService(client.server, written, Clock())
     assert client.run("wait", 5, 0) == b":2\r\n"

@@ -89,7 +89,7 @@ def real(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealCluster]:
 
 def pair(real: RealCluster, resp: int, own: int = 0) -> tuple[EngineClient, SocketClient]:
     ours, theirs = EngineClient(), real.clients[own]
-    ours.server.topology = real.topology(own)
+    ours.server.cluster.topology = real.topology(own)
     for client in (ours, theirs):
         client.run("hello", resp)
     return ours, theirs
@@ -224,7 +224,7 @@ def three() -> Iterator[list[Served]]:
     primaries = [replicas[0] for replicas in table.lists]
     for own, server in enumerate(servers, 1):
         nodes = [TopologyNode(number, "127.0.0.1", each.port, is_self=number == own) for number, each in enumerate(servers, 1)]
-        server.client.server.topology = FixedTopology(own, nodes, primaries)
+        server.client.server.cluster.topology = FixedTopology(own, nodes, primaries)
     yield servers
     for server in servers:
         server.stop()
@@ -245,7 +245,7 @@ def test_redis_py_sends_each_key_to_the_primary_of_its_slot(three: list[Served],
         keys = [b"key:%d" % number for number in range(300)]
         for key in keys:
             client.set(key, key)
-        table = three[0].client.server.topology
+        table = three[0].client.server.cluster.topology
         assert table is not None
         for number, held in enumerate(keys_of(three), 1):
             assert held == {key for key in keys if table.primaries[slot_of(key)] == number}
@@ -272,7 +272,7 @@ def test_redis_cli_and_redis_benchmark_work_in_cluster_mode(three: list[Served])
     ended = subprocess.run([benchmark, *options], capture_output=True, text=True, check=False, timeout=60)
     assert ended.returncode == 0, ended.stdout + ended.stderr
     assert "error" not in (ended.stdout + ended.stderr).lower()
-    topology = three[0].client.server.topology
+    topology = three[0].client.server.cluster.topology
     assert topology is not None
     for number, held in enumerate(keys_of(three), 1):
         assert held

@@ -33,7 +33,7 @@ class Saver:
 
 def client_with(mode: str) -> tuple[EngineClient, Saver]:
     client, saver = EngineClient(), Saver(mode)
-    client.server.saving = saver
+    client.server.local.saving = saver
     return client, saver
 
 

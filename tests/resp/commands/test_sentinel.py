@@ -25,8 +25,8 @@ DISCOVERY = [
 
 def sees_a_cluster(library: str, mode: str = "auto", *, clustered: bool = False) -> bool:
     client = EngineClient()
-    client.server.sections["cluster"] = lambda: {"cluster_enabled": 1}
-    client.server.standalone, client.session.clustered = mode, clustered
+    client.server.stats.sections["cluster"] = lambda: {"cluster_enabled": 1}
+    client.server.config.standalone, client.session.clustered = mode, clustered
     client.run("CLIENT", "SETINFO", "LIB-NAME", library)
     (sees,) = {
         b"cluster_enabled:1" in client.run("INFO"),

@@ -42,7 +42,7 @@ def settings() -> Settings:
 @pytest.fixture
 def client(settings: Settings) -> EngineClient:
     client = EngineClient()
-    client.server.parameters = settings.parameters
+    client.server.config.parameters = settings.parameters
     return client
 
 
@@ -192,7 +192,7 @@ def test_config_resetstat_sets_the_counters_to_zero(client: EngineClient) -> Non
 
 
 def test_info_includes_registered_sections_and_filters_by_name(client: EngineClient) -> None:
-    client.server.sections["replication"] = lambda: {"role": "master"}
+    client.server.stats.sections["replication"] = lambda: {"role": "master"}
     assert info(client, "replication") == {"role": "master"}
     assert info(client)["role"] == "master"
     assert info(client, "nosuch") == {}
@@ -301,7 +301,7 @@ def test_memory_stats_reports_the_available_fields(client: EngineClient) -> None
     assert known[b"keys.count"] == 1
     assert known[b"dataset.bytes"] == known[b"keys.bytes-per-key"] > 100
     assert b"fragmentation" not in known
-    client.server.sections["memory"] = lambda: {"mem_fragmentation_ratio": "2.50", "mem_fragmentation_bytes": 1 << 30}
+    client.server.stats.sections["memory"] = lambda: {"mem_fragmentation_ratio": "2.50", "mem_fragmentation_bytes": 1 << 30}
     told = decode(client.run("memory", "stats"))
     assert isinstance(told, dict)
     assert (told[b"fragmentation"], told[b"fragmentation.bytes"]) == (2.5, 1 << 30)
@@ -312,7 +312,7 @@ def test_memory_doctor_reports_anomalies(client: EngineClient) -> None:
     assert b"little memory" in client.run("memory", "doctor")
     client.run("set", "k", "x" * (8 << 20))
     assert b"No memory issues" in client.run("memory", "doctor")
-    client.server.sections["memory"] = lambda: {"mem_fragmentation_ratio": "2.50", "mem_fragmentation_bytes": 1 << 30}
+    client.server.stats.sections["memory"] = lambda: {"mem_fragmentation_ratio": "2.50", "mem_fragmentation_bytes": 1 << 30}
     assert b"2.50 times" in client.run("memory", "doctor")
 
 
@@ -330,7 +330,7 @@ def test_errorstats_counts_by_prefix_and_limits_the_prefixes(client: EngineClien
 
 
 def test_instantaneous_rates_use_recent_samples(client: EngineClient) -> None:
-    rates = client.server.rates
+    rates = client.server.stats.rates
     for tenth in range(100):
         rates.sample(NOW_MS + 100 * tenth, 10 * tenth, 0, 1024 * tenth)
     shown = info(client, "stats")

@@ -162,7 +162,7 @@ def test_an_invalidation_covers_exactly_the_values_that_were_tagged_before_it() 
 
 @pytest.mark.parametrize(("tag", "reply"), [("other", "+OK"), ("unused", "nil")])
 def test_a_lease_from_before_an_invalidation_cannot_fill(client: EngineClient, tag: str, reply: str) -> None:
-    client.server.fill_leases = FillLeaseIssuer(Clock(), client.server.rng)
+    client.server.local.fill_leases = FillLeaseIssuer(Clock(), client.server.rng)
     token = text_of(elements(client.run("HYPERCACHE.FETCH", "new", 1000))[2]).decode()
     run(client, "hypercache.tag invalidate unused")
     assert run(client, f"set new v iflease {token} tags 1 {tag}") == reply

@@ -25,10 +25,10 @@ def test_get_and_set_answer_the_same_however_they_are_spelt(names: tuple[str, st
             size,
             value,
         )
-    client.server.settle()
+    client.server.stats.settle()
     assert client.server.table.commands["get"].calls == 10
     assert client.server.table.commands["set"].calls == 5
-    assert client.server.commands_processed == 15
+    assert client.server.stats.commands_processed == 15
     client.run("hello", 3)
     assert client.run(get, "none") == b"_\r\n"
 
@@ -84,7 +84,7 @@ def test_nothing_runs_after_quit() -> None:
     assert client.raw(request("quit") + request("set", "a", 1)) == b"+OK\r\n"
     assert client.session.closing
     assert not len(client.session.store)
-    assert client.server.commands_processed == 1
+    assert client.server.stats.commands_processed == 1
 
 
 def test_only_requests_before_a_protocol_error_run() -> None:
@@ -94,7 +94,7 @@ def test_only_requests_before_a_protocol_error_run() -> None:
     )
     assert client.session.closing
     assert list(client.session.store.keys()) == [b"a"]
-    assert client.server.protocol_errors == 1
+    assert client.server.stats.protocol_errors == 1
 
 
 def test_paused_commands_run_in_order_and_are_counted_once() -> None:
@@ -104,12 +104,12 @@ def test_paused_commands_run_in_order_and_are_counted_once() -> None:
     assert client.raw(request("get", "a") + b"*1\r\n$-1\r\n") == b""
     for _ in range(5):
         assert client.raw(b"") == b""
-    assert client.server.commands_processed == 1
+    assert client.server.stats.commands_processed == 1
     client.now_ms += 101
     assert client.raw(b"") == b"+OK\r\n$1\r\n1\r\n$1\r\n1\r\n-ERR Protocol error: invalid bulk length\r\n"
     assert client.session.closing
     assert not client.engine.stalled
-    assert client.server.commands_processed == 4
+    assert client.server.stats.commands_processed == 4
 
 
 def test_protocol_error_after_a_paused_command_is_answered_in_order() -> None:
@@ -124,7 +124,7 @@ def test_protocol_error_after_a_paused_command_is_answered_in_order() -> None:
 
 def test_paused_login_is_not_overtaken() -> None:
     client = EngineClient(password=b"secret")
-    client.server.pause_until_ms = client.now_ms + 100
+    client.server.admission.pause_until_ms = client.now_ms + 100
     # AUTH itself runs during a pause, for the health checks of balancers.
     assert client.raw(request("hello", 2, "auth", "default", "secret") + request("ping") + b"*2\r\n$4\r\nECHO\r\n") == b""
     client.now_ms += 101
@@ -149,7 +149,7 @@ def test_a_pause_of_writes_lets_reads_pass_and_ends_at_unpause() -> None:
     client.run("client", "pause", 1000, "write")
     assert client.run("get", "a") == b"$1\r\n1\r\n"
     assert client.run("set", "a", 2) == b""
-    client.server.pause_until_ms = 0
+    client.server.admission.pause_until_ms = 0
     assert client.raw(b"") == b"+OK\r\n"
     assert client.run("get", "a") == b"$1\r\n2\r\n"
 
@@ -193,7 +193,7 @@ def test_a_write_beyond_maxmemory_is_refused_and_a_read_is_not() -> None:
     data = request("get", "a") + request("set", "b", 1) + request("append", "b", 1) + request("del", "a") + request("get", "a")
     assert client.raw(data) == b"$1\r\n1\r\n" + OOM + OOM + b":1\r\n$-1\r\n"
     assert client.server.table.commands["set"].rejections == 1
-    assert client.server.error_replies == 2
+    assert client.server.stats.error_replies == 2
 
 
 def test_select_and_hello_apply_to_the_next_command_in_the_same_read() -> None:

@@ -320,7 +320,7 @@ class PythonClient(EngineClient):
 def everything_of(client: EngineClient) -> dict[str, Any]:
     """Return the data, counters and session state after a client's commands."""
     client.engine.note()
-    client.server.settle()
+    client.server.stats.settle()
     session, server = client.session, client.server
     stores = client.keyspace.stores
     return {
@@ -334,7 +334,7 @@ def everything_of(client: EngineClient) -> dict[str, Any]:
         "journals": {name: sorted(store.dirty.items()) if store.dirty is not None else None for name, store in stores.items()},
         "deleted": {name: sorted(key for key, _ in store.buried()) for name, store in stores.items()},
         "calls": {name: (entry.calls, entry.failures, entry.rejections) for name, entry in server.table.commands.items()},
-        "server": (server.commands_processed, server.error_replies, server.protocol_errors),
+        "server": (server.stats.commands_processed, server.stats.error_replies, server.stats.protocol_errors),
         "session": (session.commands, session.last_command, session.last_ms, session.closing, session.resp, session.store.name),
         "failures": list(map(repr, client.failures)),
     }

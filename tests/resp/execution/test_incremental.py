@@ -50,7 +50,7 @@ class Patient:
         self.client = kind()
         self.reactor = Reactor()
         self._seconds = 0.0
-        self.client.server.steps = StepScheduler(self.reactor, self._timer)
+        self.client.server.local.steps = StepScheduler(self.reactor, self._timer)
         self.turns = 0
 
     def _timer(self) -> float:

@@ -28,11 +28,11 @@ def test_sets_form_one_batch_and_are_counted(node: RaftNode) -> None:
     session: Any = node.client.session
     # The compiled engine updates the counters lazily.
     node.client.engine.note()
-    before, of_session = server.commands_processed, session.commands
+    before, of_session = server.stats.commands_processed, session.commands
     calls = server.table.commands["set"].calls
     assert node.raw(SETS) == OK * 3
     assert len(node.log.entries) == 2
-    assert server.commands_processed - before == session.commands - of_session == 3
+    assert server.stats.commands_processed - before == session.commands - of_session == 3
     assert server.table.commands["set"].calls - calls == 3
     assert session.last_command == "set"
 
@@ -106,7 +106,7 @@ def test_traceparent_from_the_previous_read_applies_to_one_set(node: RaftNode) -
 
 def traced(node: RaftNode, share: float) -> RecordingTracer:
     tracer = RecordingTracer(share)
-    node.client.server.tracer = tracer
+    node.client.server.process.tracer = tracer
     node.client.connect()
     node.raw(request("select", "accounts"))
     return tracer

@@ -111,8 +111,8 @@ def test_log_error_fails_the_whole_batch_and_the_connection_stays_open(command: 
     client = LoggedClient()
     client.raw(many(command, command, ("ping",)))
     assert client.answered(NO_LEADER) == 2 * b"-CLUSTERDOWN no leader\r\n" + b"+PONG\r\n"
-    assert client.server.error_replies == 2
-    assert client.server.commands_processed == 3
+    assert client.server.stats.error_replies == 2
+    assert client.server.stats.commands_processed == 3
 
 
 def test_rejected_commands_are_answered_in_order_and_never_submitted() -> None:
@@ -189,7 +189,7 @@ def test_client_pause_delays_submission() -> None:
 def test_pending_batch_is_answered_during_a_pause() -> None:
     client = LoggedClient()
     client.raw(many(("set", "a", 1), ("set", "b", 1)))
-    client.server.pause_until_ms = client.now_ms + 100
+    client.server.admission.pause_until_ms = client.now_ms + 100
     assert client.answered([OK, OK]) == OK + OK
 
 
@@ -253,8 +253,8 @@ def test_commands_are_counted_once_with_their_failures() -> None:
     client.answered(None)
     table = client.server.table.commands
     assert (table["incr"].calls, table["incr"].failures, table["get"].calls) == (2, 1, 1)
-    assert client.server.commands_processed == client.session.commands == 3
-    assert client.server.error_replies == 1
+    assert client.server.stats.commands_processed == client.session.commands == 3
+    assert client.server.stats.error_replies == 1
     assert client.session.last_command == "get"
 
 
@@ -284,7 +284,7 @@ class RecordingTracer:
 def test_traced_command_is_its_own_batch_and_is_timed_from_submission() -> None:
     client = LoggedClient()
     tracer: Any = RecordingTracer()
-    client.server.tracer = tracer
+    client.server.process.tracer = tracer
     client.connect()
     client.raw(many(("hypercache.trace", "x"), ("set", "a", 1), ("set", "b", 1)))
     assert client.log.runs == [(2, [[b"set", b"a", b"1"]])]

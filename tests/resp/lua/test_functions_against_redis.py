@@ -96,7 +96,7 @@ REQUESTS = (
 @pytest.fixture(params=[2, 3], ids=["RESP2", "RESP3"])
 def pair(redis_port: int, request: pytest.FixtureRequest) -> Iterator[Pair]:
     pair = Pair(redis_port, request.param)
-    pair.ours.server.libraries = AgreedLibraries()
+    pair.ours.server.cluster.libraries = AgreedLibraries()
     yield pair
     pair.redis.run("function", "flush")
     pair.redis.close()

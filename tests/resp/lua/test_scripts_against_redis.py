@@ -121,7 +121,7 @@ READS = (("get", "K"), ("lrange", "L", 0, -1), ("hgetall", "H"), ("script", "exi
 @pytest.fixture(params=[2, 3], ids=["RESP2", "RESP3"])
 def pair(redis_port: int, request: pytest.FixtureRequest) -> Iterator[Pair]:
     pair = Pair(redis_port, request.param)
-    pair.ours.server.libraries = AgreedLibraries()
+    pair.ours.server.cluster.libraries = AgreedLibraries()
     pair.both("function", "flush")
     pair.both("function", "load", LIBRARY)
     yield pair

@@ -23,7 +23,7 @@ class Listener(EngineClient):
         subscriber = Session(2, self.keyspace, self.server, NOW_MS)
         subscriber.push = lambda message: self.seen.append(tuple(message.decode().split("\r\n")[6::2]))
         self.server.channels.listen(subscriber, (PATTERN, b"*"))
-        self.server.events.classes = classes
+        self.server.config.events.classes = classes
 
 
 @pytest.mark.parametrize(
@@ -84,14 +84,14 @@ def test_new_key_and_key_miss_events_are_published_if_enabled():
 )
 def test_classes_are_shown_as_redis_shows_them(given, shown):
     listener = Listener(given)
-    assert listener.server.events.classes == shown
+    assert listener.server.config.events.classes == shown
 
 
 def test_an_unknown_class_changes_nothing():
     listener = Listener("Ex")
     with pytest.raises(ValueError, match="Invalid event class"):
-        listener.server.events.classes = "Exy"
-    assert listener.server.events.classes == "xE"
+        listener.server.config.events.classes = "Exy"
+    assert listener.server.config.events.classes == "xE"
 
 
 def test_nothing_is_published_without_the_k_or_e_class():
@@ -111,12 +111,12 @@ def test_mapped_store_has_the_channels_of_its_number_and_its_name(store, label, 
         remote = ClusterPubSub(publisher.server.channels, Clock(), on_prefix_interest=print, on_tracked_keys=print)
         link = Mock(send=lambda sent: subscriber.server.channels.publish_local(sent.kind, sent.channel, sent.message))
         link.capabilities, link.conn = 0, None
-        subscriber.server.channels.changed = lambda name, count: remote._on_interests(
+        subscriber.server.channels.remote.count_changed = lambda name, count: remote._on_interests(
             link, Interests((Interest(name[0], count, name[1]),))
         )
     for each in (publisher, subscriber):
         each.keyspace.map_databases({3: store}, lambda _: None)
-    publisher.server.events.classes = "KE$"
+    publisher.server.config.events.classes = "KE$"
     session = Session(2, subscriber.keyspace, subscriber.server, NOW_MS)
     session.push = heard.append
 
@@ -125,7 +125,7 @@ def test_mapped_store_has_the_channels_of_its_number_and_its_name(store, label, 
         for name in names:
             subscriber.server.channels.listen(session, (PATTERN if "*" in name else CHANNEL, name.encode()))
         heard.clear()
-        publisher.server.events.happened(publisher.keyspace.by_index(3), "$", "set", b"k")
+        publisher.server.config.events.happened(publisher.keyspace.by_index(3), "$", "set", b"k")
         subscriber.server.channels.flush(session)
         return b"".join(heard).split(b"message\r\n")[1:]
 

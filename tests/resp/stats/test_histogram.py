@@ -18,7 +18,7 @@ class Timer:
 
 
 def durations(client: EngineClient, name: str) -> Durations:
-    client.server.settle()
+    client.server.stats.settle()
     return client.server.table.commands[name].durations
 
 

@@ -421,7 +421,3 @@ class Epoch:
             return []
         self.ready = self.acting.view
         return [Ready(self.ready)]
-
-
-Tenure, Take = Epoch, Pull
-"""The names used by earlier releases."""

@@ -10,8 +10,7 @@ import msgspec
 from hypercache.errors import CommandError
 from hypercache.resp.replies import array, bulk, error
 from hypercache.resp.session import internal_session
-from hypercache.resp.state._write_watch import IMPORTER_PREFIX as IMPORTER_PREFIX
-from hypercache.resp.state._write_watch import WATCHDOG_NAME
+from hypercache.resp.state._write_watch import IMPORTER_PREFIX, WATCHDOG_NAME
 from hypercache.resp.table import command
 
 if TYPE_CHECKING:

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class NearReads(Protocol):
-    """Sends invalidations to near caches. Implemented by `hypercache.proxy.near_cache.invalidator.NearPusher`."""
+    """Sends invalidations to near caches. Implemented by `hypercache.proxy.near_cache.invalidator.Invalidator`."""
 
     def reads(self, requester: Any, store: Any, key: bytes) -> tuple[int, int]:
         """Subscribe ``origin_link`` to a key's changes. Return the slot's view and the sequence number of its next change."""

@@ -77,8 +77,7 @@ def extend(table: CommandTable, wrappers: Mapping[bytes, Callable[..., bytes | N
     """Wrap built-in commands, by name. A wrapper takes the command's own function before the session and the request."""
     for name, wrapper in wrappers.items():
         entry = table.named(name)
-        # A plug-in may have replaced it.
-        if entry is not None and entry.built_in and not isinstance(entry.function, _Extended):
+        if entry is not None and not isinstance(entry.function, _Extended):
             entry.function, entry.direct = _Extended(wrapper, entry.function), ""
 
 

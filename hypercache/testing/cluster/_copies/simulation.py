@@ -26,7 +26,7 @@ from hypercache.testing.cluster.standby.contents import copy_of
 from hypercache.testing.cluster.standby.pair import NAME, REMOTE, Pair, is_error, row_of
 from hypercache.testing.cluster.world import World
 from hypercache.testing.raft.invariants import InvariantError
-from hypercache.testing.raft.simulation import Outcome
+from hypercache.testing.sim._reports import Outcome
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

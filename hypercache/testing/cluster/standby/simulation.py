@@ -20,7 +20,7 @@ from hypercache.testing.cluster.standby.link_faults import LinkNemesis
 from hypercache.testing.cluster.standby.scenarios import StandbyScenario, standby_scenario_of
 from hypercache.testing.cluster.standby.stage import Stage
 from hypercache.testing.cluster.world import World
-from hypercache.testing.raft.simulation import Outcome, Trace
+from hypercache.testing.sim._reports import Outcome, Trace
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
