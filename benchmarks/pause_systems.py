@@ -151,7 +151,7 @@ class Ours(System):
             keys = self._directory / "keys.pem"
             keys.write_bytes(self._key.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo))
             settings += ["resp.authenticators=jwt", f"jwt.keys={keys}", "jwt.issuer=issuer", "jwt.audience=cache"]
-            settings.append(f"audit.file={self._directory / 'audit.log'}")
+            settings += ["jwt.users=service=service", f"audit.file={self._directory / 'audit.log'}"]
         self._cluster = stack.enter_context(cluster(setup.nodes, *settings))
         self._find_primary()
 

@@ -18,12 +18,14 @@ _EMAIL: Final = re.compile(r"(?:.*[./:_])?emails?")
 
 
 class UserMapping:
-    """The settings ``user_claim`` and ``users`` of one section. Raises ConfigurationError for a malformed entry."""
+    """The settings ``user_claim`` and ``users`` of one section. Raises ConfigurationError if there is no entry, or a bad one."""
 
     def __init__(self, section: str, settings: JWTSettings) -> None:
         self.claim = settings.user_claim.strip()
-        self.entries: list[tuple[str, str]] = []  # each a claim value and a user; without any, the value is the user
+        self.entries: list[tuple[str, str]] = []  # each a claim value and a user
         self._setting = f"{section}.users"
+        if not settings.users:
+            raise ConfigurationError(f'{self._setting} is required: list who may log in, as in ["claim value=user"]')
         for each in settings.users:
             value, _, user = (part.strip() for part in each.rpartition("="))
             if not (value and user):
@@ -42,16 +44,10 @@ class UserMapping:
             values += claim
         if _EMAIL.fullmatch(name) and _is_unverified(claims, name):
             raise AuthenticationError(f"the provider has not verified the address in the claim {name!r} (email_verified)")
-        if self.entries:
-            users = [user for value, user in self.entries if value in values]
-            if not users:
-                raise AuthenticationError(f"{self._setting} has no entry for {name} {claim!r}")
-            return requested if requested in users and requested != DEFAULT else users[0]
-        if isinstance(claim, list):
-            raise AuthenticationError(f"the claim {name!r} is a list, which requires {self._setting}")
-        if claim == DEFAULT:
-            raise AuthenticationError(f"a token logs in as default only if {self._setting} maps it to that user")
-        return values[0]
+        users = [user for value, user in self.entries if value in values]
+        if not users:
+            raise AuthenticationError(f"{self._setting} has no entry for {name} {claim!r}")
+        return requested if requested in users and requested != DEFAULT else users[0]
 
 
 def _is_unverified(claims: dict[str, Any], name: str) -> bool:

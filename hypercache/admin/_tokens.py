@@ -25,17 +25,3 @@ def key_problems(name: str, report: dict[str, Any]) -> Iterator[tuple[bool, str,
         elif issuer["has_read"] and not issuer["keys"]:
             advice = f"publish a signing key at the identity provider, or remove [{section}]"
             yield True, f"{name} refuses the tokens of {section}.issuer, because the key set is empty", advice
-
-
-def unmapped_warning(section: str, claim: str) -> tuple[str, str]:
-    """Return the text and the advice for an issuer without a mapping, if an ACL user is an administrator."""
-    return (
-        f"without {section}.users, a token logs in as the user in its claim {claim}, which can be an administrator",
-        f'list the allowed values in {section}.users, as in ["claim value=user"], and send SIGHUP',
-    )
-
-
-def unmapped_warnings(members: list[dict[str, Any]]) -> list[tuple[str, str]]:
-    """Return each `unmapped_warning` of the members once."""
-    issuers = (each for member in members for each in (member["report"] or {}).get("token_issuers", {}).items())
-    return sorted({unmapped_warning(section, each["user_claim"]) for section, each in issuers if each["unmapped_administrators"]})

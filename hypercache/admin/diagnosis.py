@@ -13,7 +13,6 @@ from hypercache.admin._limits import (
 )
 from hypercache.admin._losses import store_list
 from hypercache.admin._memory import limit_of, maxmemory_for, sizing_advice
-from hypercache.admin._tokens import unmapped_warnings
 from hypercache.admin.health import NOTICE, WARNING, blocked_reasons, member_name, reasons_of_members, serving_of
 from hypercache.admin.remotes import grouped, is_copied, remotes_of, store_names
 from hypercache.cluster_state.sharding import is_numbered
@@ -57,7 +56,6 @@ def diagnose(cluster: dict[str, Any]) -> Iterator[Reason]:
     yield from _unsharded_by_backup(cluster)
     yield from _remotes(cluster)
     yield from _differing_settings([each for each in nodes if each["report"]])
-    yield from ((WARNING, *each) for each in unmapped_warnings(cluster["members"]))
     yield from reasons_of_members(cluster["members"], _member_findings)
 
 

@@ -1,4 +1,4 @@
-"""The issuers of tokens on real nodes and proxies: restarts, health, reloads and warnings."""
+"""The issuers of tokens on real nodes and proxies: restarts, health and reloads."""
 
 from __future__ import annotations
 
@@ -69,14 +69,14 @@ def test_member_restarts_during_an_outage_and_is_ready_only_with_keys(cluster, t
 
 @pytest.mark.process
 @pytest.mark.parametrize("workers", [0, pytest.param(2, marks=pytest.mark.trial)])
-def test_mapping_and_issuers_reload_and_an_unmapped_administrator_is_reported(cluster, tmp_path, monkeypatch, workers):
+def test_mapping_and_issuers_reload_unless_a_mapping_is_missing(cluster, tmp_path, monkeypatch, workers):
     for name in "ab":
         (tmp_path / name).write_text(key(name).pem)
     config, audit = tmp_path / "node.toml", tmp_path / "audit"
     base = f'[resp]\nauthenticators = "jwt"\n[jwt]\nissuer = "{ISSUER}"\naudience = "{AUDIENCE}"\nkeys = "{tmp_path / "a"}"\n'
     base = f'[audit]\nfile = "{audit}"\n{base}'
     staff = f'[jwt.staff]\nissuer = "sso"\naudience = "{AUDIENCE}"\nkeys = "{tmp_path / "b"}"\nusers = ["ada=admin"]\n'
-    config.write_text(base)
+    config.write_text(f'{base}users = ["billing=billing"]\n')
     first = cluster.add() if workers else None
     monkeypatch.setenv("HYPERCACHE_CONFIG", str(config))
     member = cluster.add(f"proxy.workers={workers}", role="proxy") if workers else cluster.add()
@@ -87,16 +87,13 @@ def test_mapping_and_issuers_reload_and_an_unmapped_administrator_is_reported(cl
         member.process.send_signal(signal.SIGHUP)
         wait_until(lambda: [user_of(member, each) for each in tokens * 2] == users * 2)
 
-    assert "without jwt.users" not in member.log.read_text() + findings(member)
     with (first or member).client() as client:
         client.execute_command("ACL", "SETUSER", "admin", "on", "+acl|whoami", "(+config|set)")
-    wait_until(lambda: "can be an administrator (admin)" in member.log.read_text())
-    assert findings(member).count("warning: without jwt.users, a token logs in as the user in its claim sub") == 1
 
     reload(f'{base}users = ["billing=reader"]\n{staff}', ["reader", None, "admin"])
-    assert "without jwt" not in findings(member)
-    reload(f'{base}users = ["billing"]\n', ["reader", None, "admin"])
-    wait_until(lambda: "keeping the current settings" in member.log.read_text())
+    reload(base, ["reader", None, "admin"])
+    wait_until(lambda: "jwt.users is required" in member.log.read_text())
+    assert user_of(member, tokens[1]) is None
     wait_until(lambda: '"event":"reload","reason":"the settings are invalid","outcome":"failed"' in audit.read_text())
     reload(f'{base}users = ["billing=billing"]\n', ["billing", None, None])
     assert "restart is required" not in member.log.read_text()

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import jwt
 import pytest
+from click.testing import CliRunner
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from twisted.internet.defer import maybeDeferred
 from twisted.internet.task import Clock
@@ -21,10 +22,12 @@ from hypercache._tasks import NEXT_ITERATION_SECONDS
 from hypercache.access import Credentials, Login
 from hypercache.access._factories import PYJWT_MIN_VERSION, TokenAuthenticatorFactory, authenticator_warnings, check_authenticators
 from hypercache.access._limits import ATTEMPT_SECONDS, KEYS_MAX_BYTES, KEYS_WAITERS_MAX_COUNT
+from hypercache.cli import main
 from hypercache.config import load_settings, read_settings
 from hypercache.config.sections import masked_settings
 from hypercache.config.toml import as_toml
 from hypercache.errors import AuthenticationError, ConfigurationError
+from hypercache.net.exposure import check_exposure
 from hypercache.transfer.connection import Server
 from tests.access.tokens import AUDIENCE, ISSUER, SETTINGS, certificate_of_plain_ca, claims_with, key, key_server, key_set
 
@@ -89,7 +92,7 @@ def by_hand(header, secret=b""):
 def test_valid_token_gives_its_user_subject_and_expiry(file, signer):
     expires = int(time.time()) + 100
     token = key(*signer).token(exp=expires, name="Zoë", aud=["other", AUDIENCE], nbf=int(time.time()) + 1, iat=expires)
-    assert Verifier(file, "jwt.user_claim=name").begin(f"Bearer {token}\r\n") == [Login("Zoë", expires, "billing")]
+    assert Verifier(file, "jwt.user_claim=name", "jwt.users=Zoë=Zoë").begin(f"Bearer {token}\r\n") == [Login("Zoë", expires, "billing")]
 
 
 REFUSED = {
@@ -114,7 +117,8 @@ REFUSED = {
     "no issuer": (lambda: key("a").token(iss=None), '"iss"'),
     "another type": (lambda: key("a").token({"typ": "logout+jwt"}), "not for logins"),
     "no user": (lambda: key("a").token(sub=None), "no text in the claim 'sub'"),
-    "default": (lambda: key("a").token(sub="default"), "only if jwt.users maps it"),
+    "default": (lambda: key("a").token(sub="default"), "jwt.users has no entry"),
+    "administrator": (lambda: key("a").token(sub="admin"), "jwt.users has no entry"),
 }
 
 
@@ -155,8 +159,20 @@ def test_only_mapped_values_log_in_and_the_name_chooses_among_them(file, groups,
     assert verify(key("a").token(realm={"k8s.io": {"groups": groups}}), requested) == user
 
 
-def test_list_of_groups_names_no_user_without_a_mapping(file):
-    assert "requires jwt.users" in Verifier(file, "jwt.user_claim=groups")(key("a").token(groups=["admin"]))
+@pytest.mark.parametrize("section", ["jwt", "jwt.staff"])
+@pytest.mark.parametrize("users", ["", "users = []", 'users = ""', 'users = " , "', 'users = [" "]', 'users = ["="]'])
+def test_issuer_without_a_mapping_is_refused_with_one_line(file, section, users):
+    text = f'[resp]\nauthenticators = "jwt"\n[{section}]\nissuer = "sso"\naudience = "cache"\nkeys = "{file}"\n{users}'
+    Path("node.toml").write_text(text)
+    result = CliRunner().invoke(main, ["config", "validate", "node.toml"])
+    (line,) = result.output.splitlines()
+    assert (result.exit_code, f"{section}.users" in line) == (1, True)
+
+
+def test_authenticator_does_not_protect_a_port_whose_default_user_is_open(file):
+    settings = load_settings("", [*SETTINGS, f"jwt.keys={file}", "resp.listen=0.0.0.0:6379"])
+    with pytest.raises(ConfigurationError, match=r"resp\.listen"):
+        check_exposure(settings, ["resp"])
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
@@ -304,10 +320,6 @@ def test_key_with_an_algorithm_accepts_only_that(tmp_path):
 def test_only_scopes_are_split_at_spaces(file, claim, value, user):
     verify = Verifier(file, f"jwt.user_claim={claim}", "jwt.users=cache:admin=admin,cache:read=reader,all of it=whole")
     assert verify(key("a").token(**{claim: value})).partition(":")[0] == user
-
-
-def test_several_scopes_name_no_user_without_a_mapping(file):
-    assert "requires jwt.users" in Verifier(file, "jwt.user_claim=scope")(key("a").token(scope="admin openid"))
 
 
 def test_client_id_stands_for_a_missing_audience(file):
@@ -492,8 +504,8 @@ def test_bad_setting_of_a_further_issuer_is_named(file, setting, message):
 
 def test_further_issuers_come_from_every_source_and_are_shown(file, tmp_path):
     (tmp_path / "node.toml").write_text(
-        f'[resp]\nauthenticators = "jwt"\n[jwt.Single-Sign-On]\nissuer = "old"\nkeys = "{file}"\n'
-        '[jwt]\npods = {issuer = "k8s", audience = ["a"], keys = "https://127.0.0.1/?secret=hidden"}\n'
+        f'[resp]\nauthenticators = "jwt"\n[jwt.Single-Sign-On]\nissuer = "old"\nusers = "a=b"\nkeys = "{file}"\n'
+        '[jwt]\npods = {issuer = "k8s", audience = ["a"], users = ["a=b"], keys = "https://127.0.0.1/?secret=hidden"}\n'
     )
     environment = {"HYPERCACHE_JWT_SINGLE_SIGN_ON_ISSUER": "sso", "HYPERCACHE_JWT_PODS_USER_CLAIM": "pod"}
     reading = read_settings("node.toml", ["jwt.single_sign_on.audience=a,b"], environment=environment)

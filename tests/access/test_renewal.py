@@ -52,6 +52,7 @@ class Node:
         (directory / "users").write_text("user first on ~* &* +@all\nuser second on ~* &* +@all\n")
         self.audit, self.file = directory / "audit", directory / "token"
         self.settings = (*SETTINGS, f"jwt.keys={directory / 'keys'}", "resp.password=secret", f"audit.file={self.audit}")
+        self.settings += ("jwt.users=first=first,second=second,nobody=nobody",)
         self.member = cluster.add(*self.settings, f"resp.users_file={directory / 'users'}")
         self.url = f"redis://127.0.0.1:{self.member.resp_at}"
         self.admin = self.member.client(password="secret")

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 ISSUER, AUDIENCE = "https://id.example.org", "hypercache"
-SETTINGS = ("resp.authenticators=jwt", f"jwt.issuer={ISSUER}", f"jwt.audience={AUDIENCE}")
+SETTINGS = ("resp.authenticators=jwt", f"jwt.issuer={ISSUER}", f"jwt.audience={AUDIENCE}", "jwt.users=billing=billing")
 
 
 class Key:

@@ -6,7 +6,7 @@ import re
 from typing import TYPE_CHECKING, Final
 
 from cryptography import x509
-from cryptography.x509.oid import NameOID
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from hypercache.net.auth.handshake import CertificateIdentity
 
@@ -24,11 +24,13 @@ def node_uri(identity: CertificateIdentity) -> str:
 
 
 def user_in(certificate: Certificate, *, by: str) -> str:
-    """Return the user named by a client certificate; empty if it names none or several.
+    """Return the user named by a client certificate; empty if it names none or several, or belongs to a port of a node.
 
     ``by`` is ``common-name`` or ``alternative-name``. The latter accepts an e-mail address, a host name or a URI.
     """
     try:
+        if identity_in(certificate) is not None or _is_for_remote_port(certificate):
+            return ""
         if by == "common-name":
             names = [str(each.value) for each in certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)]
         else:
@@ -38,6 +40,14 @@ def user_in(certificate: Certificate, *, by: str) -> str:
     except x509.ExtensionNotFound, x509.DuplicateExtension, x509.UnsupportedGeneralNameType, ValueError:
         return ""
     return names[0] if len(names) == 1 else ""
+
+
+def _is_for_remote_port(certificate: Certificate) -> bool:
+    """Return whether a certificate is like those of ``hypercache certs remote``: a server's, with a directory name."""
+    values = [each.value for each in certificate.extensions]
+    is_server = any(isinstance(each, x509.ExtendedKeyUsage) and ExtendedKeyUsageOID.SERVER_AUTH in each for each in values)
+    names = (name for each in values if isinstance(each, x509.SubjectAlternativeName) for name in each)
+    return is_server and any(isinstance(name, x509.DirectoryName) for name in names)
 
 
 def identity_in(certificate: Certificate) -> CertificateIdentity | None:

@@ -271,7 +271,8 @@ class Users:
         """Log the session in as the user named by its certificate, if that exists. ``name`` defaults to the previous one."""
         session.certified = name or session.certified
         account = self.get(session.certified.encode()) if session.certified else None
-        if account is not None and account.user.enabled:
+        # The default user exists and may do everything without anyone's decision, so a certificate does not replace its password.
+        if account is not None and account is not self.default and account.user.enabled:
             self.admit(session, account, "certificate")
 
     # Changes

@@ -46,7 +46,7 @@ def client_access(env: Environment, clients: ClientFactory) -> Iterator[Service]
         users.audit.on_event.subscribe(partial(env.stopwatch.call, observer.name, observer.on_event))
     if created := {each.name: _create(env, each) for each in factories_named(settings, env.plugins.authenticators)}:
         if tokens := created.get(TokenAuthenticatorFactory.name):
-            users.token_issuers = TokenLogins(tokens, users)
+            users.token_issuers = TokenLogins(tokens)
         watched = {name: env.stopwatch.watched(IClientAuthenticator, each, name) for name, each in created.items()}
         authenticators = Authenticators(watched, clients, clock=env.reactor, wall=env.wall, timer=env.timer)
         users.authenticate_externally = authenticators.begin
