@@ -63,6 +63,13 @@ class Descriptor:
                 return
         raise ConfigurationError(f"audit.file = {self._name!r}: the process was not started with that descriptor open for writing")
 
+    def start(self) -> None:
+        """Raise ConfigurationError if the output is discarded. twistd redirects it only after `check`."""
+        try:
+            self.append(b"")
+        except OSError as error:
+            raise ConfigurationError(f"audit.file cannot be written: {error}") from None
+
     def append(self, lines: bytes) -> None:
         """Write lines. This blocks. Raises OSError."""
         status = os.fstat(self._descriptor)
@@ -121,10 +128,18 @@ class RotatedFile:
             return "the file system is read-only; give stdout, or a file in node.data_dir"
         return "permission is denied"
 
+    def start(self) -> None:
+        """Create the file, as the user that the process runs as. Raises ConfigurationError if it cannot be opened."""
+        # A FIFO may get its reader later.
+        if self._path.is_fifo():
+            return
+        try:
+            os.close(self._open())
+        except OSError as error:
+            raise ConfigurationError(f"audit.file = {str(self._path)!r} cannot be written: {str(error.strerror).lower()}") from None
+
     def append(self, lines: bytes) -> OSError | None:
         """Append whole lines, or none. This blocks. Raises OSError. Returns the error if only the rotation has failed."""
-        if self._is_in_data_dir and not self._path.parent.exists():
-            self._path.parent.mkdir(parents=True, exist_ok=True)
         while True:
             descriptor = self._open()
             if not stat.S_ISREG(os.fstat(descriptor).st_mode):
@@ -153,6 +168,8 @@ class RotatedFile:
             self._stream = None
 
     def _open(self) -> int:
+        if self._is_in_data_dir and not self._path.parent.exists():
+            self._path.parent.mkdir(parents=True, exist_ok=True)
         try:
             return os.open(self._path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NONBLOCK | os.O_NOCTTY, 0o640)
         except OSError as error:

@@ -25,7 +25,7 @@ def installed_converters() -> Converters:
 
 
 def _installed() -> Plugins:
-    plugins = load_plugins(PluginSettings())
+    plugins = load_plugins(PluginSettings(strict=False))
     for plugin in plugins.failed:
         click.echo(complaint(plugin), err=True)
     return plugins

@@ -327,7 +327,7 @@ class LogSettings(_Section, frozen=True):
 class PluginSettings(_Section, frozen=True):
     """``[plugins]``, and the sections ``[plugins.NAME]`` (`hypercache.config._plugin_sections`)."""
 
-    strict: bool = False
+    strict: bool = True
     disabled: tuple[str, ...] = ()
     # The unparsed values of those sections, by ``NAME.key``. The name from an environment variable has no dot.
     sections: Annotated[tuple[tuple[str, Any], ...], Spec(secret=True)] = ()

@@ -62,12 +62,15 @@ class Guard:
 
         return call
 
-    def created(self, method: str, result: object) -> Any:
-        """Return what a factory has created at start-up. Raises ConfigurationError if that is still to come."""
+    def created(self, factory: Any, method: str, *arguments: Any) -> Any:
+        """Call a factory at start-up. Raises ConfigurationError, with one line, if it fails or its result is still to come."""
         try:
-            return finished(result)
-        except TypeError as error:
-            raise ConfigurationError(f"{method} of the plug-in {self._name}: {error}") from None
+            return finished(getattr(factory, method)(*arguments))
+        except ConfigurationError:
+            raise
+        except FAILURES as error:
+            reason = " ".join(f"{type(error).__name__}: {error}".split())
+            raise ConfigurationError(f"{method} of the plug-in {self._name} failed: {reason}") from None
 
     def refusing_link(self, plugin: Any, method: str, argument: object, check: Callable[[Any], Any] = _same) -> Any:
         """Call a method during a handshake. Any exception becomes an AuthenticationError."""
@@ -133,7 +136,7 @@ def guarded_providers(factory: Any, guard: Guard) -> Overridden:
         return Overridden(authentication, verify=guard.falling_back(authentication, "verify", False))
 
     def provider(*arguments: Any) -> Overridden:
-        created = guard.created("provider", factory.provider(*arguments))
+        created = guard.created(factory, "provider", *arguments)
         for flag in ("required", "proves"):
             # Only an explicit False turns a check off.
             if not (value := getattr(created, flag, True)) and value != 0:

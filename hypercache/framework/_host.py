@@ -143,7 +143,7 @@ def factory_handlers(factory: Any, services: Services, *, is_strict: bool) -> li
         free = {cls.TYPE for cls in factory.messages}
         for handler in handlers:
             _check_handler(handler, free)
-    except Exception as error:  # noqa: BLE001 - a plug-in may raise anything
+    except FAILURES as error:
         _report(f"the plug-in {factory.name} failed to create its handlers", error, is_strict=is_strict)
         return []
     return handlers
@@ -163,7 +163,7 @@ def _check_handler(handler: Any, free: set[int]) -> None:
 
 def _report(problem: str, error: BaseException, *, is_strict: bool) -> None:
     detail = str(error) if isinstance(error, PluginError | ConfigurationError) else f"{type(error).__name__}: {error}"
-    reason = f"{problem}: {detail}"
+    reason = " ".join(f"{problem}: {detail}".split())
     if is_strict:
         raise PluginError(reason) from error
     _log.failure("{reason}", reason=reason)

@@ -14,7 +14,7 @@ from twisted.plugin import IPlugin
 from hypercache.config._plugin_sections import check_names
 from hypercache.errors import ConfigurationError, PluginError
 from hypercache.framework._admission import LINK_INTERFACES, LinkAdmission
-from hypercache.framework.discovery import BUNDLED, plugin_modules
+from hypercache.framework.discovery import BUNDLED, failure_line, plugin_modules
 from hypercache.framework.plugin import Plugin, section_of
 from hypercache.interfaces import IAuthProviderFactory, IFrameLayerFactory, IPluginClass
 
@@ -46,7 +46,8 @@ def admit_for_program(plugins: Iterable[Any], settings: PluginSettings) -> LinkA
                 try:
                     admission.admit(interface, plugin, plugin.__module__)
                 except PluginError as error:
-                    errors.append(f"a plug-in of {plugin.__module__} is not loaded: {error}")
+                    name = str(getattr(plugin, "name", "") or plugin.__module__)
+                    errors.append(failure_line(f"a plug-in of {plugin.__module__} is not loaded: {error}", name))
     if errors and settings.strict:
         raise PluginError("; ".join(errors))
     for each in errors:
@@ -64,7 +65,8 @@ def installed_plugins(settings: PluginSettings) -> tuple[list[Any], list[str]]:
     skipped = [*settings.disabled, *(name.rpartition(".")[2] for name in BUNDLED)]
     modules = plugin_modules(package, skipped, with_versions=False)
     objects = {id(each): each for module in modules for each in (module.namespace or {}).values() if IPlugin.providedBy(each)}
-    errors = [f"the plug-in {module.name} ({module.file}) is not loaded: {module.reason}" for module in modules if module.reason]
+    failed = [each for each in modules if each.reason]
+    errors = [failure_line(f"the plug-in {each.name} ({each.file}) is not loaded: {each.reason}", each.name) for each in failed]
     return [each for each in objects.values() if getattr(each, "name", None) not in settings.disabled], errors
 
 

@@ -11,6 +11,7 @@ from __future__ import annotations
 import importlib
 import os
 import pkgutil
+import sys
 import traceback
 from importlib.metadata import Distribution, distributions
 from pathlib import Path
@@ -19,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable
+    from collections.abc import Collection, Iterable, Iterator
     from types import ModuleType
 
 BUNDLED: Final = frozenset(f"hypercache.plugins.bundled_{name}" for name in ("bloom", "cuckoo", "json", "search"))
@@ -45,6 +46,12 @@ class _Location(msgspec.Struct, frozen=True):
 
     directory: str
     file: str
+    fault: str = ""  # why it must not be imported
+
+
+def failure_line(problem: str, name: str) -> str:
+    """Return the one line that reports a failed plug-in. ``name`` is that of the plug-in or of its module."""
+    return f'{" ".join(problem.split())}; to run without it, add "{name.rpartition(".")[2]}" to plugins.disabled'
 
 
 def plugin_modules(package: ModuleType, disabled: Collection[str], *, with_versions: bool = True) -> list[PluginModule]:
@@ -55,14 +62,13 @@ def plugin_modules(package: ModuleType, disabled: Collection[str], *, with_versi
     owners = _Owners(package.__name__) if has_installed and with_versions else None
     for short_name, candidates in sorted(locations.items()):
         name = f"{package.__name__}.{short_name}"
-        first, *others = candidates
+        first = candidates[0]
         for location in candidates:
             distribution, version = owners.of(location) if owners is not None and name not in BUNDLED else ("", "")
             module = PluginModule(name, location.file, distribution, version)
-            if location in others:
-                module = msgspec.structs.replace(module, reason=f"{first.file} has the same name and comes first")
-            elif short_name not in disabled:
-                module = _imported(module)
+            if short_name not in disabled and name not in disabled:
+                fault = f"{first.file} has the same name and comes first" if location is not first else location.fault
+                module = msgspec.structs.replace(module, reason=fault) if fault else _imported(module)
             found.append(module)
     return found
 
@@ -70,16 +76,29 @@ def plugin_modules(package: ModuleType, disabled: Collection[str], *, with_versi
 def _find_modules(package: ModuleType) -> dict[str, list[_Location]]:
     locations: dict[str, list[_Location]] = {}
     seen: set[str] = set()
-    for directory in package.__path__:
+    for directory, fault in _directories(package):
         resolved = os.path.realpath(directory)
         if resolved in seen:
             continue
         seen.add(resolved)
+        if os.path.isdir(directory) and not os.access(directory, os.R_OK | os.X_OK):  # noqa: PTH112 - never raises
+            locations.setdefault("plugins", []).append(_Location(directory, directory, "its folder cannot be read"))
         for finder, short_name, _ in pkgutil.iter_modules([directory]):
             spec = finder.find_spec(f"{package.__name__}.{short_name}", None)
             file = spec.origin if spec is not None and spec.origin is not None else directory
-            locations.setdefault(short_name, []).append(_Location(directory, file))
+            locations.setdefault(short_name, []).append(_Location(directory, file, fault))
     return locations
+
+
+def _directories(package: ModuleType) -> Iterator[tuple[str, str]]:
+    """Yield each folder for plug-ins, and why its modules must not be imported. `twisted.plugin` skips those silently."""
+    for directory in package.__path__:
+        yield directory, ""
+    for root in sys.path:
+        folder = Path(root, *package.__name__.split(".")).absolute()
+        # With both files, it is another installation of HyperCache.
+        if (folder / "__init__.py").exists() and not (folder.parent / "__init__.py").exists():
+            yield str(folder), "its folder must have no __init__.py"
 
 
 def _imported(module: PluginModule) -> PluginModule:

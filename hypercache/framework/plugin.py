@@ -101,7 +101,7 @@ class Plugin:
     def start(self) -> Any:
         """Prepare for the first peer. A node has loaded its stores, and waits for this hook.
 
-        After an exception, `stop` is not called. A node then runs without the plug-in, unless ``plugins.strict`` is set. A program
+        After an exception, `stop` is not called. A node then does not start, unless ``plugins.strict`` is false. A program
         does not start.
         """
 

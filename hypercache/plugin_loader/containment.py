@@ -67,7 +67,7 @@ def _audit_observer(observer: Any, guard: Guard) -> Overridden:
 
 def _loader_factory(factory: Any, guard: Guard) -> Overridden:
     def loader(*arguments: Any) -> Any:
-        created = guard.created("loader", factory.loader(*arguments))
+        created = guard.created(factory, "loader", *arguments)
         # `loader_named` reports a loader without the method.
         return Overridden(created, close=guard.notifying(created, "close")) if hasattr(created, "close") else created
 
@@ -101,7 +101,7 @@ def _converter(converter: Any, guard: Guard) -> Overridden:
 
 def _backend_factory(factory: Any, guard: Guard) -> Overridden:
     def backend(*arguments: Any) -> Overridden:
-        created = guard.created("backend", factory.backend(*arguments))
+        created = guard.created(factory, "backend", *arguments)
 
         def call(method: str, *given: Any) -> Any:
             # A storage node handles failed Deferreds, but expects no exception.

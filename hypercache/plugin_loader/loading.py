@@ -13,7 +13,7 @@ from zope.interface import classImplements
 import hypercache.plugins
 from hypercache.errors import PluginError
 from hypercache.framework._link_plugins import check_sections
-from hypercache.framework.discovery import BUNDLED, PluginModule, plugin_modules
+from hypercache.framework.discovery import BUNDLED, PluginModule, failure_line, plugin_modules
 from hypercache.interfaces import (
     IAuditObserver,
     IAuthProviderFactory,
@@ -138,7 +138,7 @@ def check_plugin_settings(plugins: Plugins, settings: PluginSettings) -> list[st
 
 def complaint(plugin: PluginInfo) -> str:
     """Return a sentence that says why a plug-in is not loaded."""
-    return f"the plug-in {plugin.name} ({plugin.file}) is not loaded: {plugin.reason}"
+    return failure_line(f"the plug-in {plugin.name} ({plugin.file}) is not loaded: {plugin.reason}", plugin.module)
 
 
 def log_plugins(plugins: Plugins) -> None:
@@ -147,7 +147,7 @@ def log_plugins(plugins: Plugins) -> None:
         _log.info("plug-in {name} ({interface}) from {module}", name=plugin.name, interface=plugin.interface, module=plugin.module)
     for plugin in plugins.disabled:
         if plugin.reason:
-            _log.info("{complaint}", complaint=complaint(plugin))
+            _log.info("the plug-in {name} is not loaded: {reason}", name=plugin.name, reason=plugin.reason)
     for plugin in plugins.failed:
         _log.error("{complaint}", complaint=complaint(plugin))
 

@@ -174,6 +174,8 @@ def _services(
     yield Step("consensus", consensus.start, consensus.stop)
     yield Step("fences", stop=cluster.routing.stop)
     yield Step("quorum stores", stop=data.sharding.quorum.stop)
+    if env.settings.plugins.strict:
+        yield Step("check of store plug-ins", server.store_plugins.require_attached)
     yield Step("store plug-ins", stop=server.store_plugins.stop)
     yield Step("external replicas", stop=gateway.stop)
     if remote.port is not None:

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from hypercache._tasks import Task, scheduler_of
-from hypercache.errors import CommandError
+from hypercache.errors import CommandError, PluginError
+from hypercache.framework.discovery import failure_line
 from hypercache.limits import STEP_PAUSE_SECONDS, STEP_SECONDS
 from hypercache.store_plugins._limits import CHANGED_KEYS_STEP_MAX_SECONDS, INDEXING_BACKLOG_COUNT, INDEXING_BACKLOG_SECONDS
 from hypercache.store_plugins.calls import PluginCalls
@@ -124,6 +125,15 @@ class StorePlugins:
         if attachment.lacks_metadata:
             raise CommandError(f"ERR the plug-in '{plugin}' failed to process an entry of HYPERCACHE.METADATA, see the node's log")
         return attachment.state
+
+    def require_attached(self) -> None:
+        """Attach the plug-ins to the stores that are loaded. Raises PluginError if one fails."""
+        if self._factories:
+            self._follow_stores()
+        for store, attached in self._stores.items():
+            for name, attachment in attached.plugins.items():
+                if attachment.has_failed:
+                    raise PluginError(failure_line(f"the plug-in {name} failed to start for the store {store}", name))
 
     def maintain(self) -> None:
         """Follow created and dropped stores, and start delivering changes. The node calls this periodically."""

@@ -194,9 +194,9 @@ async def test_every_kind_of_command_reaches_the_instance(tmp_path):
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_node_runs_without_a_plugin_whose_start_fails(tmp_path, log_lines):
+async def test_a_node_that_is_not_strict_runs_without_a_plugin_whose_start_fails(tmp_path, log_lines):
     place = InNode()
-    link = await place.start(tmp_path, {"plugins.greeter.fails_in": "start"}, {})
+    link = await place.start(tmp_path, {"plugins.greeter.fails_in": "start", "plugins.strict": False}, {})
     with pytest.raises(RefusedError):
         await link.request(Ask())
     with pytest.raises(CommandError, match="the plug-in greeter is not running"):

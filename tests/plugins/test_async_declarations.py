@@ -235,7 +235,7 @@ def test_objects_that_provide_the_interfaces_are_loaded(plugin_module: Callable[
         later = command("my.later", 1, group="my", answers_later=True)(slow.function)
         """,
     )
-    plugins = load_plugins(PluginSettings())
+    plugins = load_plugins(PluginSettings(strict=False))
     assert [each.reason for each in plugins.failed] == [
         "its timeout must be a positive number, not -1",
         "an asynchronous command cannot declare answers_later",

@@ -133,5 +133,5 @@ def test_restore_of_a_module_value_waits_for_the_upgrade(client: EngineClient) -
 )
 def test_invalid_declaration_is_not_loaded(plugin_module: Callable[..., Path], text: str, reason: str) -> None:
     plugin_module("own", text)
-    (failed,) = load_plugins(PluginSettings()).failed
+    (failed,) = load_plugins(PluginSettings(strict=False)).failed
     assert reason in failed.reason

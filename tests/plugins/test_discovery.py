@@ -238,7 +238,7 @@ def test_a_broken_plugin_is_named_with_the_reason_and_others_are_used(
 ) -> None:
     file = plugin_module("bad", text)
     plugin_module("good", policy("good"))
-    plugins = load_plugins(PluginSettings())
+    plugins = load_plugins(PluginSettings(strict=False))
     assert [each.name for each in plugins.found] == ["good"]
     (failed,) = plugins.failed
     assert (failed.module, failed.file) == ("hypercache.plugins.bad", str(file))
@@ -264,7 +264,7 @@ def test_a_broken_plugin_is_named_with_the_reason_and_others_are_used(
 def test_first_of_two_conflicting_plugins_wins(plugin_module: Callable[..., Path], first: str, second: str, reason: str) -> None:
     plugin_module("b", second, "first")
     plugin_module("a", first, "second")
-    plugins = load_plugins(PluginSettings())
+    plugins = load_plugins(PluginSettings(strict=False))
     assert [each.module for each in plugins.found] == ["hypercache.plugins.a"]
     assert [(each.module, each.reason) for each in plugins.failed] == [("hypercache.plugins.b", reason)]
     assert len(list(plugins.schema)) - len(list(SCHEMA)) == len(plugins.messages)
@@ -280,7 +280,7 @@ def test_names_of_different_kinds_do_not_conflict(plugin_module: Callable[..., P
 def test_shadowed_module_is_reported(plugin_module: Callable[..., Path]) -> None:
     first = plugin_module("same", policy("one"), "first")
     second = plugin_module("same", policy("two"), "second")
-    plugins = load_plugins(PluginSettings())
+    plugins = load_plugins(PluginSettings(strict=False))
     assert list(plugins.policies) == ["one"]
     assert [(each.file, each.reason) for each in plugins.failed] == [(str(second), f"{first} has the same name and comes first")]
 
@@ -441,7 +441,7 @@ def test_a_broken_installed_plugin_is_named_with_its_distribution(
     plugin_module("one", "1 / 0", "site")
     distribution(tmp_path / "site", "of-one", "1.5", "hypercache/plugins/one.py")
     monkeypatch.syspath_prepend(tmp_path / "site")
-    (failed,) = load_plugins(PluginSettings()).failed
+    (failed,) = load_plugins(PluginSettings(strict=False)).failed
     assert (failed.distribution, failed.version) == ("of-one", "1.5")
 
 

@@ -347,16 +347,16 @@ def test_strict_nodes_refuse_broken_plugins_and_others_name_them(environment: En
         assert listed.returncode == 1
         assert b"FAILED  broken" in listed.stdout
         assert b"No module named 'no_such_module'" in listed.stdout
-        strict = InstalledNode(environment, tmp_path / "strict", "--set", "plugins.strict=true")
+        strict = InstalledNode(environment, tmp_path / "strict")
         assert strict.process.wait(30) != 0
         assert "No module named 'no_such_module'" in strict.log.read_text()
-        lenient = InstalledNode(environment, tmp_path / "lenient")
+        lenient = InstalledNode(environment, tmp_path / "lenient", "--set", "plugins.strict=false")
         try:
             started(lenient)
             assert "No module named 'no_such_module'" in lenient.log.read_text()
         finally:
             lenient.kill()
-        disabled = InstalledNode(environment, tmp_path / "off", "--set", "plugins.strict=true", "--set", "plugins.disabled=broken")
+        disabled = InstalledNode(environment, tmp_path / "off", "--set", "plugins.disabled=broken")
         try:
             started(disabled)
         finally:

@@ -62,7 +62,10 @@ def validation_errors(reading: Reading, role: str, reactor: IReactor) -> list[st
     settings = reading.settings
     # Load leniently, to find all failing plug-ins instead of only the first.
     plugins = load_plugins(replace(settings.plugins, strict=False))
-    errors = [complaint(plugin) for plugin in plugins.failed] if settings.plugins.strict else []
+    if plugins.failed and settings.plugins.strict:
+        # The other checks would report each setting that names such a plug-in.
+        return [*reading.faults, *map(complaint, plugins.failed)]
+    errors: list[str] = []
     for check in _checks(settings, role, plugins, reactor):
         try:
             check()

@@ -15,6 +15,7 @@ from hypercache.access._authenticators import Authenticators
 from hypercache.access._factories import TokenAuthenticatorFactory, authenticator_warnings, factories_named
 from hypercache.errors import ConfigurationError
 from hypercache.framework._admission import violation
+from hypercache.framework._guards import Guard
 from hypercache.interfaces import IClientAuthenticator
 from hypercache.roles.ordered_services import Step
 from hypercache.roles.wiring._tokens import TokenLogins
@@ -41,7 +42,7 @@ def client_access(env: Environment, clients: ClientFactory) -> Iterator[Service]
         destination.check(settings.node.data_dir)
         file = AuditFile(destination, users.audit, env.reactor)
         users.audit.on_event.subscribe(file.add)
-        yield Step("audit log", stop=file.stop)
+        yield Step("audit log", destination.start, file.stop)
     for observer in env.plugins.audit_observers.values():
         users.audit.on_event.subscribe(partial(env.stopwatch.call, observer.name, observer.on_event))
     if created := {each.name: _create(env, each) for each in factories_named(settings, env.plugins.authenticators)}:
@@ -54,13 +55,9 @@ def client_access(env: Environment, clients: ClientFactory) -> Iterator[Service]
 
 
 def _create(env: Environment, factory: Any) -> Any:
+    created = Guard(factory.name, env.reactor).created(factory, "authenticator", env.settings, env.reactor)
     try:
-        created = factory.authenticator(env.settings, env.reactor)
         verifyObject(IClientAuthenticator, created, tentative=True)
-    except ConfigurationError:
-        raise
     except Invalid as error:
         raise ConfigurationError(f"resp.authenticators: {factory.name}: {violation(IClientAuthenticator, error)}") from None
-    except Exception as error:  # noqa: BLE001 - a plug-in may raise anything
-        raise ConfigurationError(f"resp.authenticators: {factory.name} has failed: {type(error).__name__}: {error}") from None
     return created
