@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from hypercache.access._limits import AUDIT_OLD_CHANGES_FILES_COUNT, AUDIT_OLD_FILES_COUNT
 from hypercache.errors import ConfigurationError
+from hypercache.private_files import FILE_MODE, make_directory, make_log_private
 from hypercache.resp.acl._audit import CHANGES
 
 if TYPE_CHECKING:
@@ -137,6 +138,7 @@ class RotatedFile:
             os.close(self._open())
         except OSError as error:
             raise ConfigurationError(f"audit.file = {str(self._path)!r} cannot be written: {str(error.strerror).lower()}") from None
+        make_log_private(self._path.resolve())
 
     def append(self, lines: bytes) -> OSError | None:
         """Append whole lines, or none. This blocks. Raises OSError. Returns the error if only the rotation has failed."""
@@ -169,9 +171,9 @@ class RotatedFile:
 
     def _open(self) -> int:
         if self._is_in_data_dir and not self._path.parent.exists():
-            self._path.parent.mkdir(parents=True, exist_ok=True)
+            make_directory(self._path.parent)
         try:
-            return os.open(self._path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NONBLOCK | os.O_NOCTTY, 0o640)
+            return os.open(self._path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NONBLOCK | os.O_NOCTTY, FILE_MODE)
         except OSError as error:
             if error.errno == errno.ENXIO and self._path.is_fifo():
                 raise OSError(f"no process reads the FIFO {self._path}") from None
@@ -243,7 +245,7 @@ def _keep_changes(path: Path, max_bytes: int) -> None:
                 continue
             if kept.exists() and kept.stat().st_size + len(changes) > max_bytes:
                 _shift(path, AUDIT_OLD_FILES_COUNT + 1, AUDIT_OLD_FILES_COUNT + AUDIT_OLD_CHANGES_FILES_COUNT)
-            descriptor = os.open(kept, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o640)
+            descriptor = os.open(kept, os.O_WRONLY | os.O_APPEND | os.O_CREAT, FILE_MODE)
             try:
                 _write_whole(descriptor, changes)
             finally:

@@ -17,6 +17,7 @@ from hypercache.errors import ConfigurationError, HyperCacheError
 from hypercache.limits import AUTHORITY_LIFE_DAYS, CERTIFICATE_LIFE_DAYS
 from hypercache.net.auth.handshake import CertificateIdentity
 from hypercache.net.auth.issuing import LOCAL_HOSTS, Authority, Issued, make_authority
+from hypercache.private_files import make_directory
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -174,7 +175,7 @@ def _write(directory: Path, name: str, issued: Issued, *, force: bool) -> tuple[
     if existing and not force:
         raise ConfigurationError(f"{existing[0]} already exists; use --force to replace it")
     try:
-        directory.mkdir(parents=True, exist_ok=True)
+        make_directory(directory)
         _replace(key, issued.key, 0o600)
         _replace(certificate, issued.certificate, 0o644)
     except OSError as error:

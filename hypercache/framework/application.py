@@ -19,7 +19,7 @@ from hypercache.errors import ConfigurationError
 from hypercache.framework._metrics import forwarding_registry
 from hypercache.framework._program import Program, program_settings
 from hypercache.net.addresses import format_address
-from hypercache.net.endpoints import make_endpoint
+from hypercache.net.endpoints import make_endpoint, with_private_mode
 from hypercache.net.exposure import check_exposure, is_other_machine
 from hypercache.net.reactor.interfaces import installed_reactor
 
@@ -226,7 +226,7 @@ def _server_endpoint(address: str, factory: LinkFactory) -> tuple[Any, bool]:
     except ConfigurationError as error:
         try:
             # A kind of endpoint that a Twisted plug-in adds, such as haproxy.
-            return serverFromString(factory.reactor, address), False
+            return serverFromString(factory.reactor, with_private_mode(address)), False
         except Exception:  # noqa: BLE001 - each parser raises its own
             raise error from None
     if endpoint is None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
+import re
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -18,6 +19,7 @@ if TYPE_CHECKING:
 OFF: Final = "off"
 _LOOPBACK_NAMES: Final = frozenset(("localhost", "localhost.localdomain", "ip6-localhost"))
 _ENDPOINT_TYPES: Final = ("tcp", "tcp6", "ssl", "unix", "systemd", "tls")
+_SEPARATOR: Final = re.compile(r"(?<!\\):")
 _USAGE: Final = "write a port, HOST:PORT, a Twisted endpoint string such as tcp:6379:interface=127.0.0.1, or off"
 
 
@@ -69,7 +71,7 @@ def make_endpoint(setting: str, what: str, reactor: IReactor) -> Any:
     if endpoint is None:
         return None
     if endpoint.startswith("unix:"):
-        directory = Path(endpoint.split(":")[1]).parent
+        directory = Path(_SEPARATOR.split(endpoint)[1].removeprefix("address=").replace("\\:", ":")).parent
         if not directory.is_dir():
             raise ConfigurationError(f"{what} = {setting!r} is not a valid listen address; there is no directory {directory}")
     if has_own_tls(endpoint):
@@ -79,7 +81,7 @@ def make_endpoint(setting: str, what: str, reactor: IReactor) -> Any:
         if not has_callbacks():
             raise ConfigurationError(f"{what} = {setting!r} {NO_CALLBACKS}, or use a TCP address and the port's TLS settings")
     try:
-        return serverFromString(reactor, endpoint)
+        return serverFromString(reactor, with_private_mode(endpoint))
     except Exception as error:
         raise ConfigurationError(f"{what} = {setting!r} is not a valid listen address ({error}); {_USAGE}") from error
 
@@ -87,6 +89,20 @@ def make_endpoint(setting: str, what: str, reactor: IReactor) -> Any:
 def has_own_tls(endpoint: str) -> bool:
     """Return whether an endpoint string sets up TLS itself, and not through the port's TLS settings."""
     return endpoint.strip().startswith(("ssl:", "tls:"))
+
+
+def with_private_mode(endpoint: str) -> str:
+    """Return an endpoint string in which a Unix socket has the mode 600, unless it has another. Twisted's default is 666.
+
+    Twisted sets the mode before the socket listens, so nobody can connect earlier.
+    """
+    parts = _SEPARATOR.split(endpoint)
+    # An endpoint such as haproxy wraps another.
+    if "unix" not in parts[:2]:
+        return endpoint
+    arguments = parts[parts.index("unix") + 1 :]
+    has_mode = any(each.startswith("mode=") for each in arguments) or any("=" not in each for each in arguments[1:])
+    return endpoint if has_mode else f"{endpoint}:mode=600"
 
 
 def requested_port(endpoint: str) -> int:

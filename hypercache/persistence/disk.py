@@ -14,6 +14,7 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Final, Protocol
 
 from hypercache.errors import DiskFullError, NoFileError
+from hypercache.private_files import FILE_MODE, make_directory
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -125,7 +126,7 @@ class DirectoryDisk:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         if not directory.is_dir():
-            directory.mkdir(parents=True, exist_ok=True)
+            make_directory(directory)
             parent = _open_directory(directory.parent)
             try:
                 os.fsync(parent)
@@ -170,7 +171,7 @@ class DirectoryDisk:
     def create(self, name: str, reserve_bytes: int = 0) -> AppendFile:
         """Create a file, truncating any existing one, and preallocate ``reserve_bytes`` if possible."""
         with _translate_denials():
-            file = _DescriptorFile(os.open(self._directory / name, _CREATE, 0o600), 0)
+            file = _DescriptorFile(os.open(self._directory / name, _CREATE, FILE_MODE), 0)
         file.reserve(reserve_bytes)
         return file
 

@@ -14,7 +14,9 @@ from twisted.logger import Logger
 
 from hypercache.errors import ConfigurationError
 from hypercache.persistence.clone_lock import lock_clone_token
+from hypercache.persistence.data_directory import prepare_directory
 from hypercache.persistence.directory_probe import owner_of
+from hypercache.private_files import private_opener
 from hypercache.releases import FEATURE_LEVEL, describe_level
 from hypercache.serving import reasons
 
@@ -216,7 +218,7 @@ class Identity:
         temporary = self._path.with_suffix(".new")
         try:
             for path in (self._path.with_suffix(_COPY_SUFFIX), self._path):
-                with temporary.open("wb") as file:
+                with open(temporary, "wb", opener=private_opener) as file:
                     file.write(data)
                     file.flush()
                     os.fsync(file.fileno())
@@ -248,8 +250,8 @@ def stopped_node(directory: Path) -> Iterator[tuple[int, int, bool]]:
 def _lock(directory: Path, advice: str) -> BufferedRandom:
     """Create and lock a data directory. ``advice`` ends the error if it is in use."""
     try:
-        directory.mkdir(parents=True, exist_ok=True)
-        file = (directory / _LOCK_NAME).open("a+b")
+        prepare_directory(directory)
+        file = open(directory / _LOCK_NAME, "a+b", opener=private_opener)  # noqa: SIM115 - the caller closes it
     except OSError as error:
         raise ConfigurationError(f"the data directory {directory} cannot be used: {error.strerror}") from None
     try:

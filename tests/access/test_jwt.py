@@ -92,7 +92,9 @@ def by_hand(header, secret=b""):
 def test_valid_token_gives_its_user_subject_and_expiry(file, signer):
     expires = int(time.time()) + 100
     token = key(*signer).token(exp=expires, name="Zoë", aud=["other", AUDIENCE], nbf=int(time.time()) + 1, iat=expires)
-    assert Verifier(file, "jwt.user_claim=name", "jwt.users=Zoë=Zoë").begin(f"Bearer {token}\r\n") == [Login("Zoë", expires, "billing")]
+    assert Verifier(file, "jwt.user_claim=name", "jwt.users=Zoë=Zoë").begin(f"Bearer {token}\r\n") == [
+        Login("Zoë", expires, "billing")
+    ]
 
 
 REFUSED = {

@@ -77,7 +77,7 @@ def failures() -> Iterator[list[str]]:
     globalLogPublisher.removeObserver(note)
 
 
-def made(*factories: Factory, strict: bool = False) -> list[Any]:
+def made(*factories: Factory, strict: bool = True) -> list[Any]:
     services: Any = FewServices(Settings(plugins=PluginSettings(strict=strict)))
     return plugin_handlers(Plugins(handler_factories=factories), services)
 

@@ -18,6 +18,7 @@ from hypercache.config import load_settings
 from hypercache.errors import ConfigurationError
 from hypercache.net.auth.handshake import CertificateIdentity
 from hypercache.net.auth.issuing import LOCAL_HOSTS, Authority, make_authority
+from hypercache.private_files import make_directory, make_private, private_opener, write_private
 from hypercache.transfer.connection import Server
 
 if TYPE_CHECKING:
@@ -92,7 +93,8 @@ class Member:
         prctl = getattr(ctypes.CDLL(None), "prctl", None)
         if environment is None:
             environment = {name: text for name, text in os.environ.items() if not name.startswith("HYPERCACHE_") or "PURE" in name}
-        with self.log.open("ab") as log:
+        with open(self.log, "ab", opener=private_opener) as log:
+            make_private(log.fileno())
             self._log_start = log.tell()
             self._process = subprocess.Popen(  # noqa: S603 - a fixed program
                 [*_TWIST, self.role, *self.arguments],
@@ -222,15 +224,14 @@ class LocalCluster:
 
 def secure_ports(ca: Path, clusters: Sequence[LocalCluster], sections: Sequence[str]) -> None:
     """Create a CA and a certificate for each member and for a program. Enable TLS on the ports that ``sections`` names."""
-    ca.parent.mkdir(mode=0o700, exist_ok=True)
+    make_directory(ca.parent)
     issued = make_authority("HyperCache development CA", time.time())
-    ca.write_bytes(issued.certificate)
+    write_private(ca, issued.certificate)
 
     def issue(name: str, identity: CertificateIdentity) -> dict[str, Path]:
         own, files = Authority(issued).issue_node(identity, time.time(), hosts=LOCAL_HOSTS), _tls_files(ca, name)
-        files["certificate"].write_bytes(own.certificate)
-        files["key"].touch(0o600)
-        files["key"].write_bytes(own.key)
+        write_private(files["certificate"], own.certificate)
+        write_private(files["key"], own.key)
         return files
 
     for cluster in clusters:

@@ -23,6 +23,7 @@ from hypercache.cli.status import print_table
 from hypercache.config import load_settings
 from hypercache.errors import ConfigurationError, TransferError
 from hypercache.limits import WORKERS_MAX_COUNT
+from hypercache.private_files import make_directory
 from hypercache.transfer.connection import Connection
 
 if TYPE_CHECKING:
@@ -83,7 +84,7 @@ def dev(
             for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
                 stack.callback(signal.signal, number, signal.signal(number, lambda *_: stopping.set()))
             directory = (directory or Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="hypercache-dev-")))).absolute()
-            directory.mkdir(parents=True, exist_ok=True)
+            make_directory(directory)
             pair = LocalPair(directory, roles, port, overrides, tls=tls) if standby else None
             cluster = pair.source if pair else LocalCluster(directory, roles, port, overrides, tls=tls)
             clusters = [cluster, pair.standby] if pair else [cluster]

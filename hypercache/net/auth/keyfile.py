@@ -17,6 +17,7 @@ from hypercache.errors import ConfigurationError
 from hypercache.limits import CREDENTIALS_CHECK_SECONDS, MIB
 from hypercache.net._limits import CREDENTIALS_FILE_MAX_BYTES
 from hypercache.net.auth.credentials import Keyring, NodeCredential, key_line, parse_keys
+from hypercache.private_files import make_directory
 
 _log = Logger()
 _WORLD_ACCESS: Final = stat.S_IROTH | stat.S_IWOTH
@@ -132,7 +133,7 @@ def add_key(path: Path, credential: NodeCredential) -> Keyring:
         end = b"\n" if old and not old.endswith(b"\n") else b""
         data = old + end + key_line(credential)
         keys = parse_keys(data, str(path))
-        path.parent.mkdir(parents=True, exist_ok=True)
+        make_directory(path.parent)
         replace_file(path, data, status)
     except OSError as error:
         raise ConfigurationError(f"{path} cannot be written: {error.strerror}") from None

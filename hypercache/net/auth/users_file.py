@@ -10,6 +10,7 @@ from hypercache.config.choices import did_you_mean
 from hypercache.config.saved_text import read_text
 from hypercache.errors import CommandError, ConfigurationError
 from hypercache.net.auth.keyfile import replace_file
+from hypercache.private_files import make_private
 from hypercache.resp.acl.rules import Selector, User, changed
 
 if TYPE_CHECKING:
@@ -63,6 +64,8 @@ class UsersFile:
         """Replace the file's contents with these lines. Raises ConfigurationError if it cannot be written."""
         path = Path(self._path).resolve()
         try:
+            # The new file gets the mode of the old one.
+            make_private(path)
             replace_file(path, b"".join(line + b"\n" for line in lines), path.stat() if path.exists() else None)
         except OSError as error:
             raise ConfigurationError(f"{path} cannot be written: {error.strerror}") from None

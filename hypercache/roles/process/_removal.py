@@ -15,6 +15,7 @@ from twisted.logger import Logger
 
 from hypercache.errors import ConfigurationError
 from hypercache.persistence.identity import _LOCK_NAME, FILE_NAME, Removal, stopped_node
+from hypercache.private_files import make_directory, write_private
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -33,11 +34,11 @@ def record_removal(directory: Path, removal: Removal, pod: str) -> None:
     file = directory / _POD_FILE
     try:
         if removal is Removal.WHILE_RUNNING:
-            file.write_text(pod)
+            write_private(file, pod.encode())
         elif file.exists() and file.read_bytes() == pod.encode():
             _log.critical("this pod was removed from the cluster: lower replicas, or delete the pod to let it join again")
         else:
-            (directory / _PENDING).mkdir(exist_ok=True)
+            make_directory(directory / _PENDING)
             _log.warn("this pod has the volume of a removed member: at its next start, it joins as a new member")
     except OSError as error:
         _log.error("cannot record the removal in {directory}: {reason}", directory=directory, reason=error.strerror)

@@ -7,8 +7,10 @@ import json
 import os
 import re
 import stat
+import sys
 from contextlib import suppress
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any, Final
 
 from twisted.logger import (
@@ -24,6 +26,8 @@ from twisted.logger import (
 from twisted.python.logfile import LogFile
 from twisted.scripts._twistd_unix import UnixAppLogger
 from zope.interface import provider
+
+from hypercache.private_files import make_log_private, private_opener
 
 if TYPE_CHECKING:
     from collections.abc import MutableMapping
@@ -79,9 +83,10 @@ def _append_only(descriptor: int) -> None:
 
 
 class _AppendingLogFile(LogFile):
-    """twistd's log file, which another program may truncate, as logrotate's ``copytruncate`` does."""
+    """twistd's log file. It is private, and another program may truncate it, as logrotate's ``copytruncate`` does."""
 
     def _openFile(self) -> None:
+        os.close(private_opener(self.path, os.O_WRONLY | os.O_CREAT))
         super()._openFile()
         _append_only(self._file.fileno())
 
@@ -100,6 +105,8 @@ class _AppLogger(UnixAppLogger):
         if type(file) is LogFile:
             # Changed in place, because twistd's handler of SIGUSR1 refers to this object.
             file.__class__ = _AppendingLogFile
+            file.defaultMode = None
+            make_log_private(Path(file.path))
             _append_only(file._file.fileno())
         if not isinstance(observer, FileLogObserver):
             # Syslog has a format of its own.
@@ -120,6 +127,8 @@ def configure_log(settings: LogSettings, runner: MutableMapping[str, Any], appli
             with suppress(OSError):
                 _append_only(descriptor)
     if "fileLogObserverFactory" in runner:
+        if runner["logFile"] not in (sys.stdout, sys.stderr):
+            make_log_private(Path(runner["logFile"].name).absolute())
         if settings.level != "info":
             runner["logLevel"] = _LEVELS[settings.level]
         if settings.format == "json":

@@ -9,15 +9,13 @@ from __future__ import annotations
 import os
 import pwd
 import stat
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from hypercache.errors import ConfigurationError
+from hypercache.persistence.data_directory import is_own
 
 if TYPE_CHECKING:
     from pathlib import Path
-
-_OWN_NAMES: Final = frozenset(("identity", "lock", "raft", "stores", "queue", "storage", "workers"))
-"""The names, without their suffixes, of the entries that a role creates in its data directory."""
 
 
 class DataDirectoryOwner:
@@ -39,7 +37,7 @@ class DataDirectoryOwner:
                 self._chown(os.fspath(path))
             for top, directories, files, descriptor in os.fwalk(self._directory.resolve()):
                 if top == os.fspath(self._directory.resolve()):
-                    foreign = {name for name in (*directories, *files) if name.partition(".")[0] not in _OWN_NAMES}
+                    foreign = {name for name in (*directories, *files) if not is_own(name)}
                     if foreign <= {"lost+found"}:
                         self._chown(".", descriptor)
                     directories[:] = set(directories) - foreign

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 import lmdb
 
 from hypercache.errors import BackendRefusedError
+from hypercache.private_files import FILE_MODE, make_directory, make_private, write_private
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -31,18 +32,20 @@ def open_environment(path: Path, check: Callable[[str], object], *, remedy: str,
     """
     data, marker = path / "data.mdb", path / _MARKER
     try:
-        path.mkdir(parents=True, exist_ok=True)
+        make_directory(path)
+        for each in (data, path / "lock.mdb", marker):
+            make_private(each)
         if marker.exists() and not (data.exists() and data.stat().st_size):
             what = "is empty" if data.exists() else "is missing"
             raise BackendRefusedError(f"{data} {what}, and there was data in it; {remedy}")
-        environment = lmdb.open(str(path), **options)
+        environment = lmdb.open(str(path), mode=FILE_MODE, **options)
         full_size = (environment.info()["last_pgno"] + 1) * environment.stat()["psize"]
         if data.stat().st_size < full_size:
             environment.close()
             _extend(data, full_size, check, remedy)
-            environment = lmdb.open(str(path), **options)
+            environment = lmdb.open(str(path), mode=FILE_MODE, **options)
         if not marker.exists():
-            marker.write_text(_MARKER_TEXT)
+            write_private(marker, _MARKER_TEXT.encode())
     except (lmdb.InvalidError, lmdb.CorruptedError, lmdb.PageNotFoundError) as error:
         raise BackendRefusedError(f"{data} is damaged ({error}); {remedy}") from None
     except (OSError, lmdb.Error) as error:
