@@ -14,6 +14,8 @@ MASK: Final = "(redacted)"
 
 _SCHEME: Final = re.compile(r"\s*[A-Za-z][\w+.-]*://")
 _OPTION_VALUE: Final = re.compile(r"(?<==)[^&]+")
+_SENSITIVE_NAME: Final = r"(?:password|passwd|passphrase|pwd|secret|token|(?:api|access|account|secret|private)[_-]?key)s?"
+_SECRET_OPTION: Final = re.compile(rf"{_SENSITIVE_NAME}\s*=", re.IGNORECASE)
 _NOT_A_LOGIN: Final = re.compile(r"\s*(?:[A-Za-z]:\\|(?:unix|ssl|tls|tcp6?|systemd):(?!//))")
 """The start of a Windows path or a Twisted endpoint, which may have a colon and an @ too."""
 _TOKEN: Final = re.compile(rb"eyJ[\w-]{10}|(?<![\w-])e[wy][\w-]{10,2000}\.e[wy][\w-]{10}")
@@ -39,10 +41,22 @@ def looks_random(text: bytes) -> bool:
     return any(len(_CLASS_CHANGE.findall(word)) >= max(4, len(word) // 8) for word in _LONG_WORD.findall(text))
 
 
+def is_secret_name(name: str) -> bool:
+    """Return whether a name, such as ``api_key`` or ``db_password``, says that its value is a secret."""
+    return re.search(f"{_SENSITIVE_NAME}$", name, re.IGNORECASE) is not None
+
+
 def masked(text: str) -> str:
-    """Return a value without the secrets that its form reveals: a URL's password and options, or a private key."""
+    """Return a value without the secrets that its form reveals: those in a URL or a connection string, or a private key."""
     if "PRIVATE KEY-----" in text:
         return MASK
+    shown = _masked_url(text)
+    # Connection strings quote and separate their values in many ways, so the secret may reach to the end.
+    option = next((each for each in _SECRET_OPTION.finditer(shown) if not shown.startswith(MASK, each.end())), None)
+    return shown if option is None else shown[: option.end()] + MASK
+
+
+def _masked_url(text: str) -> str:
     scheme = _SCHEME.match(text)
     start = scheme.end() if scheme else 0
     # A password may contain any character, so it ends at the last @.
@@ -63,6 +77,8 @@ def masked_value(value: Any, *, is_secret: bool = False) -> Any:
     """Return a setting's value for display. An empty secret stays empty, which shows that it is not set."""
     if is_secret:
         return MASK if value else value
+    if isinstance(value, dict):
+        return {name: masked_value(each, is_secret=is_secret_name(str(name))) for name, each in value.items()}
     if isinstance(value, list | tuple):
         return type(value)(map(masked_value, value))
     return masked(value) if isinstance(value, str) else value

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import glob
 import json
-from hashlib import sha256
+import os
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from hypercache.cli.redis_access import ACCESS_DIRECTIVES, Access, Directive
 from hypercache.config import given_settings
 from hypercache.config.saved_text import decoded
 from hypercache.errors import ConfigurationError
 from hypercache.limits import MIB
-from hypercache.net.addresses import format_address
 from hypercache.resp.parser import split_quoted
 from hypercache.roles.settings.reload import PARAMETERS
 
@@ -22,11 +22,9 @@ if TYPE_CHECKING:
 _FILE_MAX_BYTES: Final = 4 * MIB
 _INCLUDES_MAX_DEPTH: Final = 8
 _DEFAULT_SAVE: Final = "3600 1 300 100 60 10000"
-_LOOPBACK: Final = ("127.0.0.1", "::1", "localhost")
 
 _SETTINGS: Final = {
     **{directive: setting for setting, directive in PARAMETERS.items()},
-    "aclfile": "resp.users_file",
     "appendfsync": "persistence.fsync",
     "auto-aof-rewrite-min-size": "persistence.rewrite_after",
     "auto-aof-rewrite-percentage": "persistence.rewrite_growth",
@@ -36,14 +34,10 @@ _SETTINGS: Final = {
 }
 """Directives whose value carries over."""
 
-_COMBINED: Final = frozenset(
-    """
-    port tls-port bind protected-mode unixsocket dir save appendonly tls-cert-file tls-key-file tls-ca-cert-file tls-auth-clients
-    """.split()  # noqa: SIM905 - a list of words
-)
+_COMBINED: Final = frozenset(("dir", "save", "appendonly", *ACCESS_DIRECTIVES))
 """Directives that determine settings together with others."""
 
-_NAMING: Final = ("user", "rename-command", "loadmodule", "client-output-buffer-limit")
+_NAMING: Final = ("loadmodule", "client-output-buffer-limit")
 """Directives that may be repeated, and whose first argument says what they apply to."""
 
 _IMPORT: Final = "load the data with hypercache import"
@@ -56,19 +50,9 @@ _ADVICE: Final = {
     "io-threads": "a node uses one core; run several nodes",
     "loadmodule": "Redis modules are not supported",
     "min-replicas-to-write": "use a store of level quorum",
-    "rename-command": "THE COMMAND STAYS AVAILABLE; restrict it with an ACL",
-    "user": "THE USER IS NOT CREATED; convert again with --users FILE",
+    "tls-auth-clients-user": "see resp.certificate_user",
+    "tls-key-file-pass": "decrypt the key with openssl pkey",
 }
-
-
-class _Directive(NamedTuple):
-    name: str
-    arguments: list[str]
-    origin: str  # file and line
-
-    @property
-    def value(self) -> str:
-        return " ".join(self.arguments)
 
 
 class Conversion(NamedTuple):
@@ -92,62 +76,32 @@ class Conversion(NamedTuple):
 def convert(path: Path, users_file: Path | None = None) -> Conversion:
     """Convert a file and those that it includes. Raises ConfigurationError, or OSError, if one cannot be read.
 
+    It also raises ConfigurationError if the result would allow what Redis refuses.
     The ``user`` lines are written to ``users_file``, which must not exist.
     """
     result = Conversion({}, [])
     directives = list(_directives(path, 0))
     last = {each.name: each for each in directives}
     values = {name: each.value for name, each in last.items()}
-    users = [each.arguments for each in directives if each.name == "user"]
     for each in directives:
         if each.name in _SETTINGS:
             if each is last[each.name]:
                 _convert_simple(each, result)
-        elif each.name not in _COMBINED and not (each.name == "user" and users_file):
+        elif each.name not in _COMBINED:
             # Values are left out, because they may be secrets.
             subject = f" ({each.arguments[0]!a})" if each.name in _NAMING else ""
             result.remarks.append(f"{each.origin}: {each.name}: {_ADVICE.get(each.name, 'no counterpart')}{subject}")
-    if users and users_file:
-        values["aclfile"] = result.settings["resp.users_file"] = str(users_file.absolute())
-    _convert_default_user(users, values, result, has_file=users_file is not None)
-    _convert_port(values, result)
+    access = Access(directives, users_file, result.settings, result.remarks)
+    access.convert()
     _convert_persistence(values, [each.value for each in directives if each.name == "save"], result)
     faults = given_settings(result.settings).faults
     if faults:
         raise ConfigurationError(f"{path}: {faults[0]}")
-    if users and users_file:
-        _write_users(users, users_file)
+    access.write_users()
     return result
 
 
-def _convert_default_user(users: list[list[str]], values: dict[str, str], result: Conversion, *, has_file: bool) -> None:
-    """Keep the default user from losing its password, and a port from being exposed without one."""
-    rules = next((rules for name, *rules in users if name == "default"), None)
-    if has_file:
-        if users and (rules is None or ("nopass" in rules and "on" in rules)):
-            del values["aclfile"]  # anyone can still connect, so protected mode applies
-        return
-    if rules is None or ("nopass" in rules and "on" in rules):
-        return
-    passwords = [rule[1:] for rule in rules if rule.startswith(">")]
-    if len(passwords) == 1 and "on" in rules:
-        result.settings["resp.password"] = passwords[0]
-    else:
-        result.remarks.append("THE DEFAULT USER IS NOT PROTECTED AS IT WAS; convert again with --users FILE")
-
-
-def _write_users(users: list[list[str]], path: Path) -> None:
-    """Write an ACL file. Passwords are hashed, because that format has no quoting."""
-    lines = []
-    for name, *rules in users:
-        marks = {">": "#", "<": "!"}
-        hashed = [marks[rule[0]] + sha256(rule[1:].encode()).hexdigest() if rule[:1] in marks else rule for rule in rules]
-        lines.append(" ".join(["user", name, *hashed]) + "\n")
-    path.touch(0o600, exist_ok=False)
-    path.write_text("".join(lines), encoding="utf-8")
-
-
-def _directives(path: Path, depth: int) -> Iterator[_Directive]:
+def _directives(path: Path, depth: int) -> Iterator[Directive]:
     with path.open("rb") as file:
         data = file.read(_FILE_MAX_BYTES + 1)
     if len(data) > _FILE_MAX_BYTES:
@@ -166,13 +120,19 @@ def _directives(path: Path, depth: int) -> Iterator[_Directive]:
         if not arguments or not name[:1].isalpha() or not name.isprintable() or arguments[0] == "=":
             raise ConfigurationError(f"{origin}: expected a directive and its value, as in: maxmemory 1gb")
         if name.lower() != "include":
-            yield _Directive(_current_name(name), arguments, origin)
+            yield Directive(_current_name(name), arguments, origin)
             continue
         if depth == _INCLUDES_MAX_DEPTH:
             raise ConfigurationError(f"{origin}: includes are nested more than {_INCLUDES_MAX_DEPTH} deep")
         pattern = str(path.parent / arguments[0])
-        for included in sorted(glob.glob(pattern)) if glob.has_magic(arguments[0]) else [pattern]:  # noqa: PTH207 - may be absolute
-            yield from _directives(Path(included), depth + 1)
+        included = sorted(glob.glob(pattern)) if glob.has_magic(arguments[0]) else [pattern]  # noqa: PTH207 - may be absolute
+        if len(arguments) > 1:
+            raise ConfigurationError(f"{origin}: include takes one file or pattern")
+        # Redis may find files that this process cannot list, or that are relative to its working directory.
+        if not included and not (Path(arguments[0]).is_absolute() and os.access(Path(pattern).parent, os.R_OK)):
+            raise ConfigurationError(f"{origin}: include: no file matches; give an absolute path, in a folder that can be read")
+        for each in included:
+            yield from _directives(Path(each), depth + 1)
 
 
 def _current_name(name: str) -> str:
@@ -181,7 +141,7 @@ def _current_name(name: str) -> str:
     return "busy-reply-threshold" if name == "lua-time-limit" else name
 
 
-def _convert_simple(directive: _Directive, result: Conversion) -> None:
+def _convert_simple(directive: Directive, result: Conversion) -> None:
     setting, value = _SETTINGS[directive.name], directive.value
     if setting == "resp.busy_reply_threshold":
         value += "ms"
@@ -193,35 +153,6 @@ def _convert_simple(directive: _Directive, result: Conversion) -> None:
     section, _, key = setting.partition(".")
     parsed = getattr(getattr(reading.settings, section), key)
     result.settings[setting] = int(value) if not isinstance(parsed, str) and value.removeprefix("-").isdecimal() else value
-
-
-def _convert_port(values: dict[str, str], result: Conversion) -> None:
-    """Choose the one client port: the TLS port if there is one, then the plain port, then the Unix socket."""
-    settings, port, tls_port = result.settings, values.get("port", "6379"), values.get("tls-port", "0")
-    hosts = [host.removeprefix("-") for host in values.get("bind", "*").split()] or ["*"]
-    has_login = bool(values.get("requirepass") or values.get("aclfile"))
-    is_protected = values.get("protected-mode", "yes").lower() == "yes" and not has_login
-    outside = [] if is_protected else [host for host in hosts if host not in _LOOPBACK]
-    host = "127.0.0.1" if not outside else "0.0.0.0" if "*" in outside[0] else outside[0]  # noqa: S104 - as configured
-    listeners = [f"{each} {values[each]}" for each in ("unixsocket",) if values.get(each)]
-    if tls_port != "0":
-        listeners += [f"port {port}"] * (port != "0")
-        port = tls_port
-        files = {"certificate": "tls-cert-file", "key": "tls-key-file", "ca": "tls-ca-cert-file"}
-        settings.update({f"resp_tls.{key}": values[name] for key, name in files.items() if name in values})
-        clients = values.get("tls-auth-clients", "yes").lower()
-        settings["resp_tls.clients"] = {"yes": "require", "no": "none"}.get(clients, clients)
-    if not port.isdecimal():
-        raise ConfigurationError(f"{port!r} is not a port number")
-    if port != "0":
-        settings["resp.listen"] = format_address(host, int(port))
-    else:
-        settings["resp.listen"] = f"unix:{values['unixsocket']}" if listeners else "off"
-        listeners = []
-    listeners += [f"bind {each}" for each in outside[1:] if "*" not in outside[0]]
-    result.remarks.extend(f"{each!a}: a node has one client port" for each in listeners)
-    if outside and not has_login and settings.get("resp_tls.clients") != "require":
-        result.remarks.append("protected-mode no: an exposed port needs resp.password, or security.insecure = true")
 
 
 def _convert_persistence(values: dict[str, str], saves: list[str], result: Conversion) -> None:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import sys
+from contextlib import suppress
+from io import UnsupportedOperation
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -17,6 +19,7 @@ from hypercache.config.sections import masked_settings, secret_names
 from hypercache.config.toml import as_data
 from hypercache.errors import ConfigurationError
 from hypercache.masking import masked_value
+from hypercache.private_files import make_private
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -24,13 +27,6 @@ if TYPE_CHECKING:
 _SETTINGS_OPTIONS: Final = (
     click.option("--config", "file", type=HomePath(), help="TOML file with the settings. [default: $HYPERCACHE_CONFIG]"),
     click.option("--set", "overrides", multiple=True, metavar="SECTION.KEY=VALUE", help="Override a setting."),
-)
-_MASK_OPTION: Final = click.option(
-    "--mask-secrets/--no-mask-secrets",
-    "masks",
-    default=None,
-    callback=lambda _context, _option, masks: sys.stdout.isatty() if masks is None else masks,
-    help="Replace passwords and other secrets by (redacted). [default: on a terminal]",
 )
 
 
@@ -90,20 +86,30 @@ def validate(file: str, role: str) -> None:
 @config.command()
 @settings_options
 @click.option("--json", "as_json", is_flag=True, help="JSON instead of TOML.")
-@_MASK_OPTION
-def show(file: str | None, overrides: tuple[str, ...], as_json: bool, masks: bool = False) -> None:
+@click.option(
+    "--mask-secrets/--no-mask-secrets", "masks", default=True, help="Replace secrets by (redacted). [default: --mask-secrets]"
+)
+def show(file: str | None, overrides: tuple[str, ...], as_json: bool, masks: bool) -> None:
     """Show the effective settings and their origin.
 
-    The secrets that can be masked are both passwords, storage.url, and the password and options of a URL in any other setting.
+    It masks both passwords, storage.url, the secrets of plug-ins, and the password and options of a URL in any other setting.
     A node refuses (redacted) as a secret.
     """
     reading = read(file, overrides)
     settings = masked_settings(reading.settings) if masks else reading.settings
     settings = replace(settings, plugins=replace(settings.plugins, sections=_plugin_values(reading, masks=masks)))
+    if not masks:
+        _make_output_private()
     if as_json:
         click.echo(msgspec.json.format(msgspec.json.encode(as_data(settings))).decode())
     else:
         click.echo(as_toml(settings, reading.origins), nl=False)
+
+
+def _make_output_private() -> None:
+    """Keep others from reading the file to which the shell has redirected standard output."""
+    with suppress(UnsupportedOperation):
+        make_private(sys.stdout.fileno())
 
 
 def _plugin_values(reading: Reading, *, masks: bool) -> tuple[tuple[str, Any], ...]:
@@ -126,12 +132,19 @@ def _plugin_values(reading: Reading, *, masks: bool) -> tuple[tuple[str, Any], .
 @click.argument("file", type=HomePath(path_type=Path))
 @click.option("--json", "as_json", is_flag=True, help="JSON instead of TOML.")
 @click.option("--users", type=HomePath(), help="Write the user lines to this new file, and use it as resp.users_file.")
-@_MASK_OPTION
-def convert(file: Path, users: str | None, as_json: bool, masks: bool = False) -> None:
+@click.option(
+    "--mask-secrets/--no-mask-secrets",
+    "masks",
+    default=None,
+    callback=lambda _context, _option, masks: sys.stdout.isatty() if masks is None else masks,
+    help="Replace the password by (redacted). [default: on a terminal]",
+)
+def convert(file: Path, users: str | None, as_json: bool, masks: bool) -> None:
     """Print the settings that correspond to a redis.conf or valkey.conf.
 
     It follows include, and keeps Redis' default snapshots. Directives without a counterpart are listed at the end, and counted on
-    standard error. Without --users, only the default user's password is converted.
+    standard error. It refuses a file with a restriction of access that it cannot carry over. A file with user lines requires
+    --users.
     """
     # Imported late, as in `validate`.
     from hypercache.cli import redis_conf
@@ -146,6 +159,8 @@ def convert(file: Path, users: str | None, as_json: bool, masks: bool = False) -
         result.settings.update(
             {name: masked_value(each, is_secret=name in secret_names()) for name, each in result.settings.items()}
         )
+    elif not result.settings.keys().isdisjoint(secret_names()):
+        _make_output_private()
     if as_json:
         click.echo(
             msgspec.json.format(msgspec.json.encode({"settings": result.settings, "not_converted": result.remarks})).decode()

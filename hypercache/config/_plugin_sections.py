@@ -17,7 +17,7 @@ from hypercache.config.choices import did_you_mean
 from hypercache.config.reading import variable_of
 from hypercache.config.values import refuse, typed
 from hypercache.errors import ConfigurationError, PluginError
-from hypercache.masking import masked_value
+from hypercache.masking import is_secret_name, masked_value
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -72,7 +72,7 @@ class Section:
         for name, field in self.fields.items():
             value = msgspec.to_builtins(getattr(parsed, field.name), enc_hook=str)
             if value is not None:
-                is_secret = _has_secret(field.type)
+                is_secret = _is_secret(name, field.type)
                 shown.append((name.removeprefix("plugins."), masked_value(value, is_secret=is_secret) if masks else value))
         return shown
 
@@ -110,9 +110,9 @@ def check_names(settings: PluginSettings, sections: Iterable[Section], *, is_com
 
 def _parse_value(name: str, annotation: Any, value: Any) -> Any:
     kind, spec = _kind_and_rules(annotation)
-    candidates, is_secret = [value], _has_secret(annotation)
+    candidates, is_secret = [value], _is_secret(name, annotation)
     if kind in _LIKE_BUILT_IN:
-        candidates = [typed(name, str if kind is Path else kind, value, spec)]
+        candidates = [typed(name, str if kind is Path else kind, value, spec._replace(secret=is_secret))]
     elif isinstance(value, str):
         # An option or an environment variable has a list or a table as text.
         with suppress(tomllib.TOMLDecodeError):
@@ -127,8 +127,9 @@ def _parse_value(name: str, annotation: Any, value: Any) -> Any:
         refuse(name, value, "is invalid" if is_secret else str(error), is_secret=is_secret)
 
 
-def _has_secret(annotation: Any) -> bool:
-    return any(each.secret for each in _specs_in(annotation, set()))
+def _is_secret(name: str, annotation: Any) -> bool:
+    is_number = _kind_and_rules(annotation)[0] in (bool, int, float)
+    return (is_secret_name(name) and not is_number) or any(each.secret for each in _specs_in(annotation, set()))
 
 
 def _specs_in(annotation: Any, seen: set[type]) -> Iterator[Spec]:

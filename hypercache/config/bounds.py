@@ -18,8 +18,9 @@ class Spec(NamedTuple):
         max: the largest number; None for `MAX_INTEGER` or `MAX_SECONDS`.
         choices: the only strings that are allowed.
         path: a file name, in which ``~`` is the home directory.
-        secret: never shown in a message or by ``config show --mask-secrets``, whatever its type. It may be read from the file that
-            the setting with the suffix ``_file`` names.
+        secret: never shown in a message or by ``config show``, whatever its type. It may be read from the file that the setting
+            with the suffix ``_file`` names. A setting with a name such as ``password``, ``token`` or ``api_key`` is never shown
+            either.
         advertised: sent to other nodes in Hello, which limits its length.
     """
 

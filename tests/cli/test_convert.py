@@ -2,6 +2,7 @@
 
 import tomllib
 from hashlib import sha256
+from operator import attrgetter
 
 import pytest
 from click.testing import CliRunner
@@ -9,12 +10,15 @@ from click.testing import CliRunner
 from hypercache.cli import main
 from hypercache.config import load_settings
 
+TLS = "tls-port 6380\ntls-cert-file a\ntls-key-file b\n"
+SOCKET = "port 0\nunixsocket /run/redis.sock\n"
+
 
 @pytest.fixture
 def convert(tmp_path):
-    def run(text, encoding="utf-8", status=0):
+    def run(text, encoding="utf-8", status=0, options=()):
         (tmp_path / "redis.conf").write_bytes(text.encode(encoding))
-        result = CliRunner().invoke(main, ["config", "convert", str(tmp_path / "redis.conf")], catch_exceptions=False)
+        result = CliRunner().invoke(main, ["config", "convert", str(tmp_path / "redis.conf"), *options], catch_exceptions=False)
         assert result.exit_code == status, result.output
         return result.stderr if status else result.stdout
 
@@ -76,9 +80,9 @@ def test_save_points_accumulate_as_in_redis(convert, text, mode, points):
 
 def test_directives_without_a_counterpart_are_named_without_their_values(convert, tmp_path):
     (tmp_path / "more.conf").write_text("slaveof a 1\nmasterauth hunter2\n")
-    output = convert('include m*.conf\nrename-command FLUSHALL ""\nhz 10')
+    output = convert("include m*.conf\nloadmodule a.so hunter2\nhz 10")
     assert "# more.conf:2: masterauth: " in output
-    assert "# redis.conf:2: rename-command: THE COMMAND STAYS AVAILABLE" in output
+    assert "# redis.conf:2: loadmodule: Redis modules are not supported" in output
     assert "# redis.conf:3: hz: no counterpart" in output
     assert "hunter2" not in output
 
@@ -92,25 +96,80 @@ def test_directives_without_a_counterpart_are_named_without_their_values(convert
         ("include redis.conf", "nested more than"),
         ("include missing.conf", "missing.conf: No such file"),
         ("save 900", "pairs of seconds"),
+        ("include conf.d/*.conf", "no file matches"),
+        ('Rename-Command CONFIG "hunter2"', "redis.conf:1: rename-command: "),
+        ("user default off", "--users FILE"),
+        ("user default on >hunter2 ~cache:* +get", "--users FILE"),
+        ("aclfile users.acl\nuser ada on", "cannot be combined"),
+        ("aclfile /missing/users.acl\nrequirepass hunter2", "users.acl"),
+        ("protected-mode ja", "protected-mode: must be one of yes, no"),
+        ("bind ::*\nrequirepass hunter2", "would accept IPv4"),
+        ("tls-port 6380", "requires tls-cert-file"),
+        (f"{TLS}tls-protocols TLSv1.3,TLSv1.2", "tls-protocols: must be"),
+        (f"{TLS}tls-auth-clients required", "tls-auth-clients: must be"),
+        (f"{TLS}tls-ca-cert-dir /etc/ssl/certs", "tls-ca-cert-dir: "),
+        (f"{TLS}tls-ciphers ECDHE-RSA-AES256-GCM-SHA384", "tls-ciphers: must allow"),
+        (f"{TLS}tls-ciphers DEFAULT:!AES128", "tls-ciphers: must allow"),
+        (f"{TLS}tls-ciphersuites TLS_CHACHA20_POLY1305_SHA256", "tls-ciphersuites: must allow"),
+        (f"{SOCKET}unixsocketperm 0o700", "must be an octal mode"),
+        (f"{SOCKET}unixsocketperm 770\nunixsocketgroup web", "unixsocketgroup: "),
     ],
 )
 def test_bad_file_gets_one_line(convert, text, error):
     (line,) = convert(text, status=1).splitlines()
     assert error in line
+    assert "hunter2" not in line
 
 
 USERS = 'user default on >secret ~* +@all\nuser ada on ">two words" ~a:* +get\nuser bob off\n'
 
 
-def test_every_repeated_directive_is_listed_and_the_default_user_keeps_its_password(convert):
-    text = convert(USERS + 'rename-command KEYS ""\nrename-command DEBUG hidden')
-    assert [name for name in ("default", "ada", "bob", "KEYS", "DEBUG") if f"'{name}'" not in text] == []
-    assert tomllib.loads(text)["resp"]["password"] == "secret"
-    assert [secret for secret in ("two words", "hidden") if secret in text] == []
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        (f"{TLS}tls-protocols TLSv1.3", {"resp_tls.minimum": "1.3", "resp_tls.clients": "require", "cluster.listen": "off"}),
+        (f'TLS-Protocols TLSv1.2\ntls-protocols "tlsv1.3"\n{TLS}tls-ciphers AES256-SHA', {"resp_tls.minimum": "1.3"}),
+        (f"{TLS}tls-protocols 'TLSv1.3 TLSv1.2'\ntls-ciphers DEFAULT:!MEDIUM", {"resp_tls.minimum": "1.2"}),
+        (f"{TLS}tls-auth-clients NO", {"resp_tls.clients": "none", "cluster.listen": "7379"}),
+        (f"{TLS}tls-auth-clients no\ntls-replication yes", {"cluster.listen": "off"}),
+        (f"{SOCKET}unixsocketperm 700", {"resp.listen": "unix:/run/redis.sock:mode=700"}),
+        (f'UnixSocketPerm 777\nunixsocketperm "0770"\n{SOCKET}', {"resp.listen": "unix:/run/redis.sock:mode=0770"}),
+        ("port 00\nunixsocket /run/a:b", {"resp.listen": "unix:/run/a\\:b", "cluster.listen": "off", "admin.listen": "off"}),
+        ('bind ""\nrequirepass x', {"resp.listen": "off"}),
+        ("bind -::* 10.0.0.5\nrequirepass x", {"resp.listen": "10.0.0.5:6379"}),
+        ("enable-debug-command LOCAL", {"resp.debug_command": "local"}),
+    ],
+)
+def test_restrictions_carry_over(convert, text, expected):
+    settings = load_settings(convert(text))
+    assert {name: attrgetter(name)(settings) for name in expected} == expected
 
 
-def test_default_user_that_cannot_be_converted_is_pointed_out(convert):
-    assert "DEFAULT USER IS NOT PROTECTED" in convert("user default off")
+@pytest.mark.parametrize(
+    ("text", "listen"),
+    [
+        ("requirepass old\nuser default on >new ~* +@all", "0.0.0.0:6379"),
+        ("user default ON NOPASS +@all", "127.0.0.1:6379"),
+        ("user default on >new nopass +@all", "127.0.0.1:6379"),
+        ("user default on nopass >new +@all", "0.0.0.0:6379"),
+    ],
+)
+def test_rules_of_the_default_user_decide_as_in_redis(convert, tmp_path, text, listen):
+    resp = load_settings(convert(text, options=[f"--users={tmp_path / 'users'}"])).resp
+    assert (resp.listen, resp.password) == (listen, "")
+
+
+def test_acl_file_replaces_the_password_and_does_not_end_protected_mode_by_itself(convert, tmp_path):
+    (tmp_path / "closed").write_text("user default off")
+    (tmp_path / "open").write_text("user ada on >x")
+    assert load_settings(convert(f"dir {tmp_path}\naclfile closed\nrequirepass old")).resp.password == ""
+    assert load_settings(convert(f"{TLS}aclfile {tmp_path}/open")).resp.listen == "127.0.0.1:6380"
+
+
+@pytest.mark.parametrize("text", ['user ada on "~a ~*"', "user ada on\nuser ada off", "user ada on hunter2", 'user "a on" off'])
+def test_user_line_that_redis_refuses_is_refused(convert, tmp_path, text):
+    (line,) = convert(text, status=1, options=[f"--users={tmp_path / 'users'}"]).splitlines()
+    assert (": user: " in line, "hunter2" in line, (tmp_path / "users").exists()) == (True, False, False)
 
 
 def test_users_are_written_to_a_private_file_that_is_never_overwritten(tmp_path):

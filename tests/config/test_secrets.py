@@ -6,10 +6,11 @@ import json
 import os
 import pty
 import socket
-from contextlib import redirect_stdout
+from contextlib import chdir, redirect_stdout
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 from click.testing import CliRunner
 from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
@@ -19,8 +20,9 @@ from hypercache.cli.main import main
 from hypercache.client.connector import Handshake
 from hypercache.client.servers import parse_servers
 from hypercache.config import load_settings, read_settings
+from hypercache.config._plugin_sections import Section
 from hypercache.errors import BackendError, ConfigurationError
-from hypercache.masking import masked
+from hypercache.masking import masked, masked_value
 from hypercache.net.tracing.otlp import OTLPExporter
 from hypercache.storage_tier.backends.postgres_backend import PostgresEngine
 from hypercache.transfer.connection import Server
@@ -51,16 +53,49 @@ def piped(*arguments: str) -> str:
 
 
 @pytest.mark.parametrize("form", [(), ("--json",)])
-def test_config_show_masks_secrets_on_a_terminal_or_on_request(form: tuple[str, ...]) -> None:
-    for shown in (on_terminal(*SHOW, *form), piped(*SHOW, *form, "--mask-secrets")):
+def test_config_show_masks_secrets_unless_it_is_asked_for_them(form: tuple[str, ...]) -> None:
+    for shown in (on_terminal(*SHOW, *form), piped(*SHOW, *form), piped(*SHOW, *form, "--mask-secrets")):
         assert "hunter2" not in shown
         assert "https://ada:(redacted)@collector/v1/traces?token=(redacted)" in shown
-    for shown in (piped(*SHOW, *form), on_terminal(*SHOW, *form, "--no-mask-secrets")):
-        assert shown.count("hunter2") == 4
+    for run in (piped, on_terminal):
+        assert run(*SHOW, *form, "--no-mask-secrets").count("hunter2") == 4
 
 
 def test_programs_read_the_same_settings_from_config_show() -> None:
-    assert load_settings(piped(*SHOW)) == load_settings("", SECRETS)
+    assert load_settings(piped(*SHOW, "--no-mask-secrets")) == load_settings("", SECRETS)
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        "host=db password=hunter2 user=ada",
+        "host=db password = 'a hunter2'",
+        "Server=db;Pwd=hunter2;",
+        "jdbc:postgresql://db/shop?password=hunter2",
+        "sqlserver://db;password=hunter2",
+        {"primary": {"url": URL}},
+        [{"api_key": "hunter2"}],
+    ],
+)
+def test_secrets_in_connection_strings_and_tables_are_masked(value: Any) -> None:
+    assert "hunter2" not in repr(masked_value(value))
+
+
+def test_setting_of_a_plugin_is_secret_by_its_name() -> None:
+    section = Section("shop", msgspec.defstruct("Settings", [("db_password", str), ("max_tokens", int, 5)]))
+    settings = load_settings("", ["plugins.shop.db_password=hunter2"]).plugins
+    assert section.shown(settings, masks=True) == [("shop.db_password", "(redacted)"), ("shop.max_tokens", 5)]
+    with pytest.raises(ConfigurationError, match="db_password = …: must be"):
+        section.parse(load_settings("[plugins.shop]\ndb_password = 424242").plugins)
+
+
+@pytest.mark.parametrize("command", [(*SHOW, "--no-mask-secrets"), ("config", "convert", "redis.conf")])
+def test_file_that_receives_secrets_becomes_private(tmp_path: Path, command: tuple[str, ...]) -> None:
+    (tmp_path / "redis.conf").write_text("requirepass hunter2\n")
+    with chdir(tmp_path), (file := tmp_path / "node.toml").open("w") as stream, redirect_stdout(stream):
+        file.chmod(0o666)
+        main(command, standalone_mode=False)
+    assert ("hunter2" in file.read_text(), file.stat().st_mode & 0o777) == (True, 0o600)
 
 
 def test_secret_from_a_file_is_masked_and_a_missing_one_is_not(tmp_path: Path) -> None:

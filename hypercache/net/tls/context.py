@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
     from hypercache.config import TLSSettings
 
-_CIPHERS: Final = b"ECDHE+AESGCM:ECDHE+CHACHA20"
+CIPHERS: Final = b"ECDHE+AESGCM:ECDHE+CHACHA20"
 """TLS 1.2 cipher suites: only those with forward secrecy and AEAD. All TLS 1.3 suites have both."""
 
 _OPTIONS: Final = SSL.OP_NO_COMPRESSION | SSL.OP_NO_RENEGOTIATION
@@ -184,7 +184,7 @@ def _context(
 ) -> SSL.Context:
     context = SSL.Context(SSL.TLS_METHOD)
     context.set_min_proto_version(_MIN_VERSIONS[settings.minimum])
-    context.set_cipher_list(_CIPHERS)
+    context.set_cipher_list(CIPHERS)
     context.set_options(_OPTIONS)
     context.set_mode(SSL.MODE_RELEASE_BUFFERS)
     # Tickets keep the sessions at the clients, so they take no memory here.
