@@ -130,8 +130,9 @@ class Access:
             self._refuse("unixsocketperm", "must be an octal mode, such as 700")
         if self._value("unixsocketgroup") and int(mode, 8) & 0o070:
             self._refuse("unixsocketgroup", "remove it, and give the socket's directory that group and the setgid bit")
+        endpoint = f"unix:{quoteStringArgument(path)}"  # type: ignore[no-untyped-call]
         # With 0, Redis leaves the mode to the umask.
-        return f"unix:{quoteStringArgument(path)}{f':mode={mode}' if int(mode, 8) else ''}"
+        return f"{endpoint}:mode={mode}" if int(mode, 8) else endpoint
 
     # TLS
 

@@ -110,7 +110,7 @@ def test_plugin_handlers_get_the_node_services_and_register_in_the_router() -> N
 )
 def test_a_factory_that_fails_is_logged_and_others_are_used(make: Callable[[Any], Any], reason: str, failures: list[str]) -> None:
     good = PingHandler()
-    assert made(Factory("bad", make), Factory("good", lambda services: [good])) == [good]
+    assert made(Factory("bad", make), Factory("good", lambda services: [good]), strict=False) == [good]
     (logged,) = failures
     assert reason in logged
     with pytest.raises(PluginError, match="the plug-in bad failed to create its handlers"):
