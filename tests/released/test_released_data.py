@@ -151,7 +151,7 @@ def test_nodes_and_clients_meet_by_certificates_that_were_made_then(data: Path, 
 
 def test_a_configuration_means_what_it_did_and_a_node_starts_with_it(data: Path, start: Start, tmp_path: Path) -> None:
     file = data / "node.toml"
-    run = CliRunner().invoke(main, ["config", "show", "--config", str(file), "--json"])
+    run = CliRunner().invoke(main, ["config", "show", "--config", str(file), "--json", "--no-mask-secrets"])
     assert run.exit_code == 0, run.output
     means = json.loads(run.output)
     for section, settings in tomllib.loads(file.read_text()).items():

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import os
+import sys
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -24,7 +25,7 @@ def test_control_characters_are_escaped(runner: str, monkeypatch: pytest.MonkeyP
     file, application = io.StringIO(), Componentized()
     opened = (lambda event: file.write(textFromEventDict(event) or "")) if runner == "syslog" else textFileLogObserver(file)
     monkeypatch.setattr(log_output._AppLogger, "_getLogObserver", lambda _: opened)
-    options: Any = {"fileLogObserverFactory": textFileLogObserver} if runner == "twist" else {"logfile": "-"}
+    options: Any = {"fileLogObserverFactory": textFileLogObserver, "logFile": sys.stdout} if runner == "twist" else {"logfile": "-"}
     log_output.configure_log(LogSettings(), options, application)
     log = Logger(observer=options["fileLogObserverFactory"](file) if runner == "twist" else application.getComponent(ILogObserver))
     try:
