@@ -74,6 +74,7 @@ def assess(cluster: dict[str, Any]) -> dict[str, Any]:
     )
     reasons += _wait_reasons(members)
     reasons += _password_reasons(members)
+    reasons += _source_reasons(members)
     reasons += _unsynced_reasons(cluster, members)
     reasons += _external_replica_reasons(members)
     reasons += remote_reasons(remotes_of(cluster))
@@ -220,12 +221,9 @@ def _client_reasons(member: dict[str, Any]) -> Iterator[Reason]:
 def _password_reasons(members: list[dict[str, Any]]) -> Iterator[Reason]:
     """Yield that a password works on only some members, or that a rotation is unfinished."""
     known = [each for each in members if each.get("passwords") is not None]
-    # Nodes behind proxies may need no password, and so may proxies beside their application.
-    protected = {each["type"] for each in known if each["passwords"]}
     groups: dict[tuple[int, ...], list[str]] = {}
     for member in known:
-        if member["type"] in protected:
-            groups.setdefault(tuple(member["passwords"]), []).append(member_name(member))
+        groups.setdefault(tuple(member["passwords"]), []).append(member_name(member))
     if len(groups) > 1:
         parts = (f"{_password_list(numbers)} on {', '.join(names)}" for numbers, names in groups.items())
         yield (
@@ -238,7 +236,23 @@ def _password_reasons(members: list[dict[str, Any]]) -> Iterator[Reason]:
         yield (
             NOTICE,
             f"{'all' if is_complete else 'some'} members accept a second password",
-            "once all clients use the new password, remove resp.second_password, or send SIGHUP if that is not set",
+            "once all clients use the new password, remove resp.second_password",
+        )
+
+
+def _source_reasons(members: list[dict[str, Any]]) -> Iterator[Reason]:
+    """Yield the members whose users file or configured password is not the one that the cluster has applied."""
+    groups: dict[tuple[str, str], list[str]] = {}
+    for member in members:
+        for difference in (member["report"] or {}).get("differing_logins", {}).items():
+            groups.setdefault(difference, []).append(member_name(member))
+    for (setting, state), names in groups.items():
+        effect = "the cluster has not applied it" if state == "waiting" else "a later change on another member applies"
+        other_way = ", or send ACL LOAD to a node that has the right file" if setting == "resp.users_file" else ""
+        yield (
+            WARNING,
+            f"{setting} on {', '.join(names)} differs from the cluster's: {effect}",
+            f"give all members the same {setting}{other_way} (docs/guide/users.md)",
         )
 
 

@@ -251,6 +251,7 @@ class ChangeUsers(_Command, frozen=True):
 
     put: tuple[UserChange, ...] = ()
     drop: tuple[str, ...] = ()  # names to delete; unknown names are ignored
+    sources: tuple[bytes, bytes] | None = None  # the expected and the new `ControlState.user_sources`; from feature level 8 on
 
 
 class ChangeLibraries(_Command, frozen=True):

@@ -425,6 +425,7 @@ class ControlState(msgspec.Struct, frozen=True):
     imports: tuple[Import, ...] = ()  # oldest first
     voter_epoch: int = 0  # increases with each change of `voters`
     database_limits: Mapping[str, StoreLimits] = {}  # of numbered stores, by name; empty below feature level 7
+    user_sources: bytes = b""  # the record of the members' users files and passwords, opaque here; empty below feature level 8
 
     def name_of(self, node_id: int) -> str:
         """Return a node's name, or "node <id>" if it has none."""
@@ -520,6 +521,7 @@ class _Stored(msgspec.Struct, frozen=True):
     imports: tuple[Import, ...] = ()
     voter_epoch: int = 0
     database_limits: tuple[StoreLimits, ...] = ()
+    user_sources: bytes = b""
 
 
 def encode_state(state: ControlState) -> bytes:
@@ -564,6 +566,7 @@ def encode_state(state: ControlState) -> bytes:
             imports=state.imports,
             voter_epoch=state.voter_epoch,
             database_limits=tuple(state.database_limits[name] for name in sorted(state.database_limits)),
+            user_sources=state.user_sources,
         )
     )
 
@@ -613,4 +616,5 @@ def decode_state(data: bytes) -> ControlState:
         imports=stored.imports,
         voter_epoch=stored.voter_epoch,
         database_limits={each.name: each for each in stored.database_limits},
+        user_sources=stored.user_sources,
     )

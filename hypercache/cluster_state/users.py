@@ -29,10 +29,14 @@ def drop_user(state: ControlState, command: DropUser) -> Effect:
 
 def change_users(state: ControlState, command: ChangeUsers) -> Effect:
     """Create, change and delete users, if the changed users still have the rules that the proposer saw."""
-    if any(state.users.get(each.name) != each.was for each in command.put):
+    expected, sources = command.sources or (state.user_sources, state.user_sources)
+    if expected != state.user_sources or any(state.users.get(each.name) != each.was for each in command.put):
         return refused(state, Code.STALE, "that user was changed concurrently; try again")
     kept = {name: rules for name, rules in state.users.items() if name not in command.drop}
-    return _put(state, {each.name: each.rules for each in command.put}, kept)
+    effect = _put(state, {each.name: each.rules for each in command.put}, kept)
+    if effect.code is not Code.OK or sources == expected:
+        return effect
+    return Effect(msgspec.structs.replace(effect.state, user_sources=sources))
 
 
 def _put(state: ControlState, users: dict[str, bytes], kept: dict[str, bytes] | None = None) -> Effect:

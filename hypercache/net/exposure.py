@@ -32,7 +32,7 @@ def check_exposure(settings: Settings, sections: Iterable[str] = ("resp", "clust
         if section != "admin" and _is_reachable(settings, section) and not _has_credentials(settings, section, uses_users_file):
             raise ConfigurationError(
                 f"{section}.listen = {getattr(settings, section).listen!r} can be reached from other machines without any "
-                f"protection; {_credentials_advice(settings, section, uses_users_file)}, require client certificates "
+                f"protection; {_credentials_advice(section, uses_users_file)}, require client certificates "
                 f'({_tls_section(section)}.clients = "require"), listen on a loopback address, or, if the network is trusted, set '
                 "security.insecure = true"
             )
@@ -88,16 +88,14 @@ def _has_credentials(settings: Settings, section: str, uses_users_file: bool) ->
 
     resp = settings.resp
     default = UsersFile(resp.users_file).read(None).get("default") if uses_users_file and resp.users_file else None
-    return bool(resp.password) if default is None else not (default.enabled and default.nopass)
+    return bool(resp.password) or not (default is None or (default.enabled and default.nopass))
 
 
-def _credentials_advice(settings: Settings, section: str, uses_users_file: bool) -> str:
+def _credentials_advice(section: str, uses_users_file: bool) -> str:
     if section == "cluster":
         return 'set security.auth = "hmac" with a key file'
     if section == "remote":
         return "set remote.key_file"
     if not uses_users_file:
         return "set resp.password"
-    if settings.resp.password:
-        return "remove nopass from the default user in resp.users_file"
     return "set resp.password, turn the default user off in resp.users_file"

@@ -207,7 +207,8 @@ class ServerContext:
         self.halts = bool(admission.pause_until_ms) or self.scheduler.suspended or bool(admission.busy_primaries.errors)
         if self.core is not None:
             checks_writes = admission.refuses_writes or admission.throttle is not None
-            self.core.paused = self.halts or self.scheduler.closed or checks_writes or self.monitor.observes_all
+            is_closed = self.scheduler.closed or admission.start_delay is not None
+            self.core.paused = self.halts or is_closed or checks_writes or self.monitor.observes_all
             self.core.checks_scripts = admission.script_refusal is not None
             self.core.watches_writes = admission.write_watch.is_on
             self.core.position = self.cluster.position

@@ -454,9 +454,6 @@ class UsersFile(Protocol):
     def read(self, catalogue: Catalogue, *, all_channels: bool = False) -> Mapping[str, User]:
         """Return the users by name. ``all_channels`` is ``acl-pubsub-default``. Raises ConfigurationError."""
 
-    def requires_login(self) -> bool:
-        """Return whether the file turns the default user off or gives it a password. Raises ConfigurationError."""
-
     def write(self, lines: Iterable[bytes]) -> None:
         """Replace the file's content with these lines. Raises ConfigurationError."""
 

@@ -160,6 +160,7 @@ def _services(
     # Clients get LOADING while the stores are read. `Drain` closes these ports.
     yield Step("client ports", open_client_ports)
     yield Step("stores", data.persistence.start, data.persistence.stop)
+    yield Step("users", consensus.hold_clients)
     yield Step("store limits", consensus.limits.start)
     yield Step("disk monitor", lambda: disks.watch_data((server.tier or data.persistence).watched_disk()))
     yield Step("histories", partial(data.sharding.replication.copies.load, data.persistence, has_queue=server.tier is not None))

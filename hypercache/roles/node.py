@@ -71,6 +71,7 @@ class NodeService(Role):
 
     def _reread_credentials(self) -> None:
         super()._reread_credentials()
+        self.parts.cluster.consensus.reread_users()
         if self.parts.remote_port is not None:
             self.parts.remote_port.reread()
 

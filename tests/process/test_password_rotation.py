@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 import json
-import signal
 import threading
 from contextlib import closing
 from typing import TYPE_CHECKING
@@ -95,29 +94,17 @@ def test_no_login_fails_during_a_rotation_with_a_restart(cluster: ProcessCluster
     assert "password" not in findings(cluster.node(1))
 
 
-def test_a_replaced_password_stays_valid_until_sighup_and_doctor_reports_a_difference(
-    cluster: ProcessCluster, secret: Path
-) -> None:
+def test_a_replaced_password_ends_at_once(cluster: ProcessCluster, secret: Path) -> None:
     publish(secret, "new")
-    wait_for(cluster, old=True, new=True)
-    cluster.stop(3)
-    cluster.start(3)
-    cluster.wait_ready(3)
-    wait_until(lambda: "accept different passwords" in findings(cluster.node(1)))
-    report = cluster.node(1).page("/cluster")
-    assert report["health"]["verdict"] == "degraded"
-    assert hashlib.sha256(b"new").hexdigest() not in json.dumps(report)
-    for member in cluster.members:
-        member.process.send_signal(signal.SIGHUP)
     wait_for(cluster, old=False, new=True)
-    assert "password" not in findings(cluster.node(1))
+    wait_until(lambda: "password" not in findings(cluster.node(1)))
+    assert hashlib.sha256(b"new").hexdigest() not in json.dumps(cluster.node(1).page("/cluster"))
 
 
-def test_a_changed_file_does_not_bring_back_a_password_that_config_set_has_replaced(cluster: ProcessCluster, secret: Path) -> None:
-    for member in cluster.members:
-        with closing(SocketClient(member.resp_at)) as client:
-            assert client.ask("AUTH", "old") == b"OK"
-            assert client.ask("CONFIG", "SET", "requirepass", "interim") == b"OK"
+def test_config_set_covers_nodes_and_workers_until_the_file_changes(cluster: ProcessCluster, secret: Path) -> None:
+    with closing(SocketClient(cluster.members[-1].resp_at)) as client:
+        assert client.ask("AUTH", "old") == b"OK"
+        assert client.ask("CONFIG", "SET", "requirepass", "interim", "timeout", "777") == b"OK"
+    assert {(accepts(each, "old"), accepts(each, "interim")) for each in cluster.members * 4} == {(False, True)}
     publish(secret, "new")
-    wait_for(cluster, new=True)
-    assert not any(accepts(each, "old") for each in cluster.members * 4)
+    wait_for(cluster, old=False, interim=False, new=True)

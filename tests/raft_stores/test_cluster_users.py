@@ -11,7 +11,6 @@ from twisted.internet.task import Clock
 from hypercache.cluster_state.entries import split_entry
 from hypercache.cluster_state.machine import ControlMachine
 from hypercache.raft_stores.users import ClusterUsers
-from hypercache.resp.acl.rules import User, changed
 from hypercache.wire import Capability
 from tests.cluster_state.plane import founded
 from tests.resp.exchange import EngineClient
@@ -33,9 +32,10 @@ class SharedUsers:
         self.clock = Clock()
         self.level: Deferred[None] = Deferred()
         self.doors = [EngineClient() for _ in range(count)]
-        self.keepers = [ClusterUsers(self, self, self.clock, known) for _ in range(count)]  # type: ignore[arg-type]
-        for keeper, door in zip(self.keepers, self.doors, strict=True):
-            keeper.serve(door.server.users)
+        self.keepers = [ClusterUsers(self, self, self.clock, lambda _: known is None) for _ in range(count)]  # type: ignore[arg-type]
+        recovered = None if known is None else replace(state, users=known)
+        for number, (keeper, door) in enumerate(zip(self.keepers, self.doors, strict=True), 1):
+            keeper.serve(door.server.users, number, recovered, is_new=False, joins=False)
 
     def propose(self, data: bytes) -> Deferred[bytes]:
         return succeed(self.control.apply(1, 0, split_entry(data)[3]))
@@ -97,28 +97,3 @@ def test_restarted_node_uses_its_last_users_until_it_has_caught_up() -> None:
     cluster.level.callback(None)
     door.connect()
     assert door.run("ping") == b"+PONG\r\n"
-
-
-class File:
-    """Fake users file."""
-
-    def requires_login(self) -> bool:
-        return False
-
-    def read(self, catalogue: Any) -> dict[str, User]:
-        return {"new": changed(User(), [b"on"], catalogue), "known": changed(User(), [b"on"], catalogue)}
-
-
-def test_users_file_applies_at_once_and_adds_missing_users_to_the_cluster() -> None:
-    cluster = SharedUsers()
-    cluster.control.adopt(replace(cluster.control.state, users={"known": b"off resetchannels -@all"}))
-    door, keeper = cluster.doors[0], cluster.keepers[0]
-    door.server.users.file = File()  # type: ignore[assignment]
-    keeper.serve(door.server.users)
-    assert door.server.users.agreed["new"] == b"on resetchannels -@all"
-    keeper.start()
-    cluster.level.callback(None)
-    expected = {"new": b"on resetchannels -@all", "known": b"off resetchannels -@all"}
-    assert cluster.control.state.users == door.server.users.agreed == expected
-    assert cluster.run(0, "acl", "deluser", "new") == b":1\r\n"
-    assert "new" not in door.server.users.agreed

@@ -48,10 +48,11 @@ def test_no_form_of_the_address_and_no_authenticator_opens_the_default_user(sett
         exposed("resp", "resp_tls.certificate=a.pem", setting)
 
 
-def test_nopass_in_the_users_file_is_refused_despite_a_password(tmp_path: Path) -> None:
+def test_a_password_protects_despite_nopass_in_the_users_file(tmp_path: Path) -> None:
     (tmp_path / "users").write_text("user default on nopass ~* +@all")
-    with pytest.raises(ConfigurationError, match="remove nopass"):
-        exposed("resp", "resp.password=secret", f"resp.users_file={tmp_path / 'users'}")
+    with pytest.raises(ConfigurationError, match="without any protection"):
+        exposed("resp", f"resp.users_file={tmp_path / 'users'}")
+    exposed("resp", "resp.password=secret", f"resp.users_file={tmp_path / 'users'}")
 
 
 def test_an_empty_password_file_is_no_login(tmp_path: Path) -> None:

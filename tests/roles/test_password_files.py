@@ -22,8 +22,8 @@ if TYPE_CHECKING:
     [
         ([("a", "b"), ("b", "a"), ("b", "")], [("a", "b"), ("b", "a"), ("b", "")]),
         ([("a", "b"), ("b", "")], [("a", "b"), ("b", "")]),
-        ([("b", ""), ("b\n", "\n"), ("c", "")], [("b", "a"), ("c", "b")]),
-        ([("", ""), ("b\nc", ""), ("a", "b\nc"), ("b", "")], [("b", "a")]),
+        ([("b", ""), ("b\n", "\n"), ("c", "")], [("b", ""), ("c", "")]),
+        ([("", ""), ("b\nc", ""), ("a", "b\nc"), ("b", "")], [("b", "")]),
     ],
     ids=["rotation", "promotion", "replacement", "invalid files"],
 )
@@ -32,10 +32,7 @@ def test_changed_files_are_applied(tmp_path: Path, changes: list[tuple[str, str]
     first.write_text("a")
     settings = load_settings(overrides=[f"resp.password_file={first}", f"resp.second_password_file={second}"])
 
-    def current() -> bytes:
-        return applied[-1][0].encode() if applied else b"a"
-
-    PasswordFiles(settings.resp, tmp_path, clock, lambda *passwords: applied.append(passwords), current).start()
+    PasswordFiles(settings.resp, tmp_path, clock, lambda *passwords: applied.append(passwords)).start()
     for texts in changes:
         for path, text in zip((first, second), texts, strict=True):
             path.with_suffix(".new").write_text(text)
@@ -59,7 +56,7 @@ def test_hashes_are_compared_without_crossing_a_link_in_the_clear() -> None:
 
 @pytest.mark.parametrize(
     ("nodes", "proxy", "differs"),
-    [([[1], [1]], [1], False), ([[1], [1, 2]], [1], True), ([[1], []], [1], True), ([[1]], [2], True), ([[], None], [1], False)],
+    [([[1], [1]], [1], False), ([[1], [1, 2]], [1], True), ([[1], []], [1], True), ([[1]], [2], True), ([[], None], [1], True)],
 )
 def test_health_reports_different_passwords(nodes: list[Any], proxy: list[int], differs: bool) -> None:
     kinds = [*(("cache", each) for each in nodes), ("proxy", proxy)]

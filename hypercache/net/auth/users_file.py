@@ -55,11 +55,6 @@ class UsersFile:
             raise ConfigurationError("; ".join(problems))
         return users
 
-    def requires_login(self) -> bool:
-        """Return whether the file turns the default user off or gives it a password. Raises as `read` does."""
-        default = self.read(None).get("default")
-        return default is not None and not (default.enabled and default.nopass)
-
     def write(self, lines: Iterable[bytes]) -> None:
         """Replace the file's contents with these lines. Raises ConfigurationError if it cannot be written."""
         path = Path(self._path).resolve()

@@ -11,6 +11,7 @@ import msgspec
 
 from hypercache.errors import CommandError, ConfigurationError
 from hypercache.resp.acl.account import DEFAULT, NODE
+from hypercache.resp.acl.rules import line_of
 from hypercache.resp.acl.users import Change
 from hypercache.resp.arguments import parse_int
 from hypercache.resp.metadata.categories import categories_in
@@ -20,7 +21,8 @@ from hypercache.resp.table import Command, CommandFunction, command, container
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from hypercache.resp.acl.rules import Selector, User
+    from hypercache.resp.acl.rules import Selector
+    from hypercache.resp.acl.sources import Registry
     from hypercache.resp.session import Session
 
 _CHANGE: Final = "hypercache.users"
@@ -62,7 +64,7 @@ def setuser(session: Session, args: list[bytes]) -> bytes | None:
     except UnicodeDecodeError:
         raise CommandError("ERR Usernames must be UTF-8") from None
     users = session.server.users
-    return users.change(session, lambda: Change(put=(users.changed(name, args[3:]),)))
+    return users.change(session, lambda: users.changed(name, args[3:]), names=(name,))
 
 
 @_write_subcommand(
@@ -79,9 +81,9 @@ def deluser(session: Session, args: list[bytes]) -> bytes | None:
         raise CommandError("ERR The 'default' user cannot be removed")
     deleted: list[str] = []
 
-    def make() -> Change:
+    def make() -> Registry:
         deleted[:] = [name for name in names if name in users.agreed]
-        return Change(drop=tuple(deleted))
+        return users.without(deleted)
 
     return users.change(session, make, lambda: integer(len(deleted)))
 
@@ -117,11 +119,6 @@ def _selector_fields(selector: Selector) -> dict[str, bytes]:
 def _database_field(selector: Selector) -> dict[str, bytes]:
     """Return Valkey's field for a database rule. Without such a rule, the reply is that of Redis."""
     return {} if selector.databases is None else {"databases": bulk(selector.format_databases() if selector.databases else b"")}
-
-
-def line_of(name: str, user: User) -> bytes:
-    """Format a user as a line of an ACL file."""
-    return b"user %b %b" % (name.encode(), user.format())
 
 
 @_subcommand("list", 2, "Dumps the effective rules in ACL file format.", direct="quiet", complexity="O(N) for N rules of all users")
@@ -248,23 +245,26 @@ def load(session: Session, args: list[bytes]) -> bytes | None:
     if users.file is None:
         raise CommandError(_NO_FILE)
     try:
-        found = users.from_file()
+        return users.load(session)
     except ConfigurationError as error:
         raise CommandError(f"ERR {error}; the users were not changed") from None
-    return users.change(session, lambda: users.replaced(found))
 
 
-@_subcommand("save", 2, "Saves the effective ACL rules in the configured ACL file.", complexity="O(N) for N rules of all users")
-def save(session: Session, args: list[bytes]) -> bytes:
+@_subcommand(
+    "save",
+    2,
+    "Saves the effective ACL rules in the configured ACL file.",
+    complexity="O(N) for N rules of all users, and a Raft commit",
+)
+def save(session: Session, args: list[bytes]) -> bytes | None:
     """Write the users to this node's ACL file."""
     users = session.server.users
     if users.file is None:
         raise CommandError(_NO_FILE)
     try:
-        users.file.write([line_of(name, user) for name, user in users.all()])
+        return users.save(session)
     except ConfigurationError as error:
         raise CommandError(f"ERR {error}") from None
-    return OK
 
 
 def change_request(change: Change) -> list[bytes]:

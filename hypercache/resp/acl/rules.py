@@ -113,6 +113,11 @@ UNRESTRICTED_USER: Final = User(enabled=True, nopass=True, root=Selector(command
 """The initial state of the default user."""
 
 
+def line_of(name: str, user: User) -> bytes:
+    """Format a user as a line of an ACL file."""
+    return b"user %b %b" % (name.encode(), user.format())
+
+
 def limits_databases(rules: bytes) -> bool:
     """Return whether formatted rules (`User.format`) contain a database rule."""
     return any(word.startswith((b"db=", b"resetdbs")) for word in rules.split(b" "))

@@ -1,7 +1,7 @@
-"""A node's ACL users: authentication, and the user state that Raft replicates.
+"""A member's ACL users: authentication, and the changes that Raft replicates.
 
-The default user accepts the passwords from this node's settings unless ACL SETUSER has removed them. Its other passwords, and all
-other user state, are the same on all nodes.
+A member applies its own users file and passwords on top of the committed users at once, and then commits the difference
+(`hypercache.resp.acl.sources`). Every change, whatever its origin, passes `Users._checked` before it is proposed.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import msgspec
+from msgspec.structs import replace
 
 from hypercache.errors import CommandError
 from hypercache.listeners import Listeners
@@ -18,24 +19,23 @@ from hypercache.masking import MASK, has_token, looks_random
 from hypercache.resp.acl._audit import LOGIN, LOGIN_FAILED, Audit
 from hypercache.resp.acl.account import DEFAULT, GONE, Account
 from hypercache.resp.acl.catalogue import Catalogue
+from hypercache.resp.acl.default_user import DefaultUser
 from hypercache.resp.acl.log import DenialLog
 from hypercache.resp.acl.permissions import AUTH, Permissions, compile_permissions
-from hypercache.resp.acl.rules import UNRESTRICTED_USER, Selector, User, changed, hashed, limits_databases
+from hypercache.resp.acl.rules import UNRESTRICTED_USER, Selector, User, changed, hashed, limits_databases, line_of
+from hypercache.resp.acl.sources import PASSWORD, Member, Registry, Sources, UserLines, common_logins, parsed
 from hypercache.resp.pubsub.channels import CHANNEL, PATTERN, SHARD
 from hypercache.resp.replies import OK, error
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping, Sequence
+    from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 
     from hypercache.resp.context import ServerContext
     from hypercache.resp.contracts import Client, TokenIssuers, UserCommitter, UsersFile
     from hypercache.resp.execution.blocking import BlockedClient
     from hypercache.resp.session import Session
 
-_AS_SET: Final = b"as-set"
-"""Prefix of the default user's rules while its only password is the one in each node's settings."""
-
-_REVOKED_MAX_COUNT: Final = 16
+_NOT_JOINED: Final = "CLUSTERDOWN This member has not joined the cluster yet"
 _GUESTS_MAX_COUNT: Final = 256
 _NAME_CHECKED_BYTES: Final = 1024
 PROTECTED_MODE: Final = (
@@ -53,44 +53,7 @@ class Change(msgspec.Struct, frozen=True):
     # Users to create or modify: name, expected current rules (None if absent), new rules.
     put: tuple[tuple[str, bytes | None, bytes], ...] = ()
     drop: tuple[str, ...] = ()
-
-
-class _Default(msgspec.Struct, frozen=True):
-    """Replicated state of the default user."""
-
-    user: User = UNRESTRICTED_USER  # excludes the passwords from node settings
-    as_set: bool = True  # only the configured password applies; a node without one requires no password
-    revoked: tuple[bytes, ...] = ()  # hashes of configured passwords that ACL SETUSER removed
-
-    @classmethod
-    def read(cls, rules: bytes) -> _Default:
-        words = rules.split(b" ")
-        taken = tuple(word[1:] for word in words if word.startswith(b"!"))
-        user = changed(User(), [word for word in words if word != _AS_SET and not word.startswith(b"!")], None)
-        return cls(user, _AS_SET in words, taken)
-
-    def format(self) -> bytes:
-        return b" ".join([*([_AS_SET] if self.as_set else []), *(b"!" + each for each in self.revoked), self.user.format()])
-
-    def at(self, own: tuple[bytes, ...]) -> User:
-        """Return the effective user on a node whose configured passwords have the hashes ``own``."""
-        user = self.user
-        if valid := [each for each in own if each not in self.revoked]:
-            passwords = tuple(dict.fromkeys((*(() if self.as_set else user.passwords), *valid)))
-            return msgspec.structs.replace(user, nopass=False, passwords=passwords)
-        return msgspec.structs.replace(user, nopass=True, passwords=()) if self.as_set else user
-
-    def become(self, before: User, user: User, own: tuple[bytes, ...]) -> _Default:
-        """Return the state to replicate after a node changed its effective user from ``before`` to ``user``."""
-        if (before.nopass, before.passwords) == (user.nopass, user.passwords):
-            passwords = () if self.as_set else self.user.passwords
-            kept = msgspec.structs.replace(user, nopass=self.user.nopass, passwords=passwords)
-            return msgspec.structs.replace(self, user=kept)
-        taken = [each for each in self.revoked if each not in user.passwords]
-        removed = [each for each in own if each not in user.passwords]
-        taken = [*(each for each in taken if each not in removed), *removed][-_REVOKED_MAX_COUNT:]
-        passwords = tuple(each for each in user.passwords if each not in own)
-        return _Default(msgspec.structs.replace(user, passwords=passwords), as_set=False, revoked=tuple(taken))
+    sources: tuple[bytes, bytes] | None = None  # the expected and the new record of the users' sources, if that changes
 
 
 class Users:
@@ -98,7 +61,14 @@ class Users:
 
     def __init__(self, server: ServerContext, password: bytes) -> None:
         self._server = server
-        self._password = self._second_password = b""
+        self._configured: dict[str, bytes] = {}  # the passwords in this member's settings, by `PASSWORD_NAMES`
+        self._last_set: dict[str, bytes] = {}  # those of the last CONFIG SET at this member, for CONFIG GET
+        self._lines: UserLines | None = None  # the users file as it was last read
+        self._member = Member()
+        self._committed = self._wanted = Registry()  # without and with this member's own sources
+        self._record = b""  # the committed record of the sources; empty if there is none
+        self._can_record = True  # False below the feature level of that record
+        self._applied: Mapping[str, bytes] = {}  # the rules of the accounts
         self._catalogue: Catalogue | None = None
         self.default = Account(DEFAULT)  # the account of a client that has not authenticated
         self.default.used = True
@@ -106,51 +76,75 @@ class Users:
         # Sessions with a change in flight. They get their reply even if the change disconnects them.
         self._changing: set[Session] = set()
         self._guests: dict[tuple[bytes, bytes], Account] = {}
-        self.agreed: Mapping[str, bytes] = {}  # committed rules of every user that was ever changed
         self.file: UsersFile | None = None  # ``resp.users_file``, if set
         self.committer: UserCommitter | None = None  # commits changes through Raft; None on a standalone node
-        self.settled = True  # whether the users are loaded. Until then, no client is authenticated implicitly.
+        self.are_known = True  # False until a new member has received the users. Until then, it accepts no login.
+        self.settled = True  # whether this member has caught up since its start. Until then, a revocation closes connections.
         self.all_channels = False  # whether new selectors allow all channels (``acl-pubsub-default``)
         self.denials = DenialLog()
         self.audit = Audit(server)
         # Begins to check a name and a password, and reports whether the session is logged in; None without authenticators.
         self.authenticate_externally: Callable[[Session, bytes, bytes, Callable[[bool], None]], None] | None = None
         self.token_issuers: TokenIssuers | None = None  # None without the authenticator ``jwt``
-        self.on_change: Listeners[[]] = Listeners()  # called after committed users were applied
+        self.on_change: Listeners[[]] = Listeners()  # called after the users or their sources have changed
         self.password = password
+
+    # This member's own sources
 
     @property
     def password(self) -> bytes:
-        """The default user's password from this node's settings; empty for none."""
-        return self._password
+        """The default user's password from this member's settings; empty for none."""
+        return self._configured.get(PASSWORD, b"")
 
     @password.setter
     def password(self, password: bytes) -> None:
-        if password and hashed(password) in self._default.revoked:
-            raise ValueError("that password was removed from the default user; restore it with ACL SETUSER")
-        self._password = password
-        self._update(self.default, self._default.at(self._own_hashes))
+        self.configure(PASSWORD, password)
+
+    def configure(self, name: str, password: bytes) -> None:
+        """Use a password from this member's settings; empty for none. ``name`` is one of `PASSWORD_NAMES`."""
+        self._configured[name] = password
+        self._refresh()
+
+    def read_file(self) -> None:
+        """Use the current content of the users file. Raises ConfigurationError, and then keeps the previous one."""
+        self._lines = self._read_lines()
+        self._refresh()
+
+    def _read_lines(self) -> UserLines:
+        assert self.file is not None
+        return UserLines(self.file.read(self.catalogue, all_channels=self.all_channels))
+
+    def known_password(self, name: str) -> bytes:
+        """Return a password for CONFIG GET; empty if there is none, or if this member has only its hash."""
+        candidates = (self._last_set.get(name, b""), self._configured.get(name, b""))
+        is_waiting = self._wanted.sources.settings.is_waiting(self._member.node_id)
+        in_effect = self._own_hashes if is_waiting else (self._wanted.sources.passwords.get(name),)
+        return next((each for each in candidates if hashed(each) in in_effect), b"")
 
     @property
-    def second_password(self) -> bytes:
-        """Another password from this node's settings, which is valid only while there is a `password`; empty for none."""
-        return self._second_password
-
-    @second_password.setter
-    def second_password(self, password: bytes) -> None:
-        if password != self._second_password:
-            self._second_password = password
-            self._update(self.default, self._default.at(self._own_hashes))
+    def differing_settings(self) -> dict[str, str]:
+        """The settings in which this member differs from the cluster, each with "waiting" or "outdated"."""
+        sources, own_id = self._wanted.sources, self._member.node_id
+        named = {"resp.users_file": sources.file, "resp.password": sources.settings}
+        return {name: "waiting" if each.is_waiting(own_id) else "outdated" for name, each in named.items() if each.differs(own_id)}
 
     @property
     def accepts_second_password(self) -> bool:
-        """Whether the default user accepts `second_password` in addition to `password`."""
+        """Whether the default user accepts a second configured password."""
         return any(each in self.default.user.passwords for each in self._own_hashes[1:])
 
     @property
+    def _configured_hashes(self) -> dict[str, bytes]:
+        return {name: hashed(each) for name, each in self._configured.items() if each and self.password}
+
+    @property
     def _own_hashes(self) -> tuple[bytes, ...]:
-        given = (self._password, self._second_password) if self._password else ()
-        return tuple(dict.fromkeys(hashed(each) for each in given if each))
+        return self._wanted.passwords_at(self._member.node_id, self._configured_hashes)
+
+    @property
+    def agreed(self) -> Mapping[str, bytes]:
+        """The replicated rules of every user that was ever changed, with what this member is about to commit."""
+        return self._wanted.users
 
     @property
     def is_open(self) -> bool:
@@ -163,11 +157,6 @@ class Users:
         if self._catalogue is None:
             self._catalogue = Catalogue(self._server.table)
         return self._catalogue
-
-    @property
-    def _default(self) -> _Default:
-        rules = self.agreed.get(DEFAULT)
-        return _Default() if rules is None else _Default.read(rules)
 
     def _compile(self, name: str, user: User) -> Permissions | None:
         return compile_permissions(name, user, self.catalogue, self._server.keyspace)
@@ -193,12 +182,14 @@ class Users:
             if len(self._guests) >= _GUESTS_MAX_COUNT:
                 self._guests.clear()
             account = self._guests[name, rules] = Account(name.decode("utf-8", "replace"))
-            account.user = changed(User(), rules.split(b" "), None)
+            account.user = parsed(rules)
             account.permissions = self._compile(account.name, account.user)
         return account
 
     def authenticate(self, session: Session, name: bytes, password: bytes) -> None:
         """Log the session in with a local password. Raises CommandError for an unknown or disabled user or a wrong password."""
+        if not self.are_known:
+            raise CommandError(_NOT_JOINED)
         account = self.get(name)
         if account is self.default and self.is_open and session.is_protected:
             self.refuse(session, name, "the user has no password, and the client is on another machine")
@@ -208,9 +199,15 @@ class Users:
             raise CommandError(_WRONGPASS)
         self.admit(session, account, "password")
 
+    def refusal_of(self, session: Session) -> str:
+        """Return the error for a command of a client that has not logged in."""
+        if not self.are_known:
+            return _NOT_JOINED
+        return PROTECTED_MODE if session.is_protected and self.is_open else "NOAUTH Authentication required."
+
     def may_defer_login(self, session: Session, request: list[bytes]) -> bool:
         """Return whether there are authenticators, and a request can wait for them."""
-        return self.authenticate_externally is not None and session.current_request is request
+        return self.are_known and self.authenticate_externally is not None and session.current_request is request
 
     def login_or_defer(self, session: Session, name: bytes, password: bytes, reply: Callable[[], bytes]) -> bytes | None:
         """Log the session in with a local password and return the ``reply``, or else `defer_login` and return None."""
@@ -277,85 +274,200 @@ class Users:
 
     # Changes
 
-    def changed(self, name: str, rules: Sequence[bytes]) -> tuple[str, bytes | None, bytes]:
-        """Apply rules to a user and return an entry for `Change.put`. Raises CommandError for an invalid rule."""
-        account = self._accounts.get(name)
-        before = User(sanitizes=True, root=Selector(all_channels=self.all_channels)) if account is None else account.user
+    def changed(self, name: str, rules: Sequence[bytes]) -> Registry:
+        """Return the users after ACL SETUSER. Raises CommandError for an invalid rule."""
+        default, own = self._wanted.default, self._own_hashes
+        if name == DEFAULT:
+            before = default.at(own)
+        elif name in self.agreed:
+            before = parsed(self.agreed[name])
+        else:
+            before = User(sanitizes=True, root=Selector(all_channels=self.all_channels))
         user = changed(before, rules, self.catalogue, all_channels=self.all_channels)
         # Compiling validates the patterns.
         self._compile(name, user)
-        return name, self.agreed.get(name), self._replicated_rules(name, user)
+        return replace(self._wanted, users={**self.agreed, name: (default.become(user, own) if name == DEFAULT else user).format()})
 
-    def _replicated_rules(self, name: str, user: User) -> bytes:
-        """Return the rules to replicate for a user, without this node's configured password."""
-        return self._default.become(self.default.user, user, self._own_hashes).format() if name == DEFAULT else user.format()
+    def without(self, names: Collection[str]) -> Registry:
+        """Return the users after ACL DELUSER."""
+        return replace(self._wanted, users={name: rules for name, rules in self.agreed.items() if name not in names})
 
-    def replaced(self, users: Mapping[str, User]) -> Change:
-        """Return the change that replaces all users with these. The default user is never deleted."""
-        put = [(name, self.agreed.get(name), self._replicated_rules(name, user)) for name, user in users.items()]
-        return Change(tuple(put), tuple(name for name in self.agreed if name not in users))
+    def load(self, session: Session) -> bytes | None:
+        """Replace all users with those in the users file, as `change` does. Raises ConfigurationError."""
+        lines = self._read_lines()
+        return self._adopt(session, lines, lambda: self._wanted.with_loaded_file(self._member, lines))
 
-    def from_file(self) -> Mapping[str, User]:
-        """Return the users in the ACL file, if there is one. Raises ConfigurationError."""
-        if self.file is None:
-            return {}
-        return self.file.read(self.catalogue, all_channels=True) if self.all_channels else self.file.read(self.catalogue)
+    def save(self, session: Session) -> bytes | None:
+        """Write the users file and make it the cluster's, as `change` does. Raises ConfigurationError."""
+        assert self.file is not None
+        users = {name: parsed(rules) for name, rules in self.agreed.items() if name != DEFAULT}
+        # A copy of a configured password would stay valid after a change of the setting.
+        default, own = self._wanted.default.at(self._own_hashes), self._own_hashes
+        users[DEFAULT] = replace(default, passwords=tuple(each for each in default.passwords if each not in own))
+        self.file.write([line_of(name, users[name]) for name in sorted(users, key=str.encode)])
+        lines = self._read_lines()
+        return self._adopt(session, lines, lambda: self._wanted.with_saved_file(self._member, lines))
 
-    def missing(self) -> dict[str, bytes]:
-        """Return the rules of users that are in the ACL file but not yet committed."""
-        found = self.from_file()
-        return {name: self._replicated_rules(name, user) for name, user in found.items() if name not in self.agreed}
+    def _adopt(self, session: Session, lines: UserLines, make: Callable[[], Registry]) -> bytes | None:
+        def checked() -> Registry:
+            wanted = make()
+            self._checked(wanted)
+            self._lines = lines
+            return wanted
+
+        return self.change(session, checked, names=lines.users)
+
+    def set_passwords(self, session: Session, passwords: Mapping[str, bytes]) -> bytes | None:
+        """Override the configured passwords of all members, by `PASSWORD_NAMES`, as `change` does."""
+        hashes = {name: each and hashed(each) for name, each in passwords.items()}
+        self._last_set |= passwords
+        return self.change(session, lambda: self._wanted.with_override(hashes), names=(DEFAULT,))
+
+    @property
+    def may_set_passwords(self) -> bool:
+        """Whether the cluster has the feature level that `set_passwords` requires."""
+        return self._can_record
+
+    @property
+    def has_pending_change(self) -> bool:
+        """Whether the cluster lacks something of this member's own sources, and this member has caught up."""
+        return self.settled and self._difference(self._wanted) != Change()
+
+    def pending_change(self) -> Change:
+        """Return what this member's own sources change. Raises CommandError if that is not allowed."""
+        return self._checked(self._wanted)
+
+    def _difference(self, wanted: Registry, names: Collection[str] = ()) -> Change:
+        """Return the change from the committed state. It also fails if one of ``names`` was changed unnoticed."""
+        users, change = self._committed.users, Change()
+        if wanted.users is not users:
+            put = tuple(
+                (name, users.get(name), new) for name, new in wanted.users.items() if new != users.get(name) or name in names
+            )
+            change = Change(put, tuple(name for name in users if name not in wanted.users))
+        recorded = self._committed.sources if self._record else Sources()
+        if self._can_record and (wanted.sources != recorded or (DEFAULT in names and self._record)):
+            change = replace(change, sources=(self._record, wanted.sources.encode()))
+        return change
+
+    def _checked(self, wanted: Registry, names: Collection[str] = ()) -> Change:
+        """Return the change that leads to these users. Raises CommandError if it is not allowed."""
+        change = self._difference(wanted, names)
+        self.check_supported(change)
+        return change
 
     def check_supported(self, change: Change) -> None:
-        """Raise CommandError if a change has database rules, and some member could not parse them."""
-        refusal = self._server.unsupported.get("DATABASE_RULES")
-        if refusal and any(limits_databases(rules) for _, _, rules in change.put):
-            raise CommandError(refusal)
+        """Raise CommandError if some member could not apply a change."""
+        unsupported = self._server.unsupported
+        if "DATABASE_RULES" in unsupported and any(limits_databases(rules) for _, _, rules in change.put):
+            raise CommandError(unsupported["DATABASE_RULES"])
+        if "USERS" in unsupported and change.put:
+            raise CommandError(unsupported["USERS"])
 
-    def change(self, session: Session, make: Callable[[], Change], reply: Callable[[], bytes] = lambda: OK) -> bytes | None:
-        """Change users on all nodes on behalf of a session.
+    def change(
+        self, session: Session, make: Callable[[], Registry], reply: Callable[[], bytes] = lambda: OK, names: Collection[str] = ()
+    ) -> bytes | None:
+        """Change users on all members on behalf of a session.
 
-        The client gets its reply even if the change affects its own user. ``make`` builds the change from the current state and is
-        called again after a conflict. Returns None if the reply is deferred through `Session.later`. Raises CommandError for an
-        invalid change.
+        The client gets its reply even if the change affects its own user. ``make`` builds the result from the current state, and is
+        called again after a conflict, also with a change of the users in ``names``. Returns None if the reply is deferred through
+        `Session.later`. Raises CommandError for an invalid change.
         """
-        change = make()
-        self.check_supported(change)
+        wanted = make()
+        change = self._checked(wanted, names)
         committer = self.committer
-        self._changing.add(session)
         if committer is None:
-            users = {name: rules for name, rules in self.agreed.items() if name not in change.drop}
-            self.take(users | {name: rules for name, _, rules in change.put})
+            self._changing.add(session)
+            self.take(wanted.users, wanted.sources.encode())
             session.closing = session.closing or _must_close(session)
             self._changing.discard(session)
             return reply()
 
+        def again() -> Change:
+            nonlocal wanted
+            wanted = make()
+            return self._checked(wanted, names)
+
         def on_reply(done: Callable[[bytes], None], outcome: bytes) -> None:
+            if outcome == OK and not self._record:
+                self._committed = replace(self._committed, sources=wanted.sources)
+                self._refresh()
             self._changing.discard(session)
             done(reply() if outcome == OK else outcome)
             self.review(session)
 
-        session.later = lambda done: committer.change(change, make, partial(on_reply, done))
+        def start(done: Callable[[bytes], None]) -> None:
+            self._changing.add(session)
+            committer.change(change, again, partial(on_reply, done))
+
+        session.later = start
         return None
 
-    def take(self, agreed: Mapping[str, bytes]) -> None:
-        """Apply the committed users. Open connections get the new permissions immediately."""
-        before, self.agreed = self.agreed, agreed
-        if before is agreed:
+    # Committed users
+
+    def join(self, committer: UserCommitter, node_id: int, *, is_new: bool, are_known: bool) -> None:
+        """Become part of a cluster, before clients connect. ``is_new`` says that this member's data directory was empty."""
+        self.committer, self.settled, self.are_known = committer, False, are_known
+        self._member, self._committed = Member(node_id, may_edit=not is_new), Registry()
+        self._refresh()
+
+    def take(self, users: Mapping[str, bytes], record: bytes = b"") -> None:
+        """Apply the committed users and the record of their sources. Open connections get the new permissions immediately."""
+        # Without a record, a member remembers what it has applied since its start.
+        sources = Sources.decode(record) if record and record != self._record else self._committed.sources
+        self._committed, self._record = Registry(users, sources), record
+        self._refresh()
+
+    def follow(self, users: Mapping[str, bytes], record: bytes, members: Collection[int], *, can_record: bool) -> None:
+        """Like `take`, for a member that has caught up with its cluster."""
+        member = replace(self._member, cluster=frozenset(members))
+        known = (self._committed.users, self._record, self._member, self._can_record)
+        if self.settled and (users, record, member, can_record) == known:
             return
-        for name in before.keys() - agreed.keys() - {DEFAULT}:
+        self._member, self._can_record, self.are_known = member, can_record, True
+        self.take(users, record)
+        if not self.settled:
+            self.settled = True
+            self._refresh()
+
+    def _refresh(self) -> None:
+        """Update the accounts from the committed users and this member's own sources."""
+        member = self._member
+        self._wanted = wanted = self._committed.with_settings(member, self._configured_hashes).with_file(member, self._lines)
+        if not self._record and wanted.users == self._committed.users:
+            self._committed = wanted
+        if self.settled and wanted == self._committed:
+            self._member = replace(member, may_edit=True)
+        before, (self._applied, default) = self._applied, self._effective()
+        for name in before.keys() - self._applied.keys():
             self._close(self._accounts.pop(name))
-        for name, rules in agreed.items():
-            if before.get(name) != rules and name != DEFAULT:
-                account = self._accounts.setdefault(name, Account(name))
-                self._update(account, changed(User(), rules.split(b" "), None))
-        if before.get(DEFAULT) != agreed.get(DEFAULT):
-            self._update(self.default, self._default.at(self._own_hashes))
+        for name, rules in self._applied.items():
+            if before.get(name) != rules:
+                self._update(self._accounts.setdefault(name, Account(name)), parsed(rules))
+        if default != self.default.user:
+            self._update(self.default, default)
         self.on_change()
+
+    def _effective(self) -> tuple[Mapping[str, bytes], User]:
+        """Return the rules of the other users at this member, and its default user."""
+        if not self.are_known:
+            return {}, replace(UNRESTRICTED_USER, enabled=False, nopass=False)
+        users, own = {name: rules for name, rules in self.agreed.items() if name != DEFAULT}, self._own_hashes
+        default = self._wanted.default.at(own)
+        for name in self._wanted.disputed_at(self._member.node_id, self._lines):
+            assert self._lines is not None
+            line = self._lines.users.get(name)
+            if name == DEFAULT:
+                default = common_logins(default, (DefaultUser() if line is None else DefaultUser().with_line(line)).at(own))
+            elif line is None:
+                users.pop(name, None)
+            elif name in users:
+                users[name] = common_logins(parsed(users[name]), line).format()
+        return users, default
 
     def _update(self, account: Account, user: User) -> None:
         """Replace an account's user and update its open connections."""
-        account.user = user
+        before, account.user = account.user, user
         if not account.used:
             return
         account.permissions = None if user.root == UNRESTRICTED_USER.root else self._compile(account.name, user)
@@ -363,8 +475,12 @@ class Users:
             session = client.session
             if session.account is not account:
                 continue
-            if account is self.default and (self.is_open or not self.settled):
-                session.authenticated = self.is_open and (session.authenticated or not session.is_protected)
+            if not self.settled and session.authenticated and _ends_logins(before, user):
+                # The login was checked against outdated rules. Its commands may be waiting for the cluster.
+                self._disconnect(client)
+                continue
+            if account is self.default and self.is_open and not session.is_protected:
+                session.authenticated = True
             client.refresh_session()
             if _must_close(session):
                 self._disconnect(client)
@@ -392,6 +508,11 @@ class Users:
     def _disconnect(self, client: Client) -> None:
         if client.session not in self._changing:
             client.kill()
+
+
+def _ends_logins(before: User, after: User) -> bool:
+    """Return whether a changed user refuses a login that it accepted before."""
+    return not after.enabled or not (after.nopass or (not before.nopass and set(before.passwords) <= set(after.passwords)))
 
 
 def _must_close(session: Session) -> bool:

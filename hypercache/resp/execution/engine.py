@@ -455,7 +455,7 @@ class Engine(Executor):
     def _is_unchecked(self) -> bool:
         """Whether no access rule, throttle or watch must see a plain GET or SET."""
         admission = self._session.server.admission
-        return self._may_do_all and admission.throttle is None and not admission.write_watch.is_on
+        return self._may_do_all and admission.throttle is None and admission.start_delay is None and not admission.write_watch.is_on
 
     def _await_switch(self) -> None:
         """Let the first stalled command wait for what `_switch_for` has found. Without a reply, it then runs from the start."""

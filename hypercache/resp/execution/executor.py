@@ -7,7 +7,6 @@ from functools import partial
 from typing import Final
 
 from hypercache.resp.acl._audit import DENIED
-from hypercache.resp.acl.users import PROTECTED_MODE
 from hypercache.resp.commands.server.transactions import name_after_select, selected_store
 from hypercache.resp.execution._reserved import TOO_MANY_CLIENTS
 from hypercache.resp.execution._watched_writes import watch_delay
@@ -115,8 +114,7 @@ class Executor:
         if not session.authenticated and not entry.before_auth:
             if not session.server.sentinel.is_public(entry, request):
                 session.server.users.audit.record(session, DENIED, reason="not logged in", object=entry.name)
-                is_denied = session.is_protected and session.server.users.is_open
-                return self._refuse(entry, PROTECTED_MODE if is_denied else "NOAUTH Authentication required.")
+                return self._refuse(entry, session.server.users.refusal_of(session))
             permissions = None
         if session.reservation is not None and not session.reservation.admits(entry):
             session.reservation.refuse()
@@ -152,7 +150,8 @@ class Executor:
         if server.halts and self._must_wait(entry, request):
             return None
         admission = server.admission
-        if entry.may_span or server.channels.has_stale_counts or admission.throttle is not None or admission.write_watch.is_on:
+        is_delayed = admission.throttle is not None or admission.start_delay is not None
+        if entry.may_span or server.channels.has_stale_counts or is_delayed or admission.write_watch.is_on:
             self._switch = self._switch_for(entry, request)
             if self._switch is not None:
                 return None
@@ -174,6 +173,9 @@ class Executor:
 
     def _switch_for(self, entry: Command, request: list[bytes]) -> _Wait | None:
         """Return the function that starts a command's wait (see `_switch`); None if it may run."""
+        start_delay = self._session.server.admission.start_delay
+        if start_delay is not None and (start := start_delay(self._session, entry)) is not None:
+            return start
         throttle, watch = self._session.server.admission.throttle, self._session.server.admission.write_watch
         if throttle is not None and (start := throttle.delay(self._session, entry, request)) is not None:
             return start

@@ -182,10 +182,7 @@ class Launch(Service):
         if self._password_files is not None:
             self._password_files.stop()
         if self._watches_passwords and self._role is not None and self._role.client_factory is not None:
-            server = self._role.client_factory.server
-            self._password_files = PasswordFiles(
-                self._settings.resp, self._directory, self._reactor, self._use_passwords, lambda: server.password
-            )
+            self._password_files = PasswordFiles(self._settings.resp, self._directory, self._reactor, self._use_passwords)
             self._password_files.start()
 
     def _use_passwords(self, password: str, second: str) -> None:

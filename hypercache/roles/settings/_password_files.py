@@ -26,26 +26,13 @@ _SECOND: Final = "resp.second_password_file"
 
 
 class PasswordFiles:
-    """Calls ``apply`` with the password and the second password when the files change. Relative paths start at ``directory``.
+    """Calls ``apply`` with the password and the second password when the files change. Relative paths start at ``directory``."""
 
-    Clients do not change their password at the same moment as the file. So if no second password is configured, the replaced one
-    takes that place, until the settings are read again. ``current`` returns the password in effect, which CONFIG SET may have
-    changed.
-    """
-
-    def __init__(
-        self,
-        settings: RespSettings,
-        directory: Path,
-        clock: IReactorTime,
-        apply: Callable[[str, str], None],
-        current: Callable[[], bytes],
-    ) -> None:
+    def __init__(self, settings: RespSettings, directory: Path, clock: IReactorTime, apply: Callable[[str, str], None]) -> None:
         given = {_FIRST: settings.password_file, _SECOND: settings.second_password_file}
         self._paths = {setting: str(directory / at_home(path)) for setting, path in given.items() if path}
         self._passwords = {_FIRST: settings.password, _SECOND: settings.second_password}
         self._apply = apply
-        self._current = current
         self._reported = ""
         self._watch = FileWatch(self._paths.values(), clock=clock, interval=CREDENTIALS_CHECK_SECONDS, changed=self._reread)
 
@@ -69,11 +56,6 @@ class PasswordFiles:
                 _log.error("keeping the current passwords: {reason}", reason=str(error))
             return False
         self._passwords, self._reported = after, ""
-        if after == before:
-            return True
-        if before[_SECOND] or after[_SECOND] or self._current() != before[_FIRST].encode():
+        if after != before:
             self._apply(after[_FIRST], after[_SECOND])
-        else:
-            _log.warn("resp.password_file has changed; the previous password stays valid until SIGHUP or a restart")
-            self._apply(after[_FIRST], before[_FIRST])
         return True

@@ -6,6 +6,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from hypercache.errors import ConfigurationError
+from hypercache.resp.acl.sources import PASSWORD_NAMES
 from hypercache.resp.execution.import_source import IMPORT_MODE
 from hypercache.resp.parameters import Parameter, Parameters, parse_integer, parse_memory
 from hypercache.resp.state._write_watch import IMPORT_WATCH
@@ -214,11 +215,13 @@ def _of_latencies(monitor: CommandMonitor) -> list[Parameter]:
 def _of_users(server: ServerContext) -> list[Parameter]:
     users = server.users
 
-    def set_password(value: str) -> None:
-        server.password = value.encode("utf-8", "surrogateescape")
-
-    def set_second_password(value: str) -> None:
-        users.second_password = value.encode("utf-8", "surrogateescape")
+    def password(name: str) -> Parameter:
+        """Return a parameter that a reload of the settings writes. CONFIG SET calls `Users.set_passwords` instead."""
+        return Parameter(
+            name,
+            lambda: users.known_password(name).decode("utf-8", "surrogateescape"),
+            lambda value: users.configure(name, value.encode("utf-8", "surrogateescape")),
+        )
 
     def set_channels(value: str) -> None:
         if value.lower() not in ("allchannels", "resetchannels"):
@@ -226,8 +229,7 @@ def _of_users(server: ServerContext) -> list[Parameter]:
         users.all_channels = value.lower() == "allchannels"
 
     return [
-        Parameter("requirepass", lambda: server.password.decode("utf-8", "surrogateescape"), set_password),
-        Parameter("requirepass-second", lambda: users.second_password.decode("utf-8", "surrogateescape"), set_second_password),
+        *map(password, PASSWORD_NAMES),
         Parameter("acl-pubsub-default", lambda: "allchannels" if users.all_channels else "resetchannels", set_channels),
         _number("acllog-max-len", users.denials, "capacity"),
     ]

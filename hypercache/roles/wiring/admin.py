@@ -213,6 +213,7 @@ class AdminWiring:
             "settings": {name: attrgetter(name)(settings) for name in SHARED_SETTINGS},
             "unprotected_ports": unprotected_ports(settings, server),
             "second_password": server is not None and server.users.accepts_second_password,
+            "differing_logins": {} if server is None else server.users.differing_settings,
             "importers": importer_count(server) if server and server.keyspace.importing else None,
             "imports": import_reports(clients, int(clients.wall() * 1000)) if server else [],
             "disk": disk_space(settings.node.data_dir),

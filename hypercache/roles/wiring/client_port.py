@@ -28,6 +28,7 @@ from hypercache.net.resp_server.migrate_pool import TargetConnections
 from hypercache.plugin_loader.commands import checked_command
 from hypercache.releases import FEATURE_LEVEL
 from hypercache.resp import ServerContext, built_in_commands
+from hypercache.resp.acl.sources import SECOND_PASSWORD
 from hypercache.resp.commands.server._across_members import extend_to_members
 from hypercache.resp.commands.server.across_workers import extend_to_workers
 from hypercache.resp.commands.server.debug import debug_command
@@ -144,7 +145,7 @@ def _configure(server: ServerContext, settings: Settings) -> None:
     server.value_max_bytes = settings.resp.value_max
     server.config.events.classes = event_classes(settings.resp)
     server.scripting.busy_after = settings.resp.busy_reply_threshold
-    server.users.second_password = settings.resp.second_password.encode()
+    server.users.configure(SECOND_PASSWORD, settings.resp.second_password.encode())
     server.users.all_channels = settings.resp.acl_pubsub_default == "allchannels"
     # With redirection, a client must follow -MOVED and therefore has to know of the cluster.
     redirects = settings.cluster.routing == "redirect" and settings.resp.standalone == "auto"

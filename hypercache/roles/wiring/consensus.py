@@ -13,7 +13,6 @@ from hypercache.cluster.control.features import FeatureGate
 from hypercache.cluster.control.replay import ReplayFilter
 from hypercache.errors import StorageError
 from hypercache.listeners import Listeners
-from hypercache.net.auth.users_file import UsersFile
 from hypercache.persistence.directory_probe import LOG_DIRECTORY
 from hypercache.persistence.disk import DirectoryDisk
 from hypercache.persistence.io_worker import JournalThread, make_journal
@@ -28,11 +27,13 @@ from hypercache.raft_stores.maintenance import RaftMaintenance
 from hypercache.raft_stores.metadata import ClusterMetadata
 from hypercache.raft_stores.named_stores import ClusterStores
 from hypercache.raft_stores.read_sets import ReadSetCheck
+from hypercache.raft_stores.start_hold import StartHold
 from hypercache.raft_stores.stores import RaftStores
 from hypercache.raft_stores.users import ClusterUsers
 from hypercache.releases import FEATURE_LEVEL
 from hypercache.replication.resolvers import ConflictResolvers
 from hypercache.roles.process.tuning import report_failure
+from hypercache.roles.settings.users_file_watch import UsersFileWatch
 from hypercache.serving import Request, StoreKind
 
 if TYPE_CHECKING:
@@ -94,6 +95,7 @@ class RaftWiring:
         control: ControlPlane = make_control(machine)
         self.control = control
         self._identity = identity = control.identity
+        self._is_new = not identity.cluster_id
 
         self.log = log = ConfirmedLog(control, reactor, settings.cluster.heartbeat)
         self.barrier = log.barrier
@@ -105,7 +107,10 @@ class RaftWiring:
         self.libraries = ClusterLibraries(log, machine, reactor)
         self.recovered = recovered = control.last_state()
         self.limits = LocalLimits(keyspace, policies, recovered, self._is_replayed)
-        self.users = ClusterUsers(log, machine, reactor, None if recovered is None else recovered.users)
+        self.users = ClusterUsers(log, machine, reactor, self._is_replayed)
+        self._start_hold: StartHold | None = None
+        self._users_file: UsersFileWatch | None = None
+        self._reactor, self._joins = reactor, not sharding.alone
         # The mapping of database numbers. That of the recovered log applies until the log is replayed up to this boot.
         self._databases: Mapping[int, str] = {} if recovered is None else recovered.databases
         level, hold = identity.feature_level, settings.cluster.max_feature_level
@@ -195,19 +200,37 @@ class RaftWiring:
         self._database_map.update(self._databases)
         self.features.changed.subscribe(server.set_unsupported)
         server.set_unsupported(self.features.unsupported)
+        self.users.serve(server.users, self._identity.node_id, self.recovered, is_new=self._is_new, joins=self._joins)
+        if self._joins and not self._is_new:
+            self._start_hold = StartHold(server, self._reactor)
         if self._settings.resp.users_file:
-            server.users.file = UsersFile(self._settings.resp.users_file)
-        self.users.serve(server.users)
+            self._users_file = UsersFileWatch(self._settings.resp.users_file, server.users, self._reactor)
+
+    def hold_clients(self) -> None:
+        """Let the clients of a restarted node wait for the current users."""
+        if self._start_hold is not None:
+            self._start_hold.begin()
 
     def start(self) -> None:
         """Start the maintenance of stores and users."""
         self._maintenance.start()
         self.users.start()
+        if self._users_file is not None:
+            self._users_file.start()
+
+    def reread_users(self) -> None:
+        """Apply the users file now if it has changed."""
+        if self._users_file is not None:
+            self._users_file.poll()
 
     def stop(self) -> None:
         """Stop participating in the Raft group."""
         self._maintenance.stop()
         self.users.stop()
+        if self._start_hold is not None:
+            self._start_hold.end()
+        if self._users_file is not None:
+            self._users_file.stop()
         self.stores.waiters.stop()
         self.control.stop()
 

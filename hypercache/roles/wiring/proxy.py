@@ -61,7 +61,7 @@ class ProxyWiring:
     ) -> None:
         settings, identity, reactor, tracer = context.settings, context.identity, context.reactor, context.tracer
         self._settings = settings
-        self._own_id = identity.node_id
+        self._own_id, self._is_new = identity.node_id, not identity.cluster_id
         self._observer = observer
         self._reactor = reactor
         self._cluster_port = cluster_port
@@ -139,7 +139,7 @@ class ProxyWiring:
     def serve(self, server: ServerContext) -> None:
         """Add the components that need the server context, which was constructed with `services`."""
         self._server = server
-        self._users = ProxyUsers(self._client, server.users)
+        self._users = ProxyUsers(self._client, server.users, self._reactor, self._own_id, is_new=self._is_new)
         server.cluster.copies = WaitService(server, self._writes, self._reactor)
         tracking = connect_notifications(server, self._cluster_port, self._barrier, self._reactor)
         self._cluster_port.add_handler(OneWayHandler(Invalidate, self.near.on_invalidate, tracking.on_invalidate))
@@ -150,6 +150,7 @@ class ProxyWiring:
     def stop(self) -> None:
         """Stop sending background requests."""
         self.router.reads.stop()
+        self._users.stop()
         self._client.stop()
         if self.filtering is not None:
             self.filtering.stop()

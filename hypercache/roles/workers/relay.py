@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 from twisted.internet.defer import ensureDeferred, gatherResults
 
 from hypercache.errors import CommandError, LinkLostError, RequestError
+from hypercache.resp.acl.sources import PASSWORD_NAMES
 from hypercache.resp.execution.import_source import IMPORT_MODE
 from hypercache.resp.state._write_watch import IMPORT_WATCH
 from hypercache.roles.settings.reload import CLUSTER_WIDE
@@ -59,7 +60,7 @@ class Relay:
 
     async def _configure(self, arguments: list[bytes]) -> tuple[list[Any], str]:
         """Apply the local parameters. The sender gets them too, so that concurrent changes have the same order everywhere."""
-        shared, main_name = {*CLUSTER_WIDE.values(), IMPORT_MODE, IMPORT_WATCH}, self._parameters.main_name
+        shared, main_name = {*CLUSTER_WIDE.values(), IMPORT_MODE, IMPORT_WATCH, *PASSWORD_NAMES}, self._parameters.main_name
         pairs = [(name, value) for name, value in parameter_pairs(arguments) if main_name(name) not in shared]
         if not pairs:
             return [], ""

@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from hypercache.transfer.connection import Connection
     from hypercache.transfer.rdb_file import Entry
 
-_CLEAR_USER: Final = ("resetpass", "resetkeys", "resetchannels", "clearselectors", "-@all")
+_CLEAR_USER: Final = ("resetkeys", "resetchannels", "clearselectors", "-@all")
 
 
 def verify_backup(path: Location, report: Report) -> None:
@@ -234,22 +234,38 @@ def _restore_cross_slot_use(name: str, target: Connection, report: Report) -> No
 
 
 def _restore_users(users: list[list[bytes]], target: Connection, report: Report) -> None:
-    """Replace the users. The connection's own user comes last, because its permissions may shrink."""
+    """Replace the users. The connection's own user comes last, because its permissions may shrink.
+
+    The backup may have logins that the target's users file or configured password has revoked since, so those take precedence.
+    """
     if not users:
         return
     current = {line.split(b" ")[1]: line.split(b" ")[2:] for line in target.call("ACL", "LIST")}
     # With a token or a certificate, the URL does not name the user.
     reply = target.attempt("ACL", "WHOAMI")
     own = reply if isinstance(reply, bytes) else target.user.encode()
+    has_file, has_password = (_is_set(target, each) for each in ("aclfile", "requirepass"))
     for name, *rules in sorted(users, key=lambda user: user[0] == own):
-        if name == b"default" and _is_open(rules) and not _is_open(current[name]):
+        is_protected = name in current and not (name == b"default" and _is_open(current[name]))
+        if name == b"default" and _is_open(rules) and is_protected:
             report.notes.append("the default user was not restored, because that would remove its password")
             continue
         if rules != current.get(name):
+            if has_file and is_protected:
+                report.notes.append(f"user {name.decode()} was not restored, because it exists and the target has a users file")
+                continue
             # Older nodes refuse `alldbs`, but have no database rules to clear.
             databases = ["alldbs"] if limits_databases(b" ".join(current.get(name, ()))) else []
-            target.call("ACL", "SETUSER", name, *_CLEAR_USER, *databases, *rules)
+            wanted = [b"resetpass", *rules]
+            if name == b"default" and has_password:
+                wanted = [rule for rule in rules if rule != b"nopass" and not rule.startswith(b"#")]
+            target.call("ACL", "SETUSER", name, *_CLEAR_USER, *databases, *wanted)
         report.counts["users"] += 1
+
+
+def _is_set(target: Connection, parameter: str) -> bool:
+    reply = target.attempt("CONFIG", "GET", parameter)
+    return isinstance(reply, list) and any(reply[1:])
 
 
 def _is_open(rules: list[bytes]) -> bool:

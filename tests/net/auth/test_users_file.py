@@ -97,7 +97,7 @@ def test_users_start_with_the_channels_of_acl_pubsub_default(tmp_path: Path, rul
     users = client.server.users
     users.file, users.all_channels = UsersFile(str(path)), True
     if at_start:
-        users.take(users.missing())
+        users.read_file()
     else:
         assert client.run("acl", "load") == b"+OK\r\n"
     assert client.run("auth", "ada", "") == b"+OK\r\n"

@@ -106,9 +106,8 @@ def test_changed_rules_apply_to_a_queued_transaction() -> None:
 def test_forwarded_transactions_and_scripts_are_checked_in_the_database_that_they_select() -> None:
     cluster = SimulatedCluster(2, "cluster.sharding=off")
     number = 3 - cluster.primary()
-    users = cluster.node(number).server.users
-    rules = b"on nopass ~* -@all +select +multi +exec +eval (~* -@all +set db=0)"
-    users.take({"u": rules})
+    rules = "reset on nopass ~* -@all +select +multi +exec +eval (~* -@all +set db={})"
+    assert cluster.ask(number, "ACL", "SETUSER", "u", *rules.format("0").split()) == b"OK"
     replies: list[object] = []
     connection = cluster.node(number).client(replies.append)
 
@@ -120,10 +119,10 @@ def test_forwarded_transactions_and_scripts_are_checked_in_the_database_that_the
     ask(b"AUTH", b"u", b"x")
     assert ask(b"EVAL", b"return redis.call('set', 'a', 1)", b"0") == b"OK"
     assert "ACL failure" in str(ask(b"EVAL", b"redis.call('select', 1) redis.call('set', 'a', 1)", b"0"))
-    users.take({"u": rules.replace(b"db=0", b"db=0,1")})
+    assert cluster.ask(number, "ACL", "SETUSER", "u", *rules.format("0,1").split()) == b"OK"
     for line in (b"MULTI", b"SET b 1", b"SELECT 1", b"SET b 1"):
         ask(*line.split())
-    users.take({"u": rules})
+    assert cluster.ask(number, "ACL", "SETUSER", "u", *rules.format("0").split()) == b"OK"
     assert [str(each)[:6] for each in ask(b"EXEC")] == ["b'OK'", "b'OK'", "NOPERM"]
     assert not len(cluster.node(3 - number).keyspace.by_index(1))
 

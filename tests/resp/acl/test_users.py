@@ -159,8 +159,7 @@ def passwords(users: Users) -> tuple[bytes, ...] | None:
 
 def agreed_behind(password: bytes, *rules: bytes, before: dict[str, bytes] | None = None) -> dict[str, bytes]:
     """Return the committed ACL state after a node configured with `password` applies `rules` to the default user."""
-    name, _, text = users_with(password, before).changed("default", rules)
-    return {name: text}
+    return dict(users_with(password, before).changed("default", rules).users)
 
 
 def test_each_node_keeps_its_configured_password_unless_acl_changes_it() -> None:
@@ -183,21 +182,21 @@ def test_removed_password_is_refused_even_if_still_configured() -> None:
     # A password configured after the removal is accepted.
     assert set(passwords(users_with(b"two", agreed)) or ()) == {hashed(b"new"), hashed(b"two")}
     users = users_with(b"", agreed)
-    with pytest.raises(ValueError, match="that password was removed"):
-        users.password = b"one"
+    users.password = b"one"
+    assert passwords(users) == (hashed(b"new"),)
     again = agreed_behind(b"one", b">one", before=agreed)
     assert hashed(b"one") in (passwords(users_with(b"one", again)) or ())
 
 
 def test_second_password_is_valid_beside_the_first_until_it_is_removed() -> None:
     users = users_with(b"")
-    users.second_password = b"two"
+    users.configure("requirepass-second", b"two")
     assert users.is_open
     users.password = b"one"
     assert passwords(users) == (hashed(b"one"), hashed(b"two"))
-    users.take({"default": users.changed("default", [b">three"])[2]})
+    users.take(users.changed("default", [b">three"]).users)
     assert hashed(b"two") not in users.agreed["default"]
-    users.take({"default": users.changed("default", [b"<two"])[2]})
+    users.take(users.changed("default", [b"<two"]).users)
     assert passwords(users) == (hashed(b"three"), hashed(b"one"))
     assert not users.accepts_second_password
 
@@ -218,18 +217,20 @@ def test_user_round_trips_through_its_rules() -> None:
 # Before a node has loaded the users
 
 
-def test_clients_admitted_before_users_were_loaded_must_authenticate() -> None:
+def test_clients_admitted_before_users_were_loaded_are_closed() -> None:
     door = Door(2)
     users = door.first.server.users
     users.settled = False
     client = door.clients[1]
     assert client.run("ping") == b"+PONG\r\n"
     users.take({"default": b"on #" + hashed(b"x") + b" ~* &* +@all"})
-    assert client.run("ping") == NOAUTH
-    users.settled = True
-    assert client.run("auth", "x") == OK
-    users.take({"default": b"on #" + hashed(b"y") + b" ~* &* +@all"})
-    assert client.run("ping") == b"+PONG\r\n"
+    assert client.killed
+
+
+def test_clients_stay_logged_in_when_the_password_changes() -> None:
+    door = Door(2)
+    door.first.server.users.take({"default": b"on #" + hashed(b"y") + b" ~* &* +@all"})
+    assert door.clients[1].run("ping") == b"+PONG\r\n"
 
 
 @pytest.mark.parametrize("keys", ["~*", "~a*"])

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from hypercache.resp.commands.server._across_members import extend_to_members
 from hypercache.resp.commands.server._gathering import extend, first, gather, summed, text
 from hypercache.resp.commands.server.summed_info import has_sums, summed_info
-from hypercache.resp.replies import array, verbatim
+from hypercache.resp.replies import array, error, verbatim
 from hypercache.resp.reply_scanner import elements
 
 if TYPE_CHECKING:
@@ -44,7 +44,18 @@ def _run(join: Join, workers: OtherWorkers, local: CommandFunction, session: Ses
 
 
 def _configure(workers: OtherWorkers, local: CommandFunction, session: Session, args: list[bytes]) -> bytes | None:
-    return gather(first, partial(workers.configure, args[2:]), session, args, local(session, args))
+    own = local(session, args)
+    if own is not None:
+        return gather(first, partial(workers.configure, args[2:]), session, args, own)
+    # It has a password, which the cluster must commit.
+    commit = session.later
+    assert commit is not None, "a command without a reply must defer it"
+
+    def committed(done: Callable[[bytes], None], reply: bytes) -> None:
+        workers.configure(args[2:], lambda _, failure: done(error(f"ERR {failure}") if failure else reply))
+
+    session.later = lambda done: commit(partial(committed, done))
+    return None
 
 
 def _reset_stats(workers: OtherWorkers, local: CommandFunction, session: Session, args: list[bytes]) -> bytes | None:

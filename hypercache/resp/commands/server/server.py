@@ -6,6 +6,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import CommandError
+from hypercache.releases import USER_SOURCES_LEVEL, describe_level
+from hypercache.resp.acl.sources import PASSWORD_NAMES
 from hypercache.resp.commands.server.command import COMMAND_SUBCOMMANDS, command_info_command
 from hypercache.resp.commands.server.info import info_text
 from hypercache.resp.execution.confirmation import confirmed
@@ -105,9 +107,32 @@ def config_set(session: Session, args: list[bytes]) -> bytes | None:
         require_import_level(session.server)
     if (IMPORT_WATCH, WATCHING) in lowered and (refusal := session.server.unsupported.get("IMPORT_GUARDS")):
         raise CommandError(refusal)
-    session.server.config.parameters.set_all(pairs)
+    passwords = _passwords_in(session, args)
+    others = [(name, value) for name, value in pairs if name.lower() not in passwords]
+    session.server.config.parameters.set_all(others)
     overrides = session.server.cluster.overrides
-    return confirmed(session, OK) if overrides is not None and overrides.share(words[::2]) else OK
+    is_shared = overrides is not None and overrides.share([name for name, _ in others])
+    if passwords:
+        return session.server.users.set_passwords(session, passwords)
+    return confirmed(session, OK) if is_shared else OK
+
+
+def _passwords_in(session: Session, args: list[bytes]) -> dict[str, bytes]:
+    """Return the passwords in CONFIG SET by name. Raises CommandError if they cannot be set now."""
+    users, passwords = session.server.users, {}
+    for word, value in zip(args[2::2], args[3::2], strict=True):
+        name = word.lower().decode("utf-8", "replace")
+        if name not in PASSWORD_NAMES:
+            continue
+        failed = f"ERR CONFIG SET failed (possibly related to argument '{name}')"
+        if name in passwords:
+            raise CommandError(f"{failed} - duplicate parameter")
+        if not users.may_set_passwords:
+            raise CommandError(f"{failed} - that requires {describe_level(USER_SOURCES_LEVEL)}; use ACL SETUSER default")
+        if users.committer is not None and session.current_request is not args:
+            raise CommandError(f"{failed} - it waits for the cluster, which a transaction cannot")
+        passwords[name] = value
+    return passwords
 
 
 @_command("config|resetstat", 2, _ADMIN, "Resets the server's statistics.", since="2.0.0", complexity="O(N) for N commands")

@@ -1,0 +1,60 @@
+"""Holds the commands of a restarted node's clients until it knows the current users.
+
+A login may have been revoked while the node was down, and the node forwards commands as soon as it has a link.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from twisted.internet.interfaces import IReactorTime
+
+    from hypercache.resp import ServerContext
+    from hypercache.resp.session import Session
+    from hypercache.resp.table import Command
+
+_MAX_SECONDS: Final = 2.0
+"""After this time the node counts as cut off, and serves with the users in its log."""
+
+_STATUS_GROUPS: Final = ("connection", "server", "cluster")
+_HELD_FLAGS: Final = frozenset(("admin", "write", "readonly"))
+
+
+class StartHold:
+    """Lets only logins, PING, INFO and the like pass, from `begin` until the users are settled."""
+
+    def __init__(self, server: ServerContext, clock: IReactorTime) -> None:
+        self._server = server
+        self._clock = clock
+        self._held: list[Callable[[None], None]] = []  # one per connection
+        self._timer: Any = None
+        server.users.on_change.subscribe(self._check)
+
+    def begin(self) -> None:
+        """Hold the commands from now on."""
+        self._timer = self._clock.callLater(_MAX_SECONDS, self.end)
+        self._server.admission.start_delay = self._delay
+        self._server.choose_engine()
+
+    def end(self) -> None:
+        """Let the commands run. The connections whose logins were revoked are closed by now."""
+        timer, self._timer = self._timer, None
+        if timer is not None and timer.active():
+            timer.cancel()
+        self._server.admission.start_delay = None
+        self._server.choose_engine()
+        held, self._held = self._held, []
+        for resume in held:
+            resume(None)
+
+    def _check(self) -> None:
+        if self._timer is not None and self._server.users.settled:
+            # The cluster state is still being applied.
+            self._timer.reset(0)
+
+    def _delay(self, session: Session, entry: Command) -> Callable[[Callable[[None], None]], None] | None:
+        is_status = entry.group in _STATUS_GROUPS and entry.flags.isdisjoint(_HELD_FLAGS)
+        return None if is_status or session.forwarded or not session.client_id else self._held.append
