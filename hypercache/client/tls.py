@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from OpenSSL import crypto
+from service_identity import CertificateError, VerificationError
 from twisted.internet.ssl import Certificate, optionsForClientTLS, trustRootFromCertificates
 
 from hypercache.errors import ConfigurationError
@@ -47,6 +48,8 @@ class ClientTLS:
     @staticmethod
     def explain(reason: Failure) -> str:
         """Return a readable reason for a lost connection."""
+        if reason.check(VerificationError, CertificateError):
+            return "its certificate is not for this host name or address"
         return explain(reason) or reason.getErrorMessage()
 
     def for_host(self, host: str) -> IOpenSSLClientConnectionCreator:

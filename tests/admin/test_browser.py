@@ -138,3 +138,7 @@ def test_an_operator_sees_a_promotion_and_a_lost_source(take_tour):
             "freeze": lambda: os.kill(second["pid"], signal.SIGSTOP),
         }
         take_tour("standby", first["admin"], actions)
+
+
+def test_a_visitor_from_another_machine_logs_in_first(start_node, take_tour):
+    take_tour("visitor", start_node("--admin", "0", "--set", "resp.password=secret").admin, {})

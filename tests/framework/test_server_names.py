@@ -13,7 +13,7 @@ from twisted.internet.endpoints import TCP4ClientEndpoint
 from hypercache import Node, connect, listen
 from hypercache.errors import AuthenticationError, ConfigurationError, HyperCacheError, NotConnectedError
 from hypercache.net.auth.keyfile import add_key
-from tests.certificates import TestAuthority
+from tests.certificates import CLUSTER, TestAuthority
 from tests.framework.test_custom_links import Add, Sum
 from tests.net.auth.handshakes import key
 from tests.net.sockets import until
@@ -170,4 +170,19 @@ async def test_a_node_checks_the_host_of_a_peer_whose_certificate_names_no_node(
         await until(lambda: any("certificate is not for localhost" in line for line in log_lines))
     finally:
         starting.cancel()
+        await node.stop()
+
+
+@pytest.mark.medium
+@pytest_twisted.ensureDeferred
+async def test_a_client_with_only_a_ca_reaches_a_node_that_allows_it(programs, tmp_path):
+    own = programs.authority.node(1)
+    tls = {f"cluster_tls.{name}": getattr(own, name) for name in ("certificate", "key", "ca")} | {"cluster_tls.clients": "optional"}
+    node = Node({"node.id": 1, "cluster.id": CLUSTER, "node.data_dir": tmp_path / "data", **tls})
+    await node.start()
+    try:
+        assert (await programs.connect(node.address)).secure
+        with pytest.raises(AuthenticationError, match="not for other"):
+            await programs.connect(node.address, server_name="other.example")
+    finally:
         await node.stop()

@@ -173,12 +173,23 @@ async function standby(page, { rows, inspect }) {
   await inspect("offline-narrow");
 }
 
+async function visitor(page, { verdict, press, inspect }) {
+  await page.setExtraHTTPHeaders({ "x-forwarded-for": "192.0.2.1" });
+  await page.getByLabel("Password").fill("secret");
+  await page.getByText("Not logged in").waitFor();
+  await inspect("guarded");
+  await page.getByLabel("Password").press("Enter");
+  await verdict("Healthy");
+  await press("button", "Log out");
+  await page.getByLabel("Password").waitFor();
+}
+
 (async () => {
   const browser = await chromium.launch({ executablePath, args: ["--disable-gpu", "--disable-quic"] });
   const page = await browser.newPage({ viewport: { width: 1360, height: 800 } });
   page.setDefaultTimeout(30000);
   try {
-    await { operation, migration, standby }[tour](page, await open(page));
+    await { operation, migration, standby, visitor }[tour](page, await open(page));
     assert.deepEqual(problems, []);
   } catch (error) {
     await page.screenshot({ path: `${screenshots}/failure.png`, fullPage: true });

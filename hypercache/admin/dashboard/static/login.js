@@ -16,7 +16,7 @@ export function loginPage() {
   const fields = form(
     { class: "padded" },
     submit,
-    muted("This page shows data. It requires a user of the ACL, whose permissions apply."),
+    muted("This page requires a user of the ACL, whose permissions apply."),
     html("label", {}, "User", user),
     html("label", {}, "Password", password),
     problem,
