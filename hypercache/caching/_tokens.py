@@ -10,6 +10,7 @@ import os
 import threading
 import time
 from collections.abc import Callable
+from functools import cache
 from pathlib import Path
 from typing import Any, Final
 
@@ -54,7 +55,9 @@ class TokenSource(ProcessState):
             path = Path(os.path.expanduser(source)).absolute()  # noqa: PTH111 - `Path.expanduser` raises for an unknown user
             if expiry_of(str(source)) < math.inf:
                 raise ValueError("give the path of a file with the token, not the token itself")
-            self.fetch, self.name, self._max_seconds = path.read_bytes, f"the token file {path}", _FILE_MAX_SECONDS
+            # A pipe delivers its token once.
+            read = cache(path.read_bytes) if path.is_fifo() else path.read_bytes
+            self.fetch, self.name, self._max_seconds = read, f"the token file {path}", _FILE_MAX_SECONDS
         self.token = ""
         self.due_at = -math.inf  # when `fetch` must be called again
         self._clock = clock

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from pathlib import Path
 from typing import Final
 
+from hypercache.config.pipes import PIPES
 from hypercache.config.saved_text import at_home, read_text
 from hypercache.config.values import refuse
 
@@ -29,7 +29,7 @@ def read_secret(setting: str, path: str) -> str:
 
 def _is_missing(path: str) -> bool:
     try:
-        Path(at_home(path)).stat()
+        PIPES.read(at_home(path))
     except OSError as error:
         return isinstance(error, FileNotFoundError)
     return False

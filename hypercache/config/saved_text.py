@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Final
 
 from hypercache.config.choices import did_you_mean
+from hypercache.config.pipes import PIPES
 from hypercache.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -27,7 +28,8 @@ def read_text(path: str, what: str) -> str:
 def read_bytes(path: str, what: str) -> bytes:
     """Like `read_text`, without decoding."""
     try:
-        return Path(at_home(path)).read_bytes()
+        piped = PIPES.read(at_home(path))
+        return Path(at_home(path)).read_bytes() if piped is None else piped
     except OSError as error:
         raise ConfigurationError(f"{what} {path} cannot be read: {error.strerror}{did_you_mean_file(path)}") from None
 

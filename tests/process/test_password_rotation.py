@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import signal
 import threading
 from contextlib import closing
 from typing import TYPE_CHECKING
@@ -11,6 +12,7 @@ from typing import TYPE_CHECKING
 import pytest
 from click.testing import CliRunner
 
+from hypercache.cli import main
 from hypercache.cli.doctor import doctor
 from tests.conftest import wait_until
 from tests.harness.processes import ProcessCluster, SocketClient
@@ -108,3 +110,22 @@ def test_config_set_covers_nodes_and_workers_until_the_file_changes(cluster: Pro
     assert {(accepts(each, "old"), accepts(each, "interim")) for each in cluster.members * 4} == {(False, True)}
     publish(secret, "new")
     wait_for(cluster, old=False, interim=False, new=True)
+
+
+def test_a_restore_brings_back_no_replaced_password(tmp_path: Path, secret: Path) -> None:
+    users, backup = tmp_path / "users", str(tmp_path / "backup")
+    users.write_text("user ann on >old")
+    for settings in ([], [f"resp.users_file={users}"]):
+        publish(secret, "old")
+        with ProcessCluster(tmp_path / str(len(settings)), f"resp.password_file={secret}/password", *settings) as cluster:
+            node = cluster.add()
+            url = f"redis://:{{}}@127.0.0.1:{node.resp_at}"
+            assert CliRunner().invoke(main, ["backup", "--url", url.format("old"), backup]).exit_code == 0
+            users.write_text("user ann on >newer" if settings else "user ann on >old")
+            publish(secret, "new")
+            node.process.send_signal(signal.SIGHUP)
+            wait_for(cluster, old=False, new=True)
+            assert CliRunner().invoke(main, ["restore", "--url", url.format("new"), backup]).exit_code == 0
+            assert (accepts(node, "old"), accepts(node, "new")) == (False, True)
+            with closing(SocketClient(node.resp_at)) as client:
+                assert client.ask("AUTH", "ann", "old") != b"OK"

@@ -12,6 +12,7 @@ from typing import Final
 
 from twisted.logger import Logger
 
+from hypercache.config.pipes import PIPES
 from hypercache.config.saved_text import did_you_mean_file, in_utf8
 from hypercache.errors import ConfigurationError
 from hypercache.limits import CREDENTIALS_CHECK_SECONDS, MIB
@@ -80,11 +81,25 @@ def _state(path: Path) -> object:
 
 def read_keys(path: Path) -> tuple[Keyring, int]:
     """Return a file's keys and mode. Raises ConfigurationError if it has no keys or is world-readable or world-writable."""
-    data, status = _contents(path)
+    data, mode = _delivered(path)
     keys = parse_keys(data, str(path))
     if not len(keys):
         raise ConfigurationError(f"{path} holds no key; make one with: hypercache keygen {path}")
-    return keys, status.st_mode
+    return keys, mode
+
+
+def _delivered(path: Path) -> tuple[bytes, int]:
+    """Return the content and the mode of a file. A pipe stores nothing, so its mode counts as 0."""
+    try:
+        piped = PIPES.read(path)
+    except OSError as error:
+        if path.exists():
+            raise ConfigurationError(f"{path} cannot be read: {error.strerror}") from None
+        piped = None
+    if piped is not None:
+        return piped, 0
+    data, status = _contents(path)
+    return data, status.st_mode
 
 
 def read_keyring_or_empty(path: Path) -> Keyring:

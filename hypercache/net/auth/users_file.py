@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from hypercache.config.choices import did_you_mean
+from hypercache.config.pipes import PIPES
 from hypercache.config.saved_text import read_text
 from hypercache.errors import CommandError, ConfigurationError
 from hypercache.net.auth.keyfile import replace_file
@@ -57,6 +58,8 @@ class UsersFile:
 
     def write(self, lines: Iterable[bytes]) -> None:
         """Replace the file's contents with these lines. Raises ConfigurationError if it cannot be written."""
+        if str(Path(self._path).absolute()) in PIPES.delivered:
+            raise ConfigurationError(f"{self._path} cannot be written: it is a pipe")
         path = Path(self._path).resolve()
         try:
             # The new file gets the mode of the old one.

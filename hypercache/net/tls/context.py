@@ -15,6 +15,7 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from OpenSSL import SSL, crypto
 
+from hypercache.config.pipes import PIPES
 from hypercache.config.saved_text import did_you_mean_file, in_utf8
 from hypercache.errors import ConfigurationError
 from hypercache.net.tls._callbacks import has_callbacks
@@ -249,8 +250,9 @@ def read_key(what: str, name: str) -> Any:
 
 def _read(what: str, name: str) -> bytes:
     try:
-        with Path(name).open("rb") as file:
-            data = file.read(TLS_FILE_MAX_BYTES + 1)
+        if (data := PIPES.read(name)) is None:
+            with Path(name).open("rb") as file:
+                data = file.read(TLS_FILE_MAX_BYTES + 1)
     except OSError as error:
         raise ConfigurationError(
             f"{what}: {name} cannot be read: {error.strerror}{did_you_mean_file(name)}; name another file, or make one with: "

@@ -15,6 +15,7 @@ from twisted.internet.defer import Deferred, maybeDeferred, succeed
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from hypercache.config.pipes import PIPES
 from hypercache.errors import ConfigurationError
 from hypercache.persistence.identity import Removal
 from hypercache.roles.process._limits import START_WATCHED_SECONDS
@@ -106,6 +107,7 @@ class Launch(Service):
     def startService(self) -> None:
         """Start the role."""
         super().startService()
+        PIPES.may_wait = False
         self._manager = ServiceManager(os.environ, self._reactor)
         self._manager.starting()
         if self._forks:
@@ -126,6 +128,7 @@ class Launch(Service):
     def stopService(self) -> Deferred[Any]:
         """Stop the role gracefully."""
         self._manager.stopping()
+        PIPES.may_wait = True
         if self._password_files is not None:
             self._password_files.stop()
         stopping: Deferred[Any] = maybeDeferred(self._role.stopService) if self._role is not None else succeed(None)

@@ -43,6 +43,7 @@ class Assignment(msgspec.Struct, frozen=True):
     inherits_audit_file: bool = (
         False  # whether ``audit.file`` names a descriptor of the supervisor, which is now `AUDIT_DESCRIPTOR`
     )
+    piped: dict[str, bytes] = {}  # what the supervisor has read from pipes, by path
 
 
 def as_text(value: Assignment | Settings) -> str:

@@ -11,6 +11,7 @@ from typing import Final
 
 from twisted.logger import Logger, globalLogBeginner, globalLogPublisher
 
+from hypercache.config.pipes import PIPES
 from hypercache.errors import ConfigurationError, PluginError, StorageError
 from hypercache.net.reactor.epoll import epoll_reactor
 from hypercache.net.reactor.interfaces import installed_reactor
@@ -31,6 +32,7 @@ def run_worker() -> int:
     with suppress(AttributeError):
         ctypes.CDLL(None).prctl(_SET_PARENT_DEATH_SIGNAL, signal.SIGKILL)
     assignment = from_text(sys.stdin.read(), Assignment)
+    PIPES.delivered, PIPES.may_wait = assignment.piped, False
     settings, reactor = assignment.settings, installed_reactor()
     globalLogPublisher.addObserver(mark_traced)
     globalLogBeginner.beginLoggingTo([json_observer(sys.stdout, settings.log)])

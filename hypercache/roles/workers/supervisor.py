@@ -13,6 +13,7 @@ from twisted.internet.defer import Deferred, gatherResults
 
 from hypercache.cluster_state._client_ids import base_id
 from hypercache.cluster_state.worker_ids import worker_id
+from hypercache.config.pipes import PIPES
 from hypercache.errors import ConfigurationError
 from hypercache.roles._memory._limits import LIMIT_MIN_BYTES
 from hypercache.roles.ordered_services import Step
@@ -112,6 +113,7 @@ class SupervisorService(ProxyService):
             process.run_id,
             process.started_ms,
             os.getpid(),
+            piped=PIPES.delivered,
         )
 
     def _recipients(self) -> list[WorkerProcess]:
