@@ -1,6 +1,7 @@
-"""Holds the commands of a restarted node's clients until it knows the current users.
+"""Holds the commands of a starting member's clients until it knows the current users.
 
-A login may have been revoked while the node was down, and the node forwards commands as soon as it has a link.
+A new member knows no users. At a restarted node, a login may have been revoked while it was down, and it forwards commands as soon
+as it has a link.
 """
 
 from __future__ import annotations
@@ -17,14 +18,14 @@ if TYPE_CHECKING:
     from hypercache.resp.table import Command
 
 _MAX_SECONDS: Final = 2.0
-"""After this time the node counts as cut off, and serves with the users in its log."""
+"""After this time a restarted node serves with the users in its log, and a new member refuses its clients."""
 
 _STATUS_GROUPS: Final = ("connection", "server", "cluster")
 _HELD_FLAGS: Final = frozenset(("admin", "write", "readonly"))
 
 
 class StartHold:
-    """Lets only logins, PING, INFO and the like pass, from `begin` until the users are settled."""
+    """Lasts from `begin` until the users are settled. At a restarted node, logins, PING, INFO and the like pass."""
 
     def __init__(self, server: ServerContext, clock: IReactorTime) -> None:
         self._server = server
@@ -56,5 +57,5 @@ class StartHold:
             self._timer.reset(0)
 
     def _delay(self, session: Session, entry: Command) -> Callable[[Callable[[None], None]], None] | None:
-        is_status = entry.group in _STATUS_GROUPS and entry.flags.isdisjoint(_HELD_FLAGS)
+        is_status = self._server.users.are_known and entry.group in _STATUS_GROUPS and entry.flags.isdisjoint(_HELD_FLAGS)
         return None if is_status or session.forwarded or not session.client_id else self._held.append

@@ -122,6 +122,7 @@ def _services(env: Environment, parts: ProxyParts) -> Iterator[Service]:
     yield Step("plug-ins", port.plugin_host.start, port.plugin_host.stop)
     # The ports open first, because the proxy advertises their addresses.
     yield Step("cluster port", partial(ports.listen, "cluster", port.port_factory), partial(ports.close, "cluster"))
+    yield Step("users", parts.data_path.start_hold.begin, parts.data_path.start_hold.end)
     yield Step("client port", open_client_port)
     yield Step("membership", lambda: port.join(ports.host_of("cluster"), ports.client_address()), port.leave)
     yield Step("data path", stop=parts.data_path.stop)

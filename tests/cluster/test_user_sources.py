@@ -276,8 +276,14 @@ def test_a_starting_member_serves_no_key_without_the_password(tmp_path: Path, ki
     assert asked
     assert [each for each in asked if each and not isinstance(each[0], Exception)] == []
     assert cluster.logged_in(number, "set").ask("GET", key) == b"secret"
-    if kind != "restarted node":
-        assert "has not joined" in str(asked[0][0])
+
+
+def test_a_proxy_that_cannot_join_accepts_no_client(tmp_path: Path) -> None:
+    cluster = Members(tmp_path)
+    cluster.kill(*NODES)
+    proxy = cluster.world.add_proxy("resp.password=one").number
+    for command in (("PING",), ("AUTH", "one")):
+        assert "has not joined" in str(cluster.ask(proxy, *command))
 
 
 def test_a_cut_off_member_keeps_its_users_until_it_is_back(tmp_path: Path) -> None:

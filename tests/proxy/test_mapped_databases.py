@@ -21,8 +21,8 @@ def test_a_write_that_waits_for_a_starting_proxy_never_reaches_the_former_databa
     cluster.partition([proxy], [1, 2, 3])
     cluster.start(proxy)
     cluster.run(0.5)
-    client = cluster.client(proxy, number)
-    assert not client.send("SET", "key", 1)
+    client = cluster.client(proxy)
+    assert not client.send_all(("SELECT", number), ("SET", "key", 1))
     cluster.run(0.5)
     if gives_up:
         client.close()

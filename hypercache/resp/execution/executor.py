@@ -112,6 +112,10 @@ class Executor:
             return self._refuse(entry, f"ERR wrong number of arguments for '{entry.name}' command")
         permissions = session.account.permissions
         if not session.authenticated and not entry.before_auth:
+            start_delay = session.server.admission.start_delay
+            if start_delay is not None and session.transaction is None and start_delay(session, entry) is not None:
+                # `_switch_for` holds it, and it is then admitted again.
+                return entry
             if not session.server.sentinel.is_public(entry, request):
                 session.server.users.audit.record(session, DENIED, reason="not logged in", object=entry.name)
                 return self._refuse(entry, session.server.users.refusal_of(session))

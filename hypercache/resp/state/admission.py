@@ -35,7 +35,7 @@ class CommandAdmission:
         self.script_refusal: Callable[[Session, StoreLike], str] | None = None
         # Returns the function that starts the wait of a command with such a script, or None if it may run; None if none waits.
         self.script_delay: Callable[[Session, Command, list[bytes]], _Wait | None] | None = None
-        # The same for any command, while a restarted node waits for the current users; None otherwise.
+        # The same for any command, while a starting member waits for the current users; None otherwise.
         self.start_delay: Callable[[Session, Command], _Wait | None] | None = None
         self.read_only = ReadOnlyStores(server, clock)
         self.write_watch = WriteWatch(server, clock)

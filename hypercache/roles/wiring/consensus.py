@@ -201,13 +201,13 @@ class RaftWiring:
         self.features.changed.subscribe(server.set_unsupported)
         server.set_unsupported(self.features.unsupported)
         self.users.serve(server.users, self._identity.node_id, self.recovered, is_new=self._is_new, joins=self._joins)
-        if self._joins and not self._is_new:
+        if self._joins:
             self._start_hold = StartHold(server, self._reactor)
         if self._settings.resp.users_file:
             self._users_file = UsersFileWatch(self._settings.resp.users_file, server.users, self._reactor)
 
     def hold_clients(self) -> None:
-        """Let the clients of a restarted node wait for the current users."""
+        """Let the clients wait for the current users."""
         if self._start_hold is not None:
             self._start_hold.begin()
 

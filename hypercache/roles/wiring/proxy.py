@@ -24,6 +24,7 @@ from hypercache.proxy.stall_monitor import StallMonitor
 from hypercache.proxy.stores import ClusterClient, ProxyMembers, ProxyStores
 from hypercache.proxy.users import ProxyUsers
 from hypercache.proxy.write_history import ProxyWriteHistory
+from hypercache.raft_stores.start_hold import StartHold
 from hypercache.replication._branch_notices import BranchNotices
 from hypercache.replication.ring_view import RingView
 from hypercache.resp.context import Services
@@ -55,6 +56,7 @@ class ProxyWiring:
     # Set by `serve`.
     _server: ServerContext
     _users: ProxyUsers
+    start_hold: StartHold
 
     def __init__(
         self, context: Environment, keyspace: Keyspace, observer: ClusterObserver, cluster_port: ClusterPort, table: CommandTable
@@ -140,6 +142,7 @@ class ProxyWiring:
         """Add the components that need the server context, which was constructed with `services`."""
         self._server = server
         self._users = ProxyUsers(self._client, server.users, self._reactor, self._own_id, is_new=self._is_new)
+        self.start_hold = StartHold(server, self._reactor)
         server.cluster.copies = WaitService(server, self._writes, self._reactor)
         tracking = connect_notifications(server, self._cluster_port, self._barrier, self._reactor)
         self._cluster_port.add_handler(OneWayHandler(Invalidate, self.near.on_invalidate, tracking.on_invalidate))
