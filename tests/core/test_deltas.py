@@ -12,6 +12,7 @@ from hypercache.errors import LogDamagedError
 from hypercache.persistence.stores import records, recovery
 from hypercache.persistence.stores.records import Batch
 from hypercache.persistence.stores.segments import StoreSegments
+from hypercache.resp.replies import bulks
 from hypercache.store import Store, replica
 from hypercache.testing.sim.disk import SimulatedDisk
 from hypercache.values import encoded
