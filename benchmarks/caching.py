@@ -42,6 +42,7 @@ _TURN_SECONDS: Final = 0.02
 _BATCH_COUNT: Final = 10
 _WARM_UP_SECONDS: Final = 0.3
 _TTL_SECONDS: Final = 600
+_SECRET: Final = "benchmark"
 _PROCESSES_COUNT: Final = 4
 _CALLERS_COUNT: Final = 8
 _COMPUTE_SECONDS: Final = 0.2
@@ -107,8 +108,8 @@ def _synchronous(url: str, database: _Database, stack: AsyncExitStack) -> dict[s
 
     pool = client.connection_pool
     return {
-        "cached": cached(client, ttl=_TTL_SECONDS, name="cached")(load),
-        "local cached": cached(client, ttl=_TTL_SECONDS, name="local", local=1000)(load),
+        "cached": cached(client, ttl=_TTL_SECONDS, secret=_SECRET, name="cached")(load),
+        "local cached": cached(client, ttl=_TTL_SECONDS, secret=_SECRET, name="local", local=1000)(load),
         "GET": with_get,
         "dogpile.cache": with_dogpile("plain", "redis", connection_pool=pool),
         "dogpile.cache with lock": with_dogpile(
@@ -138,8 +139,8 @@ def _asynchronous(url: str, database: _Database, stack: AsyncExitStack) -> dict[
         return cache(ttl=_TTL_SECONDS, key=f"{name}:{{number}}", lock=lock)(load)
 
     return {
-        "async cached": cached(client, ttl=_TTL_SECONDS, name="async")(load),
-        "local async cached": cached(client, ttl=_TTL_SECONDS, name="async-local", local=1000)(load),
+        "async cached": cached(client, ttl=_TTL_SECONDS, secret=_SECRET, name="async")(load),
+        "local async cached": cached(client, ttl=_TTL_SECONDS, secret=_SECRET, name="async-local", local=1000)(load),
         "async GET": with_get,
         "cashews": with_cashews("plain"),
         "cashews with lock": with_cashews("locked", lock=True),

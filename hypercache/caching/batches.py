@@ -4,21 +4,22 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import partial
 from inspect import Parameter
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar, cast, overload
 
-from ._checks import AmbiguousCallError
 from .clients import Client
-from .fill import ABSENT, Batch
+from .fill import Batch
 from .functions import AsyncWrapper, FunctionCache, FunctionCall, SyncWrapper, TakesCls, TakesSelf, Unrelated
 from .items import Item
 from .keys import Arguments, CallKeys
 from .local import MISSING
 from .policy import Policy
 from .requests import delete
+from .secret import secret_of
 from .transports import AsyncioTransport, SyncTransport, Transport, run_sync
+from .values import ABSENT
 
 _Q = ParamSpec("_Q")
 _T = TypeVar("_T")
@@ -42,8 +43,7 @@ class _BatchCall(FunctionCall):
     async def compute(self, items: list[Item]) -> Sequence[Any]:
         """Run the function for the ids of these items."""
         name, arguments = self.cache.keys.name, self.with_ids([item.argument for item in items])
-        with self._observed(*arguments):
-            results = await self.kind.run(self.cache.function, *arguments)
+        results = await self.kind.run(self.cache.function, *arguments)
         if not isinstance(results, Mapping):
             raise TypeError(f"{name} must return a mapping from id to result, not a {type(results).__qualname__}")
         values = [results.get(item.argument, ABSENT) for item in items]
@@ -62,12 +62,14 @@ class BatchCache(FunctionCache):
         self,
         function: Callable[..., Any],
         client: Client | Callable[[], Client] | None,
+        secret: str | bytes | None,
         keys: CallKeys,
         policy: Policy,
         local: int,
         ids: str | None,
     ) -> None:
-        super().__init__(function, client, keys, policy, local)
+        super().__init__(function, client, secret, keys, policy, local)
+        keys.require_signature()
         self._signature = keys.signature
         parameters = self._signature.parameters
         self._ids = ids or next((name for name in parameters if name not in ("self", "cls")), "ids")
@@ -87,7 +89,7 @@ class BatchCache(FunctionCache):
         ids = bound.arguments[self._ids]
         if isinstance(ids, str | bytes) or not isinstance(ids, Iterable):
             raise TypeError(f"{self._ids} must be a list of ids, not a {type(ids).__qualname__}")
-        return list(dict.fromkeys(ids)), _BatchCall(self, kind, args, kwargs, place)
+        return list(dict.fromkeys(ids)), _BatchCall(self, kind, secret_of(self._secret), args, kwargs, place)
 
     def keys_of(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> list[str]:
         """Return the key of each distinct id."""
@@ -96,20 +98,14 @@ class BatchCache(FunctionCache):
 
     async def invalidate(self, kind: type[Transport], args: tuple[Any, ...], kwargs: dict[str, Any]) -> int:
         """Delete the results of a call, and return their number."""
-        ids, call = self._split(kind, args, kwargs)
-        return await delete(self.connect(kind), [key for each in ids for key in self.all_keys(*call.with_ids(each))])
+        keys = self.keys_of(args, kwargs)
+        return await delete(self.connect(kind), keys)
 
     async def get(self, kind: type[Transport], args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[Any, Any]:
         """Return the results that exist, in the order of their ids."""
         began, (ids, call) = time.monotonic(), self._split(kind, args, kwargs)
-        check = self.check_of(*call.with_ids(ids[0])) if ids else None
-        call, key_of = (call, self.keys.key) if check is None else (replace(call, check=check), check.first_key)
-        try:
-            keys = {each: key_of(*call.with_ids(each)) for each in ids}
-        except AmbiguousCallError:
-            keys, transport = {each: str(index) for index, each in enumerate(ids)}, None
-        else:
-            transport = self.transport(kind)
+        keys = {each: self.keys.key(call.secret.namespace, *call.with_ids(each)) for each in ids}
+        transport = self.transport(kind)
         items = {key: Item(key, partial(self.keys.tags, *call.with_ids(each)), each) for each, key in keys.items()}
         remote = list(items.values())
         if transport is None:
@@ -117,10 +113,9 @@ class BatchCache(FunctionCache):
                 item.value = value
         else:
             for item in remote:
-                is_trusted = check is None or check.is_trusted
-                item.value = self.get_locally(transport, item.key, time.monotonic()) if is_trusted else MISSING
+                item.value = self.get_locally(transport, call.secret, item.key, time.monotonic())
             if remote := [item for item in remote if item.value is MISSING]:
-                await Batch(transport, self._policy, call.compute, began, call=call).resolve(remote)
+                await Batch(transport, self._policy, call.secret, call.compute, began, call=call).resolve(remote)
         return {each: items[key].value for each, key in keys.items() if items[key].value is not ABSENT}
 
 
@@ -157,7 +152,7 @@ class CachedBatchFunction[**P, K, R](SyncWrapper[P]):
 
     def invalidate(self, /, *args: P.args, **kwargs: P.kwargs) -> int:
         """Delete the results for these arguments, and return their number. A running call will not store them."""
-        return run_sync(cast("BatchCache", self._cache).invalidate(SyncTransport, self._with_instance(args), kwargs))
+        return run_sync(self._cache.invalidate(SyncTransport, self._with_instance(args), kwargs))
 
 
 class AsyncCachedBatchFunction[**P, K, R](AsyncWrapper[P]):
@@ -193,4 +188,4 @@ class AsyncCachedBatchFunction[**P, K, R](AsyncWrapper[P]):
 
     async def invalidate(self, /, *args: P.args, **kwargs: P.kwargs) -> int:
         """Delete the results for these arguments, and return their number. A running call will not store them."""
-        return await cast("BatchCache", self._cache).invalidate(AsyncioTransport, self._with_instance(args), kwargs)
+        return await self._cache.invalidate(AsyncioTransport, self._with_instance(args), kwargs)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import math
 import os
+import ssl
 from collections.abc import Callable, Hashable
 from functools import cache
 from typing import Any, Final
@@ -39,6 +40,14 @@ def is_sentinel_url(url: str) -> bool:
     return url.partition("://")[0].lower() in _SENTINEL_SCHEMES
 
 
+def verifying(url: str, options: dict[str, Any]) -> dict[str, Any]:
+    """Return the options for a URL, with the check of the host name that redis-py 5 leaves out by default."""
+    if not url.lower().startswith("rediss://"):
+        return options
+    requirement = (options | parse_url(url)).get("ssl_cert_reqs", "required")  # type: ignore[no-untyped-call]
+    return {"ssl_check_hostname": requirement not in (None, "none", ssl.CERT_NONE), **options}
+
+
 def sentinel_pool(url: str, **defaults: Any) -> SentinelConnectionPool:
     """Return a pool for the primary that a Sentinel URL names. Raises ValueError if the URL is malformed."""
     scheme, _, rest = url.partition("://")
@@ -54,7 +63,8 @@ def sentinel_pool(url: str, **defaults: Any) -> SentinelConnectionPool:
     if not addresses or not all(host for host, _ in addresses) or name.isdigit() or not (db or "0").isdigit():
         raise ValueError(f"a Sentinel URL must have the form {_SENTINEL_FORM}")
     scheme = _SENTINEL_SCHEMES[scheme.lower()]
-    options = {**defaults, **parse_url(f"{scheme}://{credentials}{at}/{db}?{query}")}  # type: ignore[no-untyped-call]
+    plain_url = f"{scheme}://{credentials}{at}/{db}?{query}"
+    options = verifying(plain_url, defaults) | parse_url(plain_url)  # type: ignore[no-untyped-call]
     finding = {option: value for option, value in options.items() if option in _CREDENTIALS or option.startswith("ssl_")}
     finding |= {option: min(options.get(option) or math.inf, SENTINEL_TIMEOUT_SECONDS) for option in _TIMEOUTS}
     if scheme == "rediss":
@@ -79,7 +89,7 @@ def _client_at(url: str, token_file: str = "") -> redis.Redis:
         url = url.replace(parts.netloc, parts.netloc.rpartition("@")[2], 1)
     if is_sentinel_url(url):
         return redis.Redis(connection_pool=renewing(sentinel_pool(url, **options)))
-    client = redis.Redis.from_url(url, **options)
+    client = redis.Redis.from_url(url, **verifying(url, options))
     renewing(client.connection_pool)
     return client
 

@@ -31,10 +31,8 @@ _enclosing: Final[ContextVar[frozenset[Computation]]] = ContextVar("hypercache_c
 class Computation:
     """One computation of a key's value."""
 
-    def __init__(self, key: str, tags: Sequence[Tag], seconds: float, mark: bytes = b"") -> None:
+    def __init__(self, key: str, tags: Sequence[Tag], seconds: float) -> None:
         self.key = key
-        self.mark = mark  # of its function's origin
-        self.proof_tags: Sequence[bytes] = ()  # they show which calls may use the value; see `_checks.Proof`
         self.awaited: list[str] = []  # the keys that calls within the function are waiting for
         self.deadline = time.monotonic() + seconds  # like a lease, it is not waited for after this time
         self.ended_at = math.inf  # when the function returned

@@ -4,17 +4,18 @@ from __future__ import annotations
 
 import inspect
 import pickle
+import sys
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from typing import Any, ParamSpec, Protocol, TypeVar, overload
 
 from .batches import AsyncCachedBatchFunction, BatchCache, CachedBatchFunction
 from .clients import AsyncClient, Client, SyncClient, is_async, resolve
 from .functions import AsyncCachedFunction, CachedFunction, FunctionCache
-from .identity.values import is_standard
-from .keys import CallKeys, Tag, Tags
+from .keys import CallKeys, Tag, Tags, tag_list
 from .limits import CACHED_LEASE_SECONDS
 from .policy import Duration, Lifetime, Policy, Serializer
 from .requests import invalidate, invalidation
+from .secret import secret_of
 from .transports import AsyncioTransport, SharedState, SyncTransport, run_sync
 
 _P = ParamSpec("_P")
@@ -53,6 +54,7 @@ def cached(
     background: bool = False,
     jitter: float = 0.0,
     supplied: str | Iterable[str] | None = None,
+    secret: str | bytes | None = None,
 ) -> _Decorator:
     """Cache the results of a function or coroutine function. Of all callers in all processes, one computes a result.
 
@@ -97,7 +99,7 @@ def cached(
 
     - ``fail_open`` covers each error that concerns only the cache: an unreachable or full server, a wrong password, a tag that is
       too long, or an exception of the serializer or of a ``tags`` or ``ttl`` function. A warning is logged once per minute. A
-      malformed URL, and arguments from which no key can be derived, always raise.
+      missing secret, a malformed URL, and arguments from which no key can be derived, always raise.
     - While the circuit breaker skips a node, a probe in the background tries it at most every 0.5 s.
     - If a result cannot be stored, the concurrent calls of one process still share one computation, and each gets its own copy. A
       call never joins a computation that its own process has invalidated, even if the invalidation raised.
@@ -115,31 +117,37 @@ def cached(
         lease: the longest time that a computation may take, at most 60 s. A slower result is not cached, and a warning is logged.
         key: a function of the arguments that returns what identifies the result. By default, all arguments do.
         ignore: parameters that do not affect the result, such as ``self`` or a database session.
-        name: the prefix of the keys. By default, the function's module and qualified name. Lambdas, partials and callable objects
-            require it.
-        serializer: an object with ``dumps`` and ``loads``, such as the module ``json``. A stored value that it cannot read is
-            deleted and recomputed.
+        name: the prefix of the keys. By default, the function's module and qualified name. It is required if those do not identify
+            the function: for a closure, a lambda, a local function, a partial, a bound method, a callable object, a function with
+            another decorator below this one, a function of ``__main__``, and a second function of the same name.
+        serializer: an object with ``dumps`` and ``loads``, such as the module ``json``. It reads only values with a valid
+            signature. A stored value that it cannot read is recomputed.
         fail_open: whether to call the function if the cache fails, instead of raising the cache's exception.
         local: how many results are also kept in the process. Their callers share one object.
         stale_if_error: how long after ``ttl`` and ``stale`` a result is returned if the function raises an exception.
         background: whether a stale result is recomputed in a thread or task, so that no caller waits.
         jitter: the largest share by which each ``ttl`` is shortened at random, such as 0.1, so that results do not expire together.
         supplied: the parameters that the decorators below supply, or ``()`` if they pass all arguments on. A caller leaves such a
-            parameter out, or passes it by name. A ``key`` or ``tags`` function gets None for one that was left out. By default, the
-            arguments are checked at run time (`CachedFunction.key`).
+            parameter out, or passes it by name. A ``key`` or ``tags`` function gets None for one that was left out. Behind a
+            decorator, ``key``, ``ignore``, ``tags`` that depend on arguments, and `cached_batch` require it.
+        secret: the secret of the deployment, which separates its keys and tags and signs its values. By default,
+            ``$HYPERCACHE_SECRET`` at the time of each call. Surrounding white space does not count. Without a secret, or with an
+            empty one, each call raises ValueError.
 
     Raises:
-        ValueError: a time is out of range, ``tags``, ``ignore`` or ``supplied`` names an unknown parameter, or the function's calls
-            cannot be told from those of others, as for a lambda.
+        ValueError: a time is out of range, ``tags``, ``ignore`` or ``supplied`` names an unknown parameter, or the function
+            requires ``name`` or ``supplied``.
     """
     policy = Policy.of(
         ttl, stale, lease, serializer, fail_open=fail_open, stale_if_error=stale_if_error, background=background, jitter=jitter
     )
-    _check_types(client, key, serializer)
+    _check_types(client, key, serializer, secret)
 
     def decorate(function: Callable[..., Any]) -> Any:
         wrapper = AsyncCachedFunction if _is_coroutine_function(function) else CachedFunction
-        return wrapper(FunctionCache(function, client, CallKeys(function, name, key, ignore, tags, supplied), policy, local))
+        return wrapper(
+            FunctionCache(function, client, secret, CallKeys(function, name, key, ignore, tags, supplied), policy, local)
+        )
 
     return decorate
 
@@ -162,6 +170,7 @@ def cached_batch(
     background: bool = False,
     jitter: float = 0.0,
     supplied: str | Iterable[str] | None = None,
+    secret: str | bytes | None = None,
 ) -> _BatchDecorator:
     """Cache a function that takes a list of ids and returns a mapping from id to result. It is called with only the missing ids.
 
@@ -178,16 +187,19 @@ def cached_batch(
     policy = Policy.of(
         ttl, stale, lease, serializer, fail_open=fail_open, stale_if_error=stale_if_error, background=background, jitter=jitter
     )
-    _check_types(client, key, serializer)
+    _check_types(client, key, serializer, secret)
 
     def decorate(function: Callable[..., Any]) -> Any:
         wrapper = AsyncCachedBatchFunction if _is_coroutine_function(function) else CachedBatchFunction
-        return wrapper(BatchCache(function, client, CallKeys(function, name, key, ignore, tags, supplied), policy, local, ids))
+        return wrapper(
+            BatchCache(function, client, secret, CallKeys(function, name, key, ignore, tags, supplied), policy, local, ids)
+        )
 
     return decorate
 
 
-def _check_types(client: object, key: object, serializer: object) -> None:
+def _check_types(client: object, key: object, serializer: object, secret: object) -> None:
+    _check_secret(secret)
     if issubclass(type(client), str):
         raise TypeError("client must be a redis-py client; use redis.Redis.from_url for a URL")
     if not (client is None or callable(client) or _may_have(client, "execute_command")):
@@ -198,10 +210,15 @@ def _check_types(client: object, key: object, serializer: object) -> None:
         raise TypeError(f"serializer must have dumps and loads, as the module json does, but is {serializer!r}")
 
 
+def _check_secret(secret: object) -> None:
+    if not isinstance(secret, str | bytes | None):
+        raise TypeError(f"secret must be a str or bytes, not a {type(secret).__qualname__}")
+
+
 def _may_have(value: object, attribute: str) -> bool:
     """Return whether an object has an attribute, or is of a class of the application that may provide it by the first call."""
-    kind = type(value)
-    return not (is_standard(kind) or kind.__module__.startswith("redis.")) or hasattr(value, attribute)
+    package = type(value).__module__.partition(".")[0]
+    return not (package in sys.stdlib_module_names or package == "redis") or hasattr(value, attribute)
 
 
 def _is_coroutine_function(function: Callable[..., Any]) -> bool:
@@ -215,18 +232,22 @@ def _is_coroutine_function(function: Callable[..., Any]) -> bool:
 
 
 @overload
-def invalidate_tags(*tags: Tag, client: SyncClient | None = None, stale: Duration = 0) -> int: ...
+def invalidate_tags(
+    *tags: Tag, client: SyncClient | None = None, stale: Duration = 0, secret: str | bytes | None = None
+) -> int: ...
 @overload
-def invalidate_tags(*tags: Tag, client: AsyncClient, stale: Duration = 0) -> Awaitable[int]: ...
-def invalidate_tags(*tags: Tag, client: Client | None = None, stale: Duration = 0) -> Any:
+def invalidate_tags(*tags: Tag, client: AsyncClient, stale: Duration = 0, secret: str | bytes | None = None) -> Awaitable[int]: ...
+def invalidate_tags(*tags: Tag, client: Client | None = None, stale: Duration = 0, secret: str | bytes | None = None) -> Any:
     """Delete all keys with one of these tags, and return their number. With an asyncio client, await the result.
 
-    Running calls will not store results with these tags.
+    Running calls will not store results with these tags. Only the keys of one ``secret`` are affected, as for `cached`.
 
     With ``stale``, the keys expire within that many seconds instead. A function with at least that ``stale`` returns the old
     results while one caller recomputes them. A function with at least that ``stale_if_error`` returns them only after an exception.
     """
-    resolved, command = resolve(client), invalidation(tags, stale)
+    _check_secret(secret)
+    names = secret_of(secret).tags(tag_list(tags))
+    resolved, command = resolve(client), invalidation(names, stale)
     if is_async(resolved):
-        return invalidate(AsyncioTransport(resolved, SharedState()), command, tags)
-    return run_sync(invalidate(SyncTransport(resolved, SharedState()), command, tags))
+        return invalidate(AsyncioTransport(resolved, SharedState()), command, names)
+    return run_sync(invalidate(SyncTransport(resolved, SharedState()), command, names))

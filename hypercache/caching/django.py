@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections.abc import Iterable
-from functools import cache
+from functools import cache, partial
 from typing import Any, Final
 
 import redis
 
-from ._credentials import TokenProvider, renewing
-from .clients import is_sentinel_url, sentinel_pool
+from ._credentials import renewing
+from .clients import is_sentinel_url, sentinel_pool, verifying
+from .django_client import SigningClient
 from .fill import Fill
 from .forking import ProcessState
 from .invalidations import own_invalidations
@@ -19,15 +20,22 @@ from .keys import Tag, Tags, tag_list
 from .limits import CACHED_LEASE_SECONDS
 from .policy import Duration, Policy
 from .requests import invalidate, invalidation
+from .secret import Secret, secret_of
 from .transports import AsyncioTransport, SharedState, SyncTransport, run_sync
 
 try:
+    from django.conf import settings
     from django.core.cache.backends.base import DEFAULT_TIMEOUT
     from django.core.cache.backends.redis import RedisCache
+    from django.core.exceptions import ImproperlyConfigured
+    from django.utils.encoding import force_bytes
     from django.utils.module_loading import import_string
 except ModuleNotFoundError:
     # Only Django creates a backend, but documentation tools import this module without it.
     DEFAULT_TIMEOUT, RedisCache = object(), object
+
+_COMPUTED: Final = "hypercache:django"
+"""The tag of all values from ``get_or_set``. Its invalidation lets ``clear`` end the leases on keys that do not exist yet."""
 
 
 @cache
@@ -52,18 +60,33 @@ class _SentinelPools(ProcessState):
 _sentinel_pools: Final = _SentinelPools()
 
 
-class _RenewingPools:
-    """Django's ``pool_class`` for a `TokenProvider`. It wraps the configured one."""
+class _Pools:
+    """Wraps the configured ``pool_class``, so that its connections check host names and renew their tokens."""
 
     def __init__(self, pool_class: Any) -> None:
         self._pool_class = import_string(pool_class) if isinstance(pool_class, str) else pool_class or redis.ConnectionPool
 
     def from_url(self, url: str, **options: Any) -> Any:
-        return renewing(self._pool_class.from_url(url, **options))
+        return renewing(self._pool_class.from_url(url, **verifying(url, options)))
+
+
+def _secret_in(options: dict[str, Any]) -> Secret:
+    """Remove the secret from a backend's options, and return it."""
+    given = options.pop("secret", None)
+    try:
+        return secret_of(force_bytes(settings.SECRET_KEY if given is None else given))
+    except ImproperlyConfigured, ValueError:
+        raise ImproperlyConfigured('the cache requires a secret that is not empty: set SECRET_KEY or OPTIONS["secret"]') from None
 
 
 class HyperCache(RedisCache):  # type: ignore[misc]
-    """Django's Redis backend with fill leases and tags.
+    """Django's Redis backend with fill leases, tags and signed values.
+
+    The secret is ``OPTIONS["secret"]``, or else ``SECRET_KEY``. Each key ends with its namespace, and a value with a wrong
+    signature is a miss. ``clear`` scans the store, and deletes the keys of all backends with this secret.
+
+    Integers are signed too. So ``incr`` and ``decr`` read the value, and replace it only if it has not changed. They are atomic,
+    and keep the key's TTL and tags. After 1,000 conflicts in a row, they raise redis-py's WatchError.
 
     Two further ``OPTIONS`` apply to `get_or_set`: ``lease`` (30 s by default) and ``fail_open`` (False by default). They have the
     same meaning as for `cached`.
@@ -74,15 +97,20 @@ class HyperCache(RedisCache):  # type: ignore[misc]
 
     def __init__(self, server: str | list[str], params: dict[str, Any]) -> None:
         options = dict(params.get("OPTIONS", {}))
+        self._secret = _secret_in(options)
         self._lease = options.pop("lease", CACHED_LEASE_SECONDS)
         self._fail_open = bool(options.pop("fail_open", False))
         if is_sentinel_url(location := server if isinstance(server, str) else ",".join(server)):
             # Django would split the URL at its commas.
             server, options["pool_class"] = [location], _sentinel_pools
-        if isinstance(options.get("credential_provider"), TokenProvider):
-            options["pool_class"] = _RenewingPools(options.get("pool_class"))
+        options["pool_class"] = _Pools(options.get("pool_class"))
         super().__init__(server, {**params, "OPTIONS": options})
         self._shared = _state_of(tuple(self._servers), self._fail_open)
+        self._class = partial(SigningClient, self._secret)
+
+    def make_key(self, key: str, version: int | None = None) -> str:
+        """Return Django's key, followed by the namespace of the secret."""
+        return f"{super().make_key(key, version)}:{self._secret.namespace}"
 
     def get_or_set(
         self,
@@ -106,7 +134,7 @@ class HyperCache(RedisCache):  # type: ignore[misc]
             return super().get_or_set(key, default, timeout, version)
         fill = self._fill(SyncTransport, key, timeout, version, stale)
         # As in Django, a value that another caller has set meanwhile wins.
-        return run_sync(fill.get(compute, lambda: self._make_tags(tags), rereads=True))
+        return run_sync(fill.get(compute, lambda: [*self._make_tags(tags), _COMPUTED], rereads=True))
 
     async def aget_or_set(
         self,
@@ -128,7 +156,7 @@ class HyperCache(RedisCache):  # type: ignore[misc]
             value = await self.aget(key, self._missing_key, version)
             return await compute() if value is self._missing_key else value
         fill = self._fill(AsyncioTransport, key, timeout, version, stale)
-        return await fill.get(compute, lambda: self._make_tags(tags), rereads=True)
+        return await fill.get(compute, lambda: [*self._make_tags(tags), _COMPUTED], rereads=True)
 
     def delete(self, key: str, version: int | None = None) -> bool:
         """Delete a key. Even if that fails, no later call of this process joins a computation that is running."""
@@ -144,6 +172,12 @@ class HyperCache(RedisCache):  # type: ignore[misc]
             super().delete_many(keys, version)
         finally:
             own_invalidations.add(self.make_key(key, version) for key in keys)
+
+    def clear(self) -> bool:
+        """Delete the keys with this backend's secret. Other keys of the store stay."""
+        self._invalidate([_COMPUTED], 0)
+        self._cache.delete_matching(f"*:{self._secret.namespace}")
+        return True
 
     async def aincr(self, key: str, delta: int = 1, version: int | None = None) -> int:
         """Like ``incr``. Django's default overwrites the key, which would remove its tags."""
@@ -165,21 +199,22 @@ class HyperCache(RedisCache):  # type: ignore[misc]
 
     def invalidate_tags(self, *tags: Tag, stale: Duration = 0) -> int:
         """Delete the keys with one of these tags, or let them expire within ``stale`` seconds. Return their number."""
-        transport, prefixed = SyncTransport(self._cache.get_client(write=True), self._shared), self._make_tags(tags)
-        return run_sync(invalidate(transport, invalidation(prefixed, stale), prefixed))
+        return self._invalidate(self._make_tags(tags), stale)
 
     async def ainvalidate_tags(self, *tags: Tag, stale: Duration = 0) -> int:
         """Like `invalidate_tags`."""
         return await asyncio.to_thread(self.invalidate_tags, *tags, stale=stale)
 
+    def _invalidate(self, tags: list[Tag], stale: Duration) -> int:
+        transport, names = SyncTransport(self._cache.get_client(write=True), self._shared), self._secret.tags(tags)
+        return run_sync(invalidate(transport, invalidation(names, stale), names))
+
     def _fill(
         self, transport: type[SyncTransport | AsyncioTransport], key: str, timeout: Any, version: int | None, stale: Duration
     ) -> Fill:
         key = self.make_and_validate_key(key, version=version)
-        policy = Policy.of(
-            self.get_backend_timeout(timeout), stale, self._lease, self._cache._serializer, fail_open=self._fail_open
-        )
-        return Fill(transport(self._cache.get_client(key, write=True), self._shared), policy, key)
+        policy = Policy.of(self.get_backend_timeout(timeout), stale, self._lease, self._cache.serializer, fail_open=self._fail_open)
+        return Fill(transport(self._cache.get_client(key, write=True), self._shared), policy, self._secret, key)
 
     def _make_tags(self, tags: Tags) -> list[Tag]:
         """Apply ``KEY_PREFIX``, so that sites which share a store do not invalidate each other's keys."""

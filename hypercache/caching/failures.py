@@ -14,6 +14,7 @@ from typing import Final
 
 from .limits import CACHED_WAIT_LEASES_COUNT, NOTICE_MAX_BYTES
 from .policy import Policy
+from .secret import Secret
 from .transports import Command
 
 _SEPARATOR: Final = b":"
@@ -29,9 +30,9 @@ def subscription(key: str, policy: Policy) -> list[Command]:
     return [("GET", notice_key(key)), ("SET", notice_key(key), b"", "NX", "PX", CACHED_WAIT_LEASES_COUNT * policy.lease_ms)]
 
 
-def publication(key: str, token: bytes, mark: bytes, exception: bytes) -> Command:
+def publication(key: str, token: bytes, secret: Secret, exception: bytes) -> Command:
     """Return the command that reports a failure. The token of the lease makes each notice unique."""
-    return ("SET", notice_key(key), _SEPARATOR.join((token.hex().encode(), mark.hex().encode(), exception)), "XX", "KEEPTTL")
+    return ("SET", notice_key(key), secret.sign(notice_key(key), token.hex().encode() + _SEPARATOR + exception), "XX", "KEEPTTL")
 
 
 def serialized(error: Exception | None, policy: Policy) -> bytes:
@@ -44,11 +45,11 @@ def serialized(error: Exception | None, policy: Policy) -> bytes:
     return b""
 
 
-def exception_in(notice: bytes, mark: bytes, policy: Policy) -> Exception | None:
-    """Return the exception in a notice, if it has one from a function with this mark."""
-    with suppress(Exception):
-        _, sender, data = notice.split(_SEPARATOR, 2)
-        if policy.serializer is pickle and sender == mark.hex().encode():
-            error = pickle.loads(data)  # noqa: S301 - the application trusts the cache, as it reads results with pickle
+def exception_in(notice: bytes, key: str, secret: Secret, policy: Policy) -> Exception | None:
+    """Return the exception in a key's notice, if it has one. Raises `SignatureError`."""
+    _, _, data = secret.verify(notice_key(key), notice).partition(_SEPARATOR)
+    if policy.serializer is pickle:
+        with suppress(Exception):
+            error = pickle.loads(data)  # noqa: S301 - the signature is verified
             return error if isinstance(error, Exception) else None
     return None

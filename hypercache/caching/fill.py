@@ -16,11 +16,9 @@ from typing import Any, Final
 from redis import exceptions
 
 from . import failures
-from ._checks import Verdict
 from .clients import is_async, socket_timeout, synchronous_client
 from .computations import Computation, Computations, Deadlock, running
 from .forking import reset_if_forked
-from .identity.origins import allows_trailer
 from .items import Call, Compute, Item, State
 from .keys import Tag
 from .limits import (
@@ -33,8 +31,9 @@ from .limits import (
 )
 from .local import MISSING
 from .policy import Policy
-from .requests import LEASED_TO_ANOTHER, Requests
-from .statistics import Event, Warnings, log
+from .requests import LEASED_TO_ANOTHER, Requests, is_wrong_type
+from .secret import Secret, SignatureError
+from .statistics import Event, log
 from .transports import (
     CLIENT_ERRORS,
     FETCH,
@@ -45,23 +44,12 @@ from .transports import (
     end_abandoned_refreshes,
     start_refresh_thread,
 )
+from .values import ABSENT, deserialize, serialize
 
-ABSENT: Final[Any] = object()
-"""The value of an id that a batch function has left out of its result."""
-_ABSENT_DATA: Final = b"\x00hypercache:absent\x00"
 _ANY_TTL_MS: Final = 1 << 52
 _SERIALIZER_FAILED: Final = "%s is not cached, because the serializer or the ttl function has raised %s"
 _RETURNED_COROUTINE: Final = "%s is not cached, because it is a coroutine (%s); put @cached directly above the async def"
 _CACHE_FAILED: Final = "the cache has failed for %s, so values are computed without it: %s"
-_NAME_CLASH: Final = (
-    "%s has the value of another function of the same name, so both miss; pass name= to tell them apart or to let them share"
-)
-_clashes: Final = Warnings()  # for all functions, because an application may define a closure for each request
-
-
-def deserialize(policy: Policy, data: bytes) -> Any:
-    """Return the value of stored bytes."""
-    return ABSENT if data == _ABSENT_DATA else policy.serializer.loads(data)
 
 
 def _copy_locally(transport: Transport, key: str, data: bytes) -> None:
@@ -70,18 +58,17 @@ def _copy_locally(transport: Transport, key: str, data: bytes) -> None:
         transport.server.trackers.copy(transport.client, transport.shared.local, key, data)
 
 
-def value_of_hit(transport: Transport, policy: Policy, key: str, reply: Any, began: float) -> Any:
+def value_of_hit(transport: Transport, policy: Policy, secret: Secret, key: str, reply: Any, began: float) -> Any:
     """Return the value in the reply to a fetch if it is a plain hit. Otherwise return `MISSING`, and `Batch` must handle it."""
-    if type(reply) is not list or reply[0] != b"hit" or reply[1] == _ABSENT_DATA:
-        return MISSING
-    shared = transport.shared
-    origin = shared.origin
-    if origin is not None and (not origin.owns(reply[1]) if allows_trailer(policy.serializer) else origin.is_marking):
+    if type(reply) is not list or reply[0] != b"hit":
         return MISSING
     try:
-        value = policy.serializer.loads(reply[1])
+        value = deserialize(policy.serializer, secret, key, reply[1])
     except Exception:  # noqa: BLE001 - `Batch` replaces the value
         return MISSING
+    if value is ABSENT:
+        return MISSING
+    shared = transport.shared
     if shared.local is not None:
         _copy_locally(transport, key, reply[1])
     shared.recorder.record("hit", time.monotonic() - began)
@@ -91,9 +78,10 @@ def value_of_hit(transport: Transport, policy: Policy, key: str, reply: Any, beg
 class Fill:
     """One call's attempt to get the value of a key. ``began`` is the monotonic time of the call; by default, now."""
 
-    def __init__(self, transport: Transport, policy: Policy, key: str, began: float | None = None) -> None:
+    def __init__(self, transport: Transport, policy: Policy, secret: Secret, key: str, began: float | None = None) -> None:
         self._transport = transport
         self._policy = policy
+        self._secret = secret
         self._key = key
         self._began = time.monotonic() if began is None else began
 
@@ -116,14 +104,14 @@ class Fill:
                 reply = await transport.execute((FETCH, key, *policy.fetch_arguments))
             except CLIENT_ERRORS as error:
                 reply = error
-            if (value := value_of_hit(transport, policy, key, reply, self._began)) is not MISSING:
+            if (value := value_of_hit(transport, policy, self._secret, key, reply, self._began)) is not MISSING:
                 return value
 
         async def compute_one(_: list[Item]) -> list[Any]:
             return [await compute()]
 
         item = Item(key, tags)
-        await Batch(transport, policy, compute_one, self._began, rereads=rereads).resolve([item], reply)
+        await Batch(transport, policy, self._secret, compute_one, self._began, rereads=rereads).resolve([item], reply)
         return None if item.value is ABSENT else item.value
 
 
@@ -137,6 +125,7 @@ class Batch:
         self,
         transport: Transport,
         policy: Policy,
+        secret: Secret,
         compute: Compute,
         began: float,
         *,
@@ -145,11 +134,9 @@ class Batch:
     ) -> None:
         reset_if_forked()
         self._call = call
-        self._check = None if call is None else call.check
-        self._origin = transport.shared.origin
-        self._mark = b"" if self._origin is None else self._origin.mark
         self._transport = transport
         self._policy = policy
+        self._secret = secret
         self._function = compute
         self._began = began
         self._rereads = rereads
@@ -188,7 +175,6 @@ class Batch:
                 continue
             self._refresh(_in_state(State.REFRESH, items))
             await self._share_failures(items)
-            await self._lease_spares(_in_state(State.COMPUTE, items) + _in_state(State.SHARE, items))
             self._claim(items)
             await self._release([item for item in items if item.state is not State.COMPUTE])
             if computing := _in_state(State.COMPUTE, items):
@@ -221,7 +207,6 @@ class Batch:
                 else:
                     replies[index] = [b"stale", *reply[1:]]
                     expired.remove(index)
-        await self._check_origins(items, [None if isinstance(reply, Exception) else reply[1] for reply in replies])
         for index, (item, reply) in enumerate(zip(items, replies, strict=True)):
             self._classify(item, reply, is_expired=index in expired)
             if item.state is not State.DONE and item.watch is None:
@@ -234,59 +219,36 @@ class Batch:
 
     async def _replace(self, items: list[Item]) -> None:
         """Get leases on keys whose values the call cannot use. Other calls may need those values until there are new ones."""
-        deleted = [item for item in items if not item.is_replacing]
-        kept = [item for item in items if item.is_replacing]
-        replies = await self._requests.run([(FETCH, item.key, self._policy.lease_ms, "STALE", _ANY_TTL_MS) for item in kept])
-        for item, reply in zip(kept, replies, strict=True):
-            if isinstance(reply, Exception):
-                self._classify(item, reply, is_expired=False)
-                continue
-            status, data, token = reply
-            item.token, item.event = token or item.token, "miss"
-            if status == b"hit":  # a value without a TTL is never leased
+        deleted = []
+        replies = await self._requests.run([(FETCH, item.key, self._policy.lease_ms, "STALE", _ANY_TTL_MS) for item in items])
+        for item, reply in zip(items, replies, strict=True):
+            item.event = "miss"
+            if is_wrong_type(reply):
                 deleted.append(item)
-            elif data == item.old_data or time.monotonic() > self._give_up_at:
-                item.state = State.WAIT if item.token is None else State.COMPUTE
+            elif isinstance(reply, Exception):
+                self._classify(item, reply, is_expired=False)
+            else:
+                status, data, token = reply
+                item.token = token or item.token
+                if status == b"hit":  # a value without a TTL is never leased
+                    deleted.append(item)
+                elif data is None or data == item.old_data or time.monotonic() > self._give_up_at:
+                    item.state = State.WAIT if item.token is None else State.COMPUTE
         for item in deleted:
             item.state, item.was_deleted = State.COMPUTE if item.was_deleted else State.FETCH, True
         await self._requests.run([("DEL", item.key) for item in _in_state(State.FETCH, deleted)])
-        await self._release(_in_state(State.FETCH, kept))
-
-    def _takes_trailer(self, data: bytes) -> bool:
-        """Return whether earlier releases could read a value with a trailer. Otherwise its marks are tags."""
-        return data != _ABSENT_DATA and allows_trailer(self._policy.serializer)
-
-    async def _check_origins(self, items: list[Item], values: list[Any]) -> None:
-        """Find the values that another function of the same name has stored, or that may belong to another call."""
-        origin, check = self._origin, self._check if self._check is not None and not self._check.is_trusted else None
-        if origin is None and check is None:
-            return
-        read = {item: data for item, data in zip(items, values, strict=True) if isinstance(data, bytes)}
-        is_marking = origin is not None and origin.is_marking
-        tagged = {item: data for item, data in read.items() if (is_marking or check) and not self._takes_trailer(data)}
-        for item, data in read.items():
-            item.is_foreign = origin is not None and ((is_marking and item in tagged) or not origin.owns(data))
-            item.is_unproven = check is not None and item.is_assumed and (item in tagged or not check.accepts(data, ()))
-        if tagged:
-            keys = [item.key for item in tagged]
-            replies = await self._requests.attempt(keys[0], partial(self._transport.tags_and_values, keys))
-            replies = [replies] * 2 * len(keys) if isinstance(replies, Exception) else replies
-            for (item, data), tags, current in zip(tagged.items(), replies[::2], replies[1::2], strict=True):
-                if isinstance(tags, Exception):
-                    self._tolerate(item, tags)
-                    continue
-                if origin is not None and is_marking:
-                    item.is_foreign = current != data or not origin.owns_tagged(tags)
-                if check is not None and item.is_unproven:
-                    item.is_unproven = current != data or not check.accepts(b"", tags)
+        await self._release(_in_state(State.FETCH, items))
 
     def _classify(self, item: Item, reply: Any, *, is_expired: bool) -> None:
+        if is_wrong_type(reply):
+            item.state = State.FETCH
+            return
         if isinstance(reply, Exception):
             self._tolerate(item, reply)
             item.state = State.SHARE
             return
         status, data, _ = reply
-        item.old_data, item.is_replacing = data, False
+        item.old_data = data
         is_paused = data is not None and time.monotonic() < self._transport.shared.retry_at.get(item.key, -math.inf)
         if status == b"hit":
             if self._load(item, data, item.event or "hit"):
@@ -302,20 +264,16 @@ class Batch:
         return self._policy.background and not self._transport.shared.refreshes_in_caller
 
     def _load(self, item: Item, data: bytes, event: Event) -> bool:
-        """Give an item a stored value. If that is unreadable or may be another's, return False and have it replaced."""
-        if item.is_foreign:
-            _clashes.warn(_NAME_CLASH, item.key)
-        elif not item.is_unproven:
-            try:
-                item.value = deserialize(self._policy, data)
-            except Exception as error:  # noqa: BLE001 - for example, the class of a pickled value has been renamed
-                log.warning("deleting %s, which cannot be deserialized: %r", item.key, error)
-                self._recorder.record("error")
-            else:
-                item.state, item.event = State.DONE, event
-                return True
-        item.state, item.is_replacing = State.FETCH, item.is_foreign or item.is_unproven
-        return False
+        """Give an item a stored value. If that has a wrong signature or is unreadable, return False and have it replaced."""
+        try:
+            item.value = deserialize(self._policy.serializer, self._secret, item.key, data)
+        except Exception as error:  # noqa: BLE001 - for example, the class of a pickled value has been renamed
+            self._recorder.warn("replacing the value of %s, which cannot be used: %s", item.key, error)
+            self._recorder.record("error")
+            item.state = State.FETCH
+            return False
+        item.state, item.event = State.DONE, event
+        return True
 
     def _tolerate(self, item: Item, error: Exception, message: str = _CACHE_FAILED) -> None:
         """Count an error of the cache, and log or raise it."""
@@ -363,13 +321,10 @@ class Batch:
         other, item.computation = item.computation, None
         assert other is not None
         with self._computations.waiting(item.key) as deadlock:
-            if other.mark != self._mark or (deadlock is Deadlock.CERTAIN and not other.data.done()):
+            if deadlock is Deadlock.CERTAIN and not other.data.done():
                 item.state = State.COMPUTE
                 return
             data = await self._transport.result(other.data, max(0, min(other.deadline, self._give_up_at) - time.monotonic()))
-        check, item.is_foreign = self._check, False
-        is_checked = check is None or check.is_trusted or data is None or not item.is_assumed
-        item.is_unproven = not is_checked and check is not None and not check.accepts(b"", other.proof_tags)
         if data is None:
             item.state = State.SHARE if time.monotonic() < self._give_up_at else State.COMPUTE
         elif not self._load(item, data, "miss"):
@@ -395,11 +350,11 @@ class Batch:
     async def _notify(self, items: list[Item], error: Exception | None) -> None:
         if tokens := {item.key: item.token for item in items if item.token is not None}:
             exception = failures.serialized(error, self._policy)
-            await self._requests.run([failures.publication(key, token, self._mark, exception) for key, token in tokens.items()])
+            await self._requests.run([failures.publication(key, token, self._secret, exception) for key, token in tokens.items()])
 
     def _has_failed(self, item: Item) -> bool:
         failed = None if item.watch is None else item.watch.failed
-        return failed is not None and failed.mark == self._mark and failed.serves(self._began)
+        return failed is not None and failed.serves(self._began)
 
     async def _share_failures(self, items: list[Item]) -> None:
         """Raise the exception of a computation that the call has waited for. Without one, all its waiters compute at once."""
@@ -408,8 +363,12 @@ class Batch:
                 (notice,) = await self._requests.run([("GET", failures.notice_key(item.key))])
                 if isinstance(notice, bytes) and notice not in (b"", item.notice):
                     item.notice = notice
-                    if (error := failures.exception_in(notice, self._mark, self._policy)) is not None:
-                        item.watch.report(Computation(item.key, (), 0, self._mark), error)
+                    try:
+                        error = failures.exception_in(notice, item.key, self._secret, self._policy)
+                    except SignatureError:
+                        continue
+                    if error is not None:
+                        item.watch.report(Computation(item.key, (), 0), error)
                     else:
                         await self._release([item])
                         item.state = State.SHARE
@@ -417,8 +376,7 @@ class Batch:
         await self._release(failed)
         for item in failed:
             assert item.watch is not None
-            # Only its own computation can show that a call may fall back on an unproven value.
-            if (error := item.watch.error) is None or item.is_unproven:
+            if (error := item.watch.error) is None:
                 item.state = State.COMPUTE
             elif not (self._policy.stale_if_error_ms and await self._fall_back([item])):
                 raise error.with_traceback(item.watch.traceback)
@@ -432,10 +390,10 @@ class Batch:
             if item.state not in (State.COMPUTE, State.SHARE):
                 continue
             try:
-                item.tag_list = item.tags()
+                item.tag_list = self._secret.tags(item.tags())
             except Exception as error:  # noqa: BLE001 - raised again unless the policy tolerates it
                 self._tolerate(item, error, "%s is not cached, because its tags cannot be derived: %s")
-            own = Computation(item.key, item.tag_list or (), self._policy.lease_ms / 1000, self._mark)
+            own = Computation(item.key, item.tag_list or (), self._policy.lease_ms / 1000)
             if computations.is_recursive(item.key) or (item.state is State.COMPUTE and item.token is None):
                 item.state = State.COMPUTE
                 continue
@@ -463,59 +421,17 @@ class Batch:
             self._abandon(changed)
             await self._release(changed)
 
-    async def _lease_spares(self, items: list[Item]) -> None:
-        """Lease the other keys that the results may turn out to belong under. Once another call has shown which, move there."""
-        call, check = self._call, self._check
-        if call is None or check is None or check.is_settled:
-            return
-        candidates = {item: check.keys(*call.arguments(item)) for item in items if item.is_assumed}
-        leased = {item: keys for item, keys in candidates.items() if item.token is not None and check.later_verdict is None}
-        spares = [(item, verdict, key) for item, keys in leased.items() for verdict, key in keys.items() if key != item.key]
-        replies = await self._requests.run([(FETCH, key, *self._policy.fetch_arguments) for _, _, key in spares])
-        for (item, verdict, key), reply in zip(spares, replies, strict=True):
-            _, data, token = (None, None, None) if isinstance(reply, Exception) else reply
-            if token is not None:
-                item.spares[key] = token
-            if data is not None:
-                check.adopt(verdict, data)
-        if (known := check.later_verdict) not in (None, Verdict.PASSED):
-            await self._release(list(candidates))
-            for item, keys in candidates.items():
-                item.key, item.state = (keys[known], State.FETCH) if known in keys else (item.key, State.COMPUTE)
-                item.watch, item.is_assumed, item.was_deleted = None, False, False
-
-    async def _follow_check(self, candidates: dict[Item, dict[Verdict, str]], *, has_failed: bool = False) -> None:
-        """Take their keys from the items for which the computation has shown them to be wrong. Use the spare leases instead."""
-        if self._check is None or (verdict := self._check.verdict) is None:
-            return
-        moved = {item: keys.get(verdict, "") for item, keys in candidates.items() if keys.get(verdict) != item.key}
-        tokens = {item: item.spares.pop(key) for item, key in moved.items() if key in item.spares and not has_failed}
-        for item in moved if self._check.is_refuted else ():
-            item.old_data = None
-        self._abandon(list(moved))
-        await self._release(list(moved))
-        for item, token in tokens.items():
-            item.key, item.token = moved[item], token
-
     async def _compute(self, items: list[Item]) -> Sequence[Any]:
         await self._disown_if_changed(items)
-        call, check, began = self._call, self._check, time.monotonic()
-        # The keys are derived first, because the function may change its arguments.
-        candidates = {
-            item: {check.first_verdict: item.key} if check.is_settled else check.keys(*call.arguments(item))
-            for item in items
-            if call and check
-        }
+        began = time.monotonic()
         try:
             with running(item.computation for item in items if item.computation is not None):
                 values = await self._function(items)
         except Exception as error:
             self._recorder.record("failure", time.monotonic() - began)
-            await self._follow_check(candidates, has_failed=True)
             await self._report(items, error)
             raise
         self._recorder.record("computation", time.monotonic() - began)
-        await self._follow_check(candidates)
         return values
 
     def _copy_arguments(self) -> None:
@@ -531,13 +447,11 @@ class Batch:
         try:
             values = await self._compute(items)
         except Exception as error:
-            may_fall_back = self._policy.stale_if_error_ms or all(item.is_replacing for item in items)
-            if not (may_fall_back and await self._fall_back(items)):
+            if not (self._policy.stale_if_error_ms and await self._fall_back(items)):
                 raise
             self._recorder.warn("returning the old value of %s, because the function has raised %s", items[0].key, error)
         else:
-            if self._call is not None and not self._call.modifies_arguments:
-                await self._disown_if_changed(items)
+            await self._disown_if_changed(items)
             await self._store(items, values, began)
 
     async def _fall_back(self, items: list[Item]) -> bool:
@@ -548,7 +462,6 @@ class Batch:
         if any(item.old_data is None for item in items):
             return False
         replies = await self._requests.run([("GET", item.key) for item in items])
-        await self._check_origins(items, replies)
         return all(isinstance(data, bytes) and self._load(item, data, "stale") for item, data in zip(items, replies, strict=True))
 
     def _pause_refreshes(self, items: list[Item]) -> None:
@@ -566,7 +479,7 @@ class Batch:
         """Pass the leases on stale values to a background thread or task. If there is none, they stay with the items."""
         if not items:
             return
-        batch = Batch(self._transport, self._policy, self._function, self._began, call=self._call)
+        batch = Batch(self._transport, self._policy, self._secret, self._function, self._began, call=self._call)
         batch._copy_arguments()
         copies = [replace(item, state=State.COMPUTE) for item in items]
         for item in copies:
@@ -608,7 +521,7 @@ class Batch:
             is_done = False
             with ExitStack() as stack, suppress(*CLIENT_ERRORS):
                 own = stack.enter_context(synchronous_client(client, items[0].key)) if is_async(client) else client
-                batch = Batch(SyncTransport(own, shared), policy, compute, time.monotonic(), call=self._call)
+                batch = Batch(SyncTransport(own, shared), policy, self._secret, compute, time.monotonic(), call=self._call)
                 is_done = await batch._try_refresh(copies)
             shared.refreshes_in_caller = not is_done
 
@@ -624,8 +537,6 @@ class Batch:
         for item in items:
             if item.computation is not None:
                 item.computation.ended_at = time.monotonic()
-                if self._check is not None and self._check.proof is not None:
-                    item.computation.proof_tags = self._check.proof.tags
         try:
             prepared = {item: self._prepare(item, value) for item, value in zip(items, values, strict=True)}
         except Exception as error:
@@ -661,11 +572,9 @@ class Batch:
         if item.computation is None and item.token is None:
             return None, None
         try:
-            data = _ABSENT_DATA if value is ABSENT else self._policy.serializer.dumps(value)
-            if not isinstance(data, bytes):
-                data = bytes(self._transport.client.get_encoder().encode(data))
+            data = serialize(self._policy.serializer, self._secret, item.key, value)
             if isinstance(value, Iterator) and self._policy.serializer is not pickle:  # which may have consumed it
-                item.value = deserialize(self._policy, data)
+                item.value = deserialize(self._policy.serializer, self._secret, item.key, data)
             expiry = self._policy.expiry(None if value is ABSENT else value)
         except Exception as error:  # noqa: BLE001 - raised again unless the policy tolerates it
             self._tolerate(item, error, _RETURNED_COROUTINE if inspect.iscoroutine(value) else _SERIALIZER_FAILED)
@@ -675,17 +584,7 @@ class Batch:
         if expiry is None:
             # A deadline in the past deletes an older value, and the reply shows whether waiting calls may use the result.
             expiry, item.is_transient = ("PXAT", 1), True
-        names = list(item.tag_list)
-        takes_trailer = self._takes_trailer(data)
-        # The origin comes last, where release 0.5.0 looks for it.
-        origin = self._origin if self._origin is not None and self._origin.is_marking else None
-        origin_marks = None if origin is None else origin.marks_for(*(self._call.arguments(item) if self._call else ((), {})))
-        for marks in (None if self._check is None else self._check.proof, origin_marks):
-            if marks is not None and takes_trailer:
-                data += marks.trailer
-            elif marks is not None:
-                names += marks.tags
-        tags = ("TAGS", len(names), *names) if names else ()
+        tags = ("TAGS", len(item.tag_list), *item.tag_list) if item.tag_list else ()
         return data, ("SET", item.key, data, "IFLEASE", item.token, *expiry, *tags)
 
     async def _after_refusal(self, item: Item, seconds: float) -> None:
@@ -693,17 +592,17 @@ class Batch:
             log.warning("%s was not cached: it took %.1f s to compute, which is longer than its lease", item.key, seconds)
         if self._rereads:
             (current,) = await self._requests.run([("GET", item.key)])
-            if isinstance(current, Exception):
+            if isinstance(current, bytes) and current != item.old_data:
+                with suppress(SignatureError):
+                    item.value = deserialize(self._policy.serializer, self._secret, item.key, current)
+            elif isinstance(current, Exception) and not is_wrong_type(current):
                 self._tolerate(item, current)
-            elif current not in (None, item.old_data):
-                item.value = deserialize(self._policy, current)
 
     async def _release(self, items: list[Item]) -> None:
         """Release the leases that these items still hold. After an error, a probe ends them or they time out."""
         commands: list[Command] = [(RELEASE, item.key, item.token) for item in items if item.token is not None]
         for item in items:
-            commands += [(RELEASE, *each) for each in item.spares.items()]
-            item.token, item.spares = None, {}
+            item.token = None
         if commands:
             await self._requests.run(commands, holds_leases=True)
 

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Any, Protocol
 
-from ._checks import Check
 from .computations import Computation, Watch
-from .keys import Arguments, Tag
+from .keys import Tag
 from .statistics import Event
 
 
@@ -40,16 +39,11 @@ class Item:
     token: bytes | None = None  # of a lease that the call must still use or release
     computation: Computation | None = None  # the call's own, or in the state JOINED another's
     tag_list: Sequence[Tag] | None = None  # None if the tags could not be derived
-    was_deleted: bool = False  # because its stored value could not be deserialized
+    was_deleted: bool = False  # because its stored value could not be used
     is_transient: bool = False  # its result must not be cached
-    is_foreign: bool = False  # the tags of the value that was read last show that another function has stored it
     watch: Watch | None = None
     notice: bytes | None = None  # the notice of a failure when the call began to wait for another process
     subscribed_at: float = -math.inf
-    is_unproven: bool = False  # the value that was read last does not show that decorators pass on calls like this one
-    is_assumed: bool = True  # the key is the first that was tried; see `_checks`
-    spares: dict[str, bytes] = field(default_factory=dict)  # the leases on the other keys that the result may belong under
-    is_replacing: bool = False  # it would use the stored value, if that were known to be its own
 
 
 Compute = Callable[[list[Item]], Awaitable[Sequence[Any]]]
@@ -58,17 +52,6 @@ Compute = Callable[[list[Item]], Awaitable[Sequence[Any]]]
 
 class Call(Protocol):
     """The arguments of a call, which the application may change at any time."""
-
-    @property
-    def modifies_arguments(self) -> bool:
-        """Whether the function is known to change them itself."""
-
-    @property
-    def check(self) -> Check | None:
-        """Verifies that decorators pass the arguments on, unless that is known."""
-
-    def arguments(self, item: Item) -> Arguments:
-        """Return the arguments that an item's key and tags are derived from."""
 
     async def compute(self, items: list[Item]) -> Sequence[Any]:
         """See `Compute`."""

@@ -64,19 +64,22 @@ LOCAL_PENDING_MAX_COUNT: Final = 1000
 """The keys per node that wait to be copied. A further key is copied after a later hit."""
 
 # Keys
-ORIGIN_DEPTH_MAX_COUNT: Final = 4
-ORIGIN_ITEMS_MAX_COUNT: Final = 1000
-"""The nesting and the size of the collections in a closure that are compared by content. Others are compared by identity."""
-ORIGINS_MAX_COUNT: Final = 100
-"""The closures per name whose objects are remembered. A further closure over such objects shares its values with no other."""
-PROGRAM_FILES_MAX_COUNT: Final = 2000
-"""The source files that are read to recognize the copies of a program. A larger program is identified by its path alone."""
-SETTINGS_MAX_COUNT: Final = 10_000
-"""The variables that are followed from a function to find its settings. One that uses more shares no values with other copies."""
-STATE_OBJECTS_MAX_COUNT: Final = 50_000
-"""The functions, plain objects and cyclic references that are followed within an argument. Beyond it, the call raises TypeError."""
+SECRETS_MAX_COUNT: Final = 256
+"""The secrets whose derived keys are kept. Beyond it, the least recently used one is derived again."""
+NAMED_OBJECTS_MAX_COUNT: Final = 10_000
+"""The names for which a process remembers the object that they stand for. Beyond it, the oldest is forgotten."""
 CALL_SHAPES_MAX_COUNT: Final = 64
-"""The combinations of positional and named arguments per function that are bound and checked once. Others are at each call."""
+"""The combinations of positional and named arguments per function that are bound once. Others are at each call."""
+SPELLINGS_MAX_COUNT: Final = 1000
+"""The ways to write a call that an invalidation deletes behind a decorator. Beyond it, the invalidation requires ``supplied``."""
+
+# Django
+INCREMENT_RETRIES_COUNT: Final = 1000
+INCREMENT_PAUSE_MIN_SECONDS: Final = 0.0005
+INCREMENT_PAUSE_MAX_SECONDS: Final = 0.02
+"""An increment that another write has overtaken is repeated after a random, growing pause. After the last retry, it raises."""
+CLEAR_BATCH_COUNT: Final = 1000
+"""The keys that ``clear`` scans or deletes with one command."""
 
 ERROR_TEXT_MAX_COUNT: Final = 300
 """The characters of an error in a warning. The middle is left out: Sentinel's errors list each client, and end with the cause."""

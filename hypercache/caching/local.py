@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import AsyncIterator, Callable, Hashable, Iterator, MutableMapping
+from collections.abc import AsyncIterator, Hashable, Iterator, MutableMapping
 from dataclasses import dataclass
 from logging import Logger
 from types import FunctionType, ModuleType
 from typing import Any, Final, Protocol
 
+from .copies import reachable
 from .forking import ProcessState
-from .identity.values import reachable
 from .invalidations import own_invalidations
 from .keys import Tag
+from .policy import Serializer
+from .secret import Secret
+from .values import deserialize
 
 MISSING: Final[Any] = object()
 
@@ -48,12 +51,12 @@ def _is_consumable(value: object) -> bool:
 class LocalTier(ProcessState):
     """An LRU cache of up to ``size`` copies. The server keeps a value for ``kept_ms`` when it is no longer fresh."""
 
-    def __init__(self, size: int, kept_ms: int, loads: Callable[[bytes], Any]) -> None:
+    def __init__(self, size: int, kept_ms: int, serializer: Serializer) -> None:
         if isinstance(size, bool) or not isinstance(size, int) or size < 0:
             raise ValueError(f"local must be the number of results to keep in the process, not {size!r}")
         self.kept_ms = kept_ms
         self._size = size
-        self._loads = loads
+        self._serializer = serializer
         super().__init__()
 
     def _reset(self) -> None:
@@ -64,7 +67,7 @@ class LocalTier(ProcessState):
         self._lock = threading.RLock()
         self._copies: MutableMapping[CopyKey, Copy] = LRUCache(self._size)
 
-    def get(self, key: CopyKey, now: float) -> Any:
+    def get(self, key: CopyKey, secret: Secret, now: float) -> Any:
         """Return the value of a key, or `MISSING`."""
         try:
             with self._lock:
@@ -80,7 +83,7 @@ class LocalTier(ProcessState):
         if copy.value is not MISSING:
             return copy.value
         try:
-            value = self._loads(copy.data)
+            value = deserialize(self._serializer, secret, key[1], copy.data)
         except Exception:  # noqa: BLE001 - the read from the server handles it
             return MISSING
         copy.is_consumable = copy.is_consumable or _is_consumable(value)

@@ -11,7 +11,7 @@ from redis import exceptions
 
 from .clients import socket_timeout
 from .invalidations import own_invalidations
-from .keys import Tag, tag_list
+from .keys import Tag
 from .limits import CACHED_POOL_RETRY_SECONDS
 from .policy import Duration, milliseconds
 from .statistics import describe
@@ -28,13 +28,11 @@ _OUTAGES: Final = (
 
 
 def invalidation(tags: Sequence[Tag], stale: Duration) -> Command:
-    """Return the command that invalidates tags. Raises ValueError if there are none."""
+    """Return the command that invalidates tags, which have their namespace. Raises ValueError if there are none."""
     if not tags:
         raise ValueError("at least one tag is required")
     stale_ms = milliseconds(stale, "stale", may_be_zero=True)
-    # A tag named "stale" must not be second to last, where it would be read as the option.
-    ordered = sorted(tag_list(tags), key=lambda tag: tag.upper() in ("STALE", b"STALE"))
-    return ("HYPERCACHE.TAG", "INVALIDATE", *ordered, *(("STALE", stale_ms) if stale_ms else ()))
+    return ("HYPERCACHE.TAG", "INVALIDATE", *tags, *(("STALE", stale_ms) if stale_ms else ()))
 
 
 async def invalidate(transport: Transport, command: Command, names: Sequence[Tag]) -> int:
@@ -57,6 +55,11 @@ async def delete(transport: Transport, keys: Sequence[str]) -> int:
         if isinstance(reply, Exception):
             raise reply
     return sum(replies)
+
+
+def is_wrong_type(reply: object) -> bool:
+    """Return whether a key holds something other than a string, which is a miss like any value without a signature."""
+    return isinstance(reply, exceptions.ResponseError) and str(reply).startswith("WRONGTYPE")
 
 
 def _is_exhausted(error: object) -> bool:

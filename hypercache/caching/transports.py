@@ -25,7 +25,6 @@ from redis.client import NEVER_DECODE
 
 from .clients import address_of, connection_limit, is_async, is_cluster
 from .forking import ProcessState
-from .identity.origins import Origin
 from .limits import (
     CACHED_BLOCKED_MAX_COUNT,
     CACHED_POLL_SECONDS,
@@ -100,10 +99,7 @@ def _end_refresh(task: asyncio.Future[Any]) -> None:
 class SharedState(ProcessState):
     """State shared by the concurrent calls of one cached function or cache backend."""
 
-    def __init__(
-        self, name: str = "", local: LocalTier | None = None, *, skips_outages: bool = False, origin: Origin | None = None
-    ) -> None:
-        self.origin: Final = origin
+    def __init__(self, name: str = "", local: LocalTier | None = None, *, skips_outages: bool = False) -> None:
         self.refreshes_in_caller = False  # once, because the last refresh could not finish in the background
         self.copies_arguments = False  # because they have changed during a call, possibly by the function itself
         self.recorder: Final = Recorder(name)
@@ -184,11 +180,6 @@ class Transport(ABC):
     @abstractmethod
     async def _request(self, send: Callable[[], Any], *, blocks: bool = False) -> Any:
         """Call a function that uses the client, and return its reply."""
-
-    async def tags_and_values(self, keys: Sequence[str]) -> list[Any]:
-        """Return the tags and then the value of each key, or errors."""
-        commands: list[Command] = [command for key in keys for command in (("HYPERCACHE.TAG", "LIST", key), ("GET", key))]
-        return [await self.execute(command) for command in commands] if self._is_cluster else await self.pipeline(commands)
 
     def node_of(self, key: Any) -> Hashable:
         """Return the name of a key's circuit breaker."""

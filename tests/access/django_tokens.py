@@ -10,7 +10,8 @@ from hypercache.caching import TokenProvider
 
 OPTIONS = {"credential_provider": TokenProvider(sys.argv[2])}
 settings.configure(
-    CACHES={"default": {"BACKEND": "hypercache.caching.django.HyperCache", "LOCATION": sys.argv[1], "OPTIONS": OPTIONS}}
+    SECRET_KEY="test",
+    CACHES={"default": {"BACKEND": "hypercache.caching.django.HyperCache", "LOCATION": sys.argv[1], "OPTIONS": OPTIONS}},
 )
 cache.set("count", count := 0)
 while not select.select([sys.stdin], [], [], 0)[0]:

@@ -268,7 +268,7 @@ def test_default_client_and_the_local_tier_log_in_again(node, monkeypatch, url):
     monkeypatch.setenv("HYPERCACHE_URL", url.format(node.member.resp_at))
     monkeypatch.setenv("HYPERCACHE_TOKEN_FILE", str(node.file))
     numbers = count()
-    function = cached(ttl=60, local=10, fail_open=False, name="number")(lambda: next(numbers))
+    function = cached(ttl=60, local=10, fail_open=False, name="number", secret="test")(lambda: next(numbers))
 
     def tracking(user):
         return function() == 0 and {
@@ -285,14 +285,14 @@ def test_default_client_and_the_local_tier_log_in_again(node, monkeypatch, url):
 @pytest.mark.process
 @pytest.mark.parametrize("is_async", [False, True])
 def test_call_whose_connection_is_closed_goes_on_with_the_current_token(node, is_async):
-    name = cached(ttl=60, name="slow", key=lambda: 1)(lambda: None).key()
+    name = cached(ttl=60, name="slow", secret="test", key=lambda: 1)(lambda: None).key()
     _, _, lease = node.admin.execute_command("HYPERCACHE.FETCH", name, 60_000)
     provider, results = TokenProvider(node.file.read_text), []
 
     async def call_async():
         async with redis.asyncio.Redis.from_url(node.url, credential_provider=provider) as client:
 
-            @cached(client, ttl=60, fail_open=False, name="slow", key=lambda: 1)
+            @cached(client, ttl=60, fail_open=False, name="slow", secret="test", key=lambda: 1)
             async def function():
                 return "computed"
 
@@ -300,7 +300,7 @@ def test_call_whose_connection_is_closed_goes_on_with_the_current_token(node, is
 
     def call():
         with redis.Redis.from_url(node.url, credential_provider=provider) as client:
-            results.append(cached(client, ttl=60, fail_open=False, name="slow", key=lambda: 1)(lambda: "computed")())
+            results.append(cached(client, ttl=60, fail_open=False, name="slow", secret="test", key=lambda: 1)(lambda: "computed")())
 
     def blocked():
         return {each["id"] for each in node.admin.client_list() if "b" in each["flags"]}

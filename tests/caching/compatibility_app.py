@@ -82,11 +82,11 @@ async def main() -> None:
 
 def annotation_of_a_type_checker_is_not_evaluated() -> None:
     class Shop:
-        @cached(redis.Redis(port=PORT), ttl=1, ignore="self")
+        @cached(redis.Redis(port=PORT), ttl=1, ignore="self", name="price")
         def price(self, rate: Decimal | None = None) -> Decimal:
             return 1
 
-        @cached_batch(redis.Redis(port=PORT), ttl=1, ignore="self")
+        @cached_batch(redis.Redis(port=PORT), ttl=1, ignore="self", name="prices")
         def prices(self, ids: list[Decimal]) -> dict[Decimal, int]:
             return {}
 

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import importlib
-import subprocess
-import sys
 from contextlib import closing
 from typing import TYPE_CHECKING
 
@@ -12,13 +9,11 @@ import pytest
 import redis
 
 from hypercache.caching import servers
-from tests.caching.support import Application
+from tests.caching.support import SECRET, Application
 from tests.conftest import PATIENCE_SECONDS, NodeProcess
-from tools import released_source
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
-    from types import ModuleType
 
 
 @pytest.fixture(scope="module")
@@ -31,18 +26,9 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
         process.kill()
 
 
-@pytest.fixture(scope="session")
-def released(tmp_path_factory: pytest.TempPathFactory) -> ModuleType:
-    """Return the library of release 0.4.0."""
-    directory = tmp_path_factory.mktemp("released")
-    try:
-        released_source.extract("d7fc52bb", directory, ["hypercache/caching"])
-    except subprocess.CalledProcessError:
-        pytest.skip("release d7fc52bb is not in this checkout")
-    (directory / "hypercache" / "caching").rename(directory / "released_caching")
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(sys, "path", [str(directory), *sys.path])
-        return importlib.import_module("released_caching")
+@pytest.fixture(autouse=True)
+def secret(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HYPERCACHE_SECRET", SECRET)
 
 
 @pytest.fixture

@@ -46,7 +46,7 @@ def fork_while_threads_hold_locks() -> None:
         transport.server.computations._lock,
     ]
 
-    @cached(redis.Redis(unix_socket_path="missing", retry=None), ttl=600, lease=60)
+    @cached(redis.Redis(unix_socket_path="missing", retry=None), ttl=600, lease=60, name="uncached")
     def uncached() -> int:
         if os.getpid() == parent:
             with locks[0], locks[1], locks[2], locks[3]:

@@ -20,11 +20,13 @@ import redis.retry
 from redis.backoff import NoBackoff
 
 from hypercache import cached, cached_batch
+from hypercache.caching.secret import secret_of
 from tests.conftest import PATIENCE_SECONDS, NodeProcess, wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
+SECRET = "the secret of the tests"
 _names = (f"function{number}" for number in itertools.count())
 
 
@@ -69,7 +71,7 @@ class Application:
         return self._clients[-1]
 
     def cached(self, client: Any = None, decorator: Any = cached, **options: Any) -> Callable[[Callable[..., Any]], Any]:
-        decorate = decorator(client or self.connect(), **{"name": next(_names)} | options)
+        decorate = decorator(client or self.connect(), **{"name": next(_names), "supplied": ()} | options)
 
         def in_loop(function: Callable[..., Any]) -> Any:
             @wraps(function)
@@ -100,6 +102,21 @@ class Blocking:
     def _run(self, function: Any, *args: Any, **kwargs: Any) -> Any:
         result = function(*args, **kwargs)
         return asyncio.run_coroutine_threadsafe(result, self._loop).result() if inspect.iscoroutine(result) else result
+
+
+def store(client: redis.Redis, key: str, payload: bytes, **options: Any) -> None:
+    """Store a serialized result as another process of the deployment does."""
+    client.set(key, secret_of(SECRET).sign(key, payload), **options)
+
+
+def stored(client: redis.Redis, key: str) -> bytes | None:
+    """Return the serialized result under a key."""
+    data = client.get(key)
+    return None if data is None else secret_of(SECRET).verify(key, data)
+
+
+def server_tag(tag: str) -> str:
+    return f"{secret_of(SECRET).namespace}:{tag}"
 
 
 def active_leases(client: redis.Redis) -> int:

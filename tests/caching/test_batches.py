@@ -13,7 +13,7 @@ import redis
 import redis.asyncio
 
 from hypercache import cached_batch
-from tests.caching.support import Application, active_leases, commands, copy_locally
+from tests.caching.support import Application, active_leases, commands, copy_locally, store, stored
 from tests.conftest import free_port, wait_until
 
 pytestmark = [pytest.mark.trial, pytest.mark.process]
@@ -57,9 +57,9 @@ def test_overlapping_batches_compute_each_id_once_and_do_not_deadlock(client: re
     with ThreadPoolExecutor(1) as pool:
         call = pool.submit(function, [1, 2, 3])
         # The other holder needs this call's id before it stores one of its own, and gives up the other.
-        wait_until(lambda: client.get(function.keys([3])[0]) == b"9" and client.info("clients")["blocked_clients"], 20)
+        wait_until(lambda: stored(client, function.keys([3])[0]) == b"9" and client.info("clients")["blocked_clients"], 20)
         client.execute_command("HYPERCACHE.RELEASE", held[1], tokens[1])
-        client.set(held[0], -1)
+        store(client, held[0], b"-1")
         assert (call.result(), calls) == ({1: -1, 2: 4, 3: 9}, [[3], [2]])
 
 
@@ -77,7 +77,7 @@ def test_exception_and_wrong_result_release_all_leases(client: redis.Redis, app:
 
 
 def test_cancellation_during_the_fetch_releases_all_leases(client: redis.Redis) -> None:
-    @cached_batch(client, ttl=60, lease=60)
+    @cached_batch(client, ttl=60, lease=60, name="never")
     async def never(ids: list[int]) -> Any:
         await asyncio.Future()
 
@@ -103,7 +103,7 @@ def test_stale_ids_are_refreshed_together_in_the_background(client: redis.Redis,
     calls: list[Any] = []
     function = squares(app, calls, stale=100, background=True, serializer=json)
     for key in function.keys([1, 2]):
-        client.set(key, 0, ex=100)
+        store(client, key, b"0", ex=100)
     assert function([1, 2, 3]) == {1: 0, 2: 0, 3: 9}
     wait_until(lambda: function([1, 2, 3]) == {1: 1, 2: 4, 3: 9})
     assert sorted(calls) == [[1, 2], [3]]
@@ -112,7 +112,7 @@ def test_stale_ids_are_refreshed_together_in_the_background(client: redis.Redis,
 def test_old_results_replace_an_exception_only_if_every_id_has_one(client: redis.Redis, app: Application) -> None:
     function = app.cached_batch(ttl=100, stale_if_error=100, serializer=json)(lambda ids: 1 / 0)
     for key in function.keys([1, 2, 3]):
-        client.set(key, 0, ex=100)
+        store(client, key, b"0", ex=100)
     assert function([1, 2]) == {1: 0, 2: 0}
     with pytest.raises(ZeroDivisionError):
         function([3, 4])
@@ -129,11 +129,11 @@ def test_local_tier_serves_present_and_absent_ids(app: Application) -> None:
 
 def test_ids_may_be_any_parameter_of_a_method(client: redis.Redis) -> None:
     class Shop:
-        @cached_batch(client, ttl=60, ignore="self")
+        @cached_batch(client, ttl=60, ignore="self", name="first")
         def first(self, ids: list[int]) -> dict[int, Any]:
             return dict.fromkeys(ids, "first")
 
-        @cached_batch(client, ttl=60, ids="skus", key=lambda self, currency, *, skus: (currency, skus))
+        @cached_batch(client, ttl=60, ids="skus", key=lambda self, currency, *, skus: (currency, skus), name="named")
         def named(self, currency: str, *, skus: list[str]) -> dict[str, str]:
             return {sku: sku + currency for sku in skus}
 

@@ -93,6 +93,39 @@ def test_every_kind_of_client_works(site: Site, node: NodeProcess, secured: list
     assert site.run("compatibility_app.py", str(node.resp_port), *secured) == ""
 
 
+CONNECT = """
+import os, sys, redis
+from hypercache_caching import cached
+for os.environ["HYPERCACHE_URL"] in sys.argv[1:]:
+    try:
+        print(cached(ttl=1, name="f", fail_open=False)(lambda: "connected")())
+    except redis.ConnectionError as error:
+        print("refused" if "certificate verify failed" in str(error) else error)
+"""
+
+
+@pytest.mark.parametrize("version", [None, pytest.param(REDIS_PY[0], marks=pytest.mark.ecosystem)])
+def test_url_verifies_the_authority_and_the_host_name(site: Site, tmp_path: Path, version: str | None) -> None:
+    if version:
+        site.install(f"redis{version}")
+    files, other = TestAuthority(tmp_path / "own").node(1), TestAuthority(tmp_path / "other")
+    settings = (f"--set=resp_tls.certificate={files.certificate}", f"--set=resp_tls.key={files.key}")
+    # The certificate is not for this address.
+    process = NodeProcess(tmp_path / "node", "--resp=127.0.0.2:0", "--listen=0", "--admin=off", *settings)
+    try:
+        address, trust = process.wait_ready().resp, f"ssl_ca_certs={files.ca}"
+        outcomes = {
+            f"rediss://{address}?{trust}": "refused",
+            f"rediss+sentinel://{address}/mymaster?{trust}": "refused",
+            f"rediss://{address}?ssl_ca_certs={other.ca}&ssl_check_hostname=false": "refused",
+            f"rediss://{address}?{trust}&ssl_check_hostname=false": "connected",
+            f"rediss://{address}?ssl_cert_reqs=none": "connected",
+        }
+        assert site.run("-c", CONNECT, *outcomes).splitlines() == list(outcomes.values())
+    finally:
+        process.kill()
+
+
 def test_forked_process_inherits_no_lock_computation_or_connection(site: Site) -> None:
     assert "local tier" not in site.run("forking_app.py")
 
@@ -108,8 +141,8 @@ def test_every_kind_of_client_works_with_each_redis_py(site: Site, node: NodePro
 
 @pytest.mark.ecosystem
 def test_library_passes_its_tests_and_derives_the_same_keys_with_each_python(site: Site, python: str) -> None:
-    argument = "['é', 1.5, collections.defaultdict(lambda: True), collections.defaultdict(lambda: (0, f(None, '', -1)))]"
-    imports = "import collections; from hypercache_caching import cached"
+    argument = "['é', 1.5, collections.defaultdict(list), pathlib.Path('a'), datetime.datetime(1, 1, 1, tzinfo=datetime.UTC)]"
+    imports = "import collections, datetime, pathlib; from hypercache_caching import cached"
     key = f"{imports}; print(cached(ttl=1, name='f')(lambda a, b=2: 0).key({argument}))"
     assert site.run("-c", key, python=python) == site.run("-c", key)
     command = [python, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-m", "not ecosystem and not slow", str(HERE)]

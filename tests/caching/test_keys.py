@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import dataclasses
-import enum
 import inspect
 import os
 import pickle
@@ -12,21 +11,14 @@ import re
 import subprocess
 import sys
 import typing
-from collections import OrderedDict, UserDict
-from datetime import UTC, date, datetime, timedelta
-from decimal import Decimal
-from importlib.machinery import ModuleSpec
-from pathlib import PurePosixPath
-from types import MappingProxyType, SimpleNamespace
+from datetime import date, timedelta
 from typing import Any
-from uuid import UUID
 
 import pytest
 import redis.asyncio
 
 from hypercache import cached, invalidate_tags
 from hypercache.caching import keys
-from hypercache.caching.requests import invalidation
 from hypercache.caching.statistics import describe
 
 
@@ -45,61 +37,9 @@ class Shop:
         return item
 
 
-class Color(enum.IntEnum):
-    RED = 1
-
-
-class Row:
-    def __cache_key__(self) -> int:
-        return 1
-
-
 def test_key_does_not_depend_on_how_arguments_are_passed() -> None:
     assert lookup.key(1) == lookup.key(1, 1) == lookup.key(page=1, value=1) != lookup.key(1, 2)
-    assert lookup.key({"a": 1, "b": 2}, x=1, y=2) == lookup.key({"b": 2, "a": 1}, y=2, x=1)
     assert lookup.key(1).startswith(f"{__name__}.lookup:")
-
-
-def test_different_values_have_different_keys() -> None:
-    values = [
-        *(None, "None", 1, 1.0, True, "1", b"1", Decimal(1), Color.RED, Row(), Row, UUID(int=1), PurePosixPath("1")),
-        *((1,), [1], {1}, {1: 1}, (1, 2), ((1,), 2), ("1,2",), ("1", "2"), ("1','2",), Shop("a"), Shop("b"), "\udc80"),
-        *(date(2020, 1, 1), datetime(2020, 1, 1), datetime(2020, 1, 1, tzinfo=UTC), timedelta(1)),
-    ]
-    assert len({lookup.key(value) for value in values}) == len(values)
-
-
-def test_classes_of_the_same_name_in_two_modules_have_different_keys() -> None:
-    first, second = (enum.Enum("Status", "OPEN", module=module) for module in ("billing", "shipping"))  # type: ignore[misc]
-    assert lookup.key(first(1)) != lookup.key(second(1))
-
-
-def test_mappings_do_not_hide_values_or_their_order() -> None:
-    class QueryDict(dict[str, list[int]]):
-        """Like Django's, it shows only the last value of a name."""
-
-        def items(self) -> Any:
-            return [(name, values[-1]) for name, values in super().items()]
-
-    class Parameters(UserDict[str, int]): ...
-
-    assert lookup.key(QueryDict(id=[1, 2])) != lookup.key(QueryDict(id=[2]))
-    assert lookup.key(OrderedDict(a=1, b=2)) != lookup.key(OrderedDict(b=2, a=1))
-    assert lookup.key(MappingProxyType({"a": 1})) != lookup.key(MappingProxyType({"a": 2}))
-    with pytest.raises(TypeError, match=r"cannot derive a cache key from a .*Parameters"):
-        lookup.key(Parameters(id=2))
-
-
-@pytest.mark.parametrize("module", ["__main__", "__mp_main__"])
-@pytest.mark.parametrize(("spec", "name"), [(None, "report"), (ModuleSpec("jobs.report", None), "jobs.report")])
-def test_function_of_a_script_is_named_as_if_it_were_imported(
-    monkeypatch: pytest.MonkeyPatch, module: str, spec: ModuleSpec | None, name: str
-) -> None:
-    def load() -> None: ...
-
-    load.__module__, load.__qualname__ = module, "load"
-    monkeypatch.setitem(sys.modules, module, SimpleNamespace(__spec__=spec, __file__="/srv/jobs/report.py"))
-    assert cached(ttl=1)(load).key().startswith(f"{name}.load:")
 
 
 @pytest.mark.medium
@@ -118,8 +58,11 @@ def test_object_without_a_stable_identity_needs_key_or_ignore() -> None:
     def query(session: object, number: int = 1) -> None: ...
 
     with pytest.raises(TypeError, match="cannot derive a cache key from a object; use key= or ignore="):
-        cached(ttl=1)(query).key(object())
-    for function in (cached(ttl=1, ignore="session")(query), cached(ttl=1, key=lambda session, number: number)(query)):
+        cached(ttl=1, name="f")(query).key(object())
+    for function in (
+        cached(ttl=1, name="f", ignore="session")(query),
+        cached(ttl=1, name="f", key=lambda session, number: number)(query),
+    ):
         assert function.key(object()) == function.key(object(), 1) != function.key(object(), 2)
 
 
@@ -163,7 +106,7 @@ def test_invalid_arguments_are_refused_at_decoration(arguments: dict[str, Any], 
 def test_misuse_is_refused() -> None:
     with pytest.raises(TypeError, match="ttl must be a number of seconds or a timedelta, not '60'"):
         cached(ttl="60")  # type: ignore[arg-type]
-    for name, value in (("client", redis.ConnectionPool()), ("key", "user:{id}"), ("serializer", "json")):
+    for name, value in (("client", redis.ConnectionPool()), ("key", "user:{id}"), ("serializer", "json"), ("secret", 7)):
         with pytest.raises(TypeError, match=f"{name} must"):
             cached(ttl=1, **{name: value})
     with pytest.raises(TypeError, match="is a generator"):
@@ -183,10 +126,6 @@ def test_a_long_error_is_logged_with_its_start_and_its_cause() -> None:
     assert re.fullmatch(r"ConnectionError: No master found .{,300} invalid password", text)
 
 
-def test_tag_named_stale_is_not_sent_as_the_option() -> None:
-    assert invalidation(["a", "stale", "5"], 0)[2:] == ("a", "5", "stale")
-
-
 @pytest.mark.parametrize("options", [{}, {"ignore": ["a", "é"]}, {"key": lambda *args, **kwargs: (args, kwargs)}])
 def test_precomputed_call_shapes_give_the_keys_of_the_general_binding(
     options: dict[str, Any], monkeypatch: pytest.MonkeyPatch
@@ -201,7 +140,7 @@ def test_precomputed_call_shapes_give_the_keys_of_the_general_binding(
         calls.append((rng.choices(values, k=count), {name: rng.choice(values) for name in rng.sample(names, len(names))}))
 
     def all_keys() -> list[str]:
-        decorated = cached(ttl=1, **options)(function)
+        decorated = cached(ttl=1, name="f", **options)(function)
         for args, kwargs in [((), {}), ((1, 2), {"a": 1}), ((1, 2), {"other": 1}), ((1, 2, 3, 4), {})]:
             with pytest.raises(TypeError, match="argument"):
                 decorated.key(*args, **kwargs)

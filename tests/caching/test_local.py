@@ -17,7 +17,7 @@ import redis.asyncio
 
 from hypercache import cached, invalidate_tags
 from hypercache.caching import invalidations, limits, tracking
-from tests.caching.support import Application, commands, copy_locally, frozen, is_local_hit
+from tests.caching.support import Application, commands, copy_locally, frozen, is_local_hit, server_tag, store
 from tests.conftest import PATIENCE_SECONDS, NodeProcess, wait_until
 
 pytestmark = [pytest.mark.trial, pytest.mark.process]
@@ -43,7 +43,7 @@ def test_tier_is_off_by_default(client: redis.Redis, app: Application) -> None:
 
 
 @pytest.mark.parametrize(
-    "change", ["DEL {key}", "PEXPIRE {key} 1", "HYPERCACHE.TAG INVALIDATE user:0", "FLUSHALL", "FLUSHDB", "SET"]
+    "change", ["DEL {key}", "PEXPIRE {key} 1", "HYPERCACHE.TAG INVALIDATE {tag}", "FLUSHALL", "FLUSHDB", "SET"]
 )
 def test_change_by_another_client_reaches_the_copy(
     client: redis.Redis, app: Application, change: str, monkeypatch: pytest.MonkeyPatch
@@ -53,9 +53,9 @@ def test_change_by_another_client_reaches_the_copy(
     function = counter(app)
     copy_locally(function)
     if change == "SET":
-        client.set(function.key(), pickle.dumps([2]))
+        store(client, function.key(), pickle.dumps([2]))
     else:
-        client.execute_command(*change.format(key=function.key()).split())
+        client.execute_command(*change.format(key=function.key(), tag=server_tag("user:0")).split())
     wait_until(lambda: function() == [2], 20)
 
 
@@ -110,7 +110,7 @@ def test_invalidation_that_races_with_a_copy_wins(client: redis.Redis, moment: s
             function.invalidate() if moment == "own" else client.delete(function.key())
 
     def racing_reply(self: tracking.Tracker) -> Any:
-        if (data := reply(self)) == pickle.dumps("old"):
+        if isinstance(data := reply(self), bytes) and data.endswith(pickle.dumps("old")):
             change()
         return data
 

@@ -127,7 +127,7 @@ def test_cancelled_tasks_do_not_affect_the_others() -> None:
     async def main() -> None:
         calls, finish = [], asyncio.Event()
 
-        @cached(redis.Redis(port=free_port(), retry=None), ttl=60)
+        @cached(redis.Redis(port=free_port(), retry=None), ttl=60, name="report")
         async def report() -> bool:
             calls.append(1)
             return await finish.wait()
@@ -212,7 +212,7 @@ def test_client_factory_that_cannot_connect_is_tolerated() -> None:
 def test_probe_that_ends_with_its_event_loop_does_not_keep_the_breaker_open(node: NodeProcess, client: redis.Redis) -> None:
     own = threading.local()
 
-    @cached(lambda: own.client, ttl=60)
+    @cached(lambda: own.client, ttl=60, name="find")
     async def find(number: int) -> int:
         return number
 

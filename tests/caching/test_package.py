@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from hypercache import cached
 from hypercache import limits as server_limits
 from hypercache.caching import limits
 
@@ -35,7 +36,7 @@ def run(program: str, directory: Path) -> tuple[str, str]:
 @pytest.mark.medium
 def test_folder_imports_under_another_name_without_the_server_and_without_posix(tmp_path: Path) -> None:
     shutil.copytree(FOLDER, tmp_path / "hypercache_caching")
-    assert run(ALONE, tmp_path) == ("f:698aa7ed980c7f6eb413c83d2f20dbd3\n", "")
+    assert run(ALONE, tmp_path) == (f"{cached(ttl=1, name='f')(lambda number: number).key(1)}\n", "")
 
 
 def test_longest_lease_is_that_of_the_server() -> None:

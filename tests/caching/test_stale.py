@@ -21,7 +21,7 @@ import redis.asyncio
 
 from hypercache import cached
 from hypercache.caching import fill, limits
-from tests.caching.support import Application, active_leases, commands
+from tests.caching.support import Application, active_leases, commands, server_tag, store, stored
 from tests.conftest import NodeProcess, wait_until
 
 pytestmark = [pytest.mark.trial, pytest.mark.process]
@@ -80,7 +80,7 @@ def test_function_is_tried_again_after_the_pause(
 
 
 @pytest.mark.parametrize("moment", ["before", "during", "after"])
-@pytest.mark.parametrize("command", ["DEL {key}", "HYPERCACHE.TAG INVALIDATE t"])
+@pytest.mark.parametrize("command", ["DEL {key}", "HYPERCACHE.TAG INVALIDATE {tag}"])
 def test_invalidated_result_is_not_returned_after_an_error(
     client: redis.Redis, app: Application, source: Source, moment: str, command: str
 ) -> None:
@@ -90,7 +90,7 @@ def test_invalidated_result_is_not_returned_after_an_error(
     source.is_broken = True
 
     def invalidate() -> None:
-        client.execute_command(*command.format(key=function.key()).split())
+        client.execute_command(*command.format(key=function.key(), tag=server_tag("t")).split())
 
     if moment == "after":
         assert function() == 1
@@ -183,12 +183,12 @@ def test_refresh_outlives_its_event_loop(node: NodeProcess, client: redis.Redis,
             loop.set_exception_handler(lambda *_: None)  # the task is destroyed while it is pending
             return loop.run_until_complete(main(number))
 
-    client.set(version.key(), 0, ex=100)
+    store(client, version.key(), b"0", ex=100)
     assert call(1) == 0
     if ending == "close":
         assert call(2) == 0
     finish.set()
-    wait_until(lambda: client.get(version.key()) == b"1" and not active_leases(client), 30)
+    wait_until(lambda: stored(client, version.key()) == b"1" and not active_leases(client), 30)
     for thread in threading.enumerate():
         if thread.name == "hypercache-refresh":
             thread.join()
@@ -210,15 +210,15 @@ print(asyncio.run(version()))
 
 
 def test_refresh_finishes_before_the_process_exits(node: NodeProcess, client: redis.Redis) -> None:
-    client.set(key := cached(ttl=1, name="f")(lambda: 0).key(), 0, ex=100)
+    store(client, key := cached(ttl=1, name="f")(lambda: 0).key(), b"0", ex=100)
     done = subprocess.run([sys.executable, "-c", PROGRAM, str(node.resp_port)], capture_output=True, text=True, check=True)
-    assert (done.stdout, done.stderr, client.get(key)) == ("0\n", "", b"1")
+    assert (done.stdout, done.stderr, stored(client, key)) == ("0\n", "", b"1")
 
 
 def test_caller_refreshes_if_the_function_needs_its_event_loop(client: redis.Redis, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fill, "REFRESH_RETRY_SECONDS", 0)
 
-    @cached(client, ttl=100, stale=100, background=True, serializer=json, ignore="loop")
+    @cached(client, ttl=100, stale=100, background=True, serializer=json, ignore="loop", name="version")
     async def version(loop: Any) -> int:
         await asyncio.sleep(0.01)
         assert loop is asyncio.get_running_loop()
@@ -227,7 +227,7 @@ def test_caller_refreshes_if_the_function_needs_its_event_loop(client: redis.Red
     async def main() -> int:
         return await version(asyncio.get_running_loop())
 
-    client.set(version.key(None), 0, ex=100)
+    store(client, version.key(None), b"0", ex=100)
     wait_until(lambda: asyncio.run(main()) == 1, 30)
 
 
@@ -262,13 +262,13 @@ def test_refresh_does_not_store_the_result_of_changed_arguments(
         return {0: getattr(query, "filters", query)["page"]}
 
     (key,) = search.keys([0], wrap(filters), None) if is_batch else [search.key([0], wrap(filters), None)]
-    client.set(key, pickle.dumps("old"), ex=100)
+    store(client, key, pickle.dumps("old"), ex=100)
     search([0], wrap(filters), own_session)
     filters["page"] += 1
     changed.set()
     wait_until(lambda: not active_leases(client))
     # Other objects than collections and dataclasses are not copied.
-    assert pickle.loads(client.get(key)) == ("old" if wrap is Cursor else 1 if is_batch else {0: 1})
+    assert pickle.loads(stored(client, key)) == ("old" if wrap is Cursor else 1 if is_batch else {0: 1})
 
 
 def test_call_does_not_store_the_result_of_arguments_that_change_while_it_runs(client: redis.Redis, app: Application) -> None:
@@ -288,13 +288,13 @@ def test_call_does_not_store_the_result_of_arguments_that_change_while_it_runs(c
     assert (result.result(), active_leases(client), search({"page": 1})) == (2, 0, 1)
 
 
-def test_function_whose_helper_modifies_its_arguments_is_cached(app: Application) -> None:
-    search = app.cached(ttl=100)(lambda query: dict.pop(query, "page"))
+def test_function_that_modifies_its_arguments_is_cached(app: Application) -> None:
+    search = app.cached(ttl=100)(lambda query: query.pop("page"))
     assert ([search({"page": 1}) for _ in range(4)], search.cache_stats().hits) == ([1] * 4, 2)
 
 
 def test_jitter_shortens_ttls_by_up_to_its_share(client: redis.Redis, source: Source) -> None:
-    function = cached(client, ttl=100_000, stale=500_000, jitter=0.2, ignore="self")(source.read)
+    function = cached(client, ttl=100_000, stale=500_000, jitter=0.2, name="f", ignore="self")(source.read)
     ttls = sorted(function(number) and client.ttl(function.key(number)) - 500_000 for number in range(200))
     assert 79_000 < ttls[0] < 85_000 < 95_000 < ttls[-1] <= 100_000
 
@@ -302,7 +302,7 @@ def test_jitter_shortens_ttls_by_up_to_its_share(client: redis.Redis, source: So
 def test_ttl_may_depend_on_the_result(client: redis.Redis, app: Application) -> None:
     ttls = {"short": 1000, "long": timedelta(seconds=5000), "forever": None, "never": 0, "past": -5}
     function = app.cached(ttl=ttls.get, stale=1000)(lambda kind: kind)
-    client.set(function.key("never"), pickle.dumps("older"), ex=10)
+    store(client, function.key("never"), pickle.dumps("older"), ex=10)
     assert [function(kind) for kind in ttls] == list(ttls)
     assert [round(ttl, -3) or ttl for kind in ttls for ttl in [client.ttl(function.key(kind))]] == [2000, 6000, -1, -2, -2]
     assert (function.cache_stats().errors, active_leases(client)) == (0, 0)

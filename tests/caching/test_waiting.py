@@ -14,7 +14,7 @@ import pytest
 import redis
 
 from hypercache.caching import fill
-from tests.caching.support import Application, active_leases, commands
+from tests.caching.support import Application, active_leases, commands, store
 from tests.conftest import PATIENCE_SECONDS, free_port, wait_until
 
 pytestmark = [pytest.mark.trial, pytest.mark.process]
@@ -115,7 +115,7 @@ def test_other_processes_do_not_compute_one_after_the_other(
 
 def test_earlier_failure_of_another_process_is_not_raised(client: redis.Redis, app: Application) -> None:
     function = app.cached(ttl=60, lease=60)(lambda: "new")
-    client.set(f"{function.key()}:hypercache-failure", b"00::" + pickle.dumps(LookupError()))
+    store(client, f"{function.key()}:hypercache-failure", b"00:" + pickle.dumps(LookupError()))
     token = client.execute_command("HYPERCACHE.FETCH", function.key(), 60_000)[2]
     with ThreadPoolExecutor(1) as pool:
         call = pool.submit(function)
@@ -149,7 +149,7 @@ def test_waiters_get_the_old_result_instead_of_the_exception(
         wait_until(lambda: arrived >= {0, 1, 2} and commands(client)["hypercache.fetch"] > 20)
         raise LookupError
 
-    client.set(report.key(-1), pickle.dumps("old"), ex=100)
+    store(client, report.key(-1), pickle.dumps("old"), ex=100)
     with ThreadPoolExecutor(3) as pool:
         assert (list(pool.map(report, range(3))), runs) == (["old"] * 3, [1])
 

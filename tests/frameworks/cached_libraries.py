@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import subprocess
+import os
 import sys
-import tempfile
 from collections.abc import Callable
+from contextlib import suppress
 from operator import neg
-from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
@@ -22,10 +21,11 @@ import tenacity
 import wrapt
 from asgiref.sync import sync_to_async
 from django.conf import settings
-from sortedcontainers import SortedDict, SortedSet
+from sortedcontainers import SortedDict
 
 from hypercache.caching import cached
 
+os.environ["HYPERCACHE_SECRET"] = "test"
 client = redis.Redis.from_url(sys.argv[1])
 
 
@@ -71,19 +71,20 @@ def check_passing_decorator(name: str, options: dict[str, Any]) -> None:
         runs.append(request_id)
         return user, page
 
-    function = cached(client, ttl=60, name=f"{name} {[*options]}", tags="user:{user}", **options)(PASSING[name](orders))
+    function = cached(client, ttl=60, name=f"{name} {[*options]}", tags="user:{user}", supplied=(), **options)(
+        PASSING[name](orders)
+    )
     keys = [function.key("r1", "ann"), function.key("r2", "ann", 1), function.key(object(), user="ann")]
     assert len(set(keys)) == 1, name
     assert len({keys[0], function.key("r1", "bob"), function.key("r1", "ann", 2)}) == 3, name
     assert [call(function, each, "ann") for each in ("r1", "r2")] == [("ann", 1)] * 2, name
     assert (runs, call(function.invalidate_tags, "user:ann")) == (["r1"], 1), (name, runs)
-    if name.startswith(("tenacity", "pybreaker")):
-        assert {call(function, "r3", "bob", page=1), call(function, "r4", "bob"), call(function, 5, "bob")} == {("bob", 1)}
-        assert runs == ["r1", "r3"], (name, runs)
+    assert {call(function, "r3", "bob", page=1), call(function, "r4", "bob"), call(function, 5, "bob")} == {("bob", 1)}
+    assert runs == ["r1", "r3"], (name, runs)
 
 
 def check_supplying_decorator() -> None:
-    @cached(client, ttl=60, ignore="db")
+    @cached(client, ttl=60, name="orders", supplied="db")
     @tenacity.retry
     @with_database
     def orders(db: Any, user: Any = None) -> Any:
@@ -92,68 +93,25 @@ def check_supplying_decorator() -> None:
     assert [orders("ann"), orders("bob"), orders(user="bob"), orders.cache_stats().hits] == ["ann", "bob", "bob", 1]
 
 
-def check_unseen_supplying_decorator() -> None:
-    @cached(client, ttl=60, ignore="db")
-    @sync_to_async
-    @wrapt.decorator(lambda wrapped, instance, args, kwargs: tenacity.Retrying()(wrapped, "db", *args, **kwargs))
-    def invoices(db: Any, user: Any = None) -> Any:
-        return user
-
-    assert [*(call(invoices, each) for each in ("ann", "bob", "ann")), invoices.cache_stats().hits] == ["ann", "bob", "ann", 1]
-
-
-def check_django_settings() -> None:
-    program = """
-import os, sys, django, redis
-from django.conf import settings
-from hypercache.caching import cached
-os.environ["DJANGO_SETTINGS_MODULE"], runs = "local_settings", []
-if sys.argv[2] == "setup":
-    django.setup()
-
-@cached(redis.Redis.from_url(sys.argv[1]), ttl=60)
-def owner():
-    runs.append(1)
-    return settings.OWNER
-
-print(owner(), len(runs), end="")
-"""
-
-    def deploy(owner: str, start: str = "setup") -> str:
-        with tempfile.TemporaryDirectory() as directory:
-            Path(directory, "main.py").write_text(program)
-            Path(directory, "local_settings.py").write_text(f"BASE_DIR, OWNER = __file__, {owner!r}")
-            return subprocess.check_output([sys.executable, Path(directory, "main.py"), sys.argv[1], start], text=True)
-
-    assert list(map(deploy, ("shop", "shop", "billing"))) == ["shop 1", "shop 0", "billing 1"]
-    assert [deploy(each, "lazily") for each in ("shop", "billing")] == ["shop 1", "billing 1"]
-
-
 def check_arguments() -> None:
     settings.configure()
     django.setup()
-    from rest_framework import relations, serializers
+    from django.http import QueryDict
+    from django.utils.safestring import mark_safe
+    from rest_framework import serializers
 
     class User(serializers.Serializer):
         name = serializers.CharField()
 
-    class Prices(SortedDict): ...
-
     def values() -> list[Any]:
-        ann, bob, own = SimpleNamespace(name="ann"), SimpleNamespace(name="bob"), Prices(a=1)
-        own.owner = ann
-        invalid = User(data={})
-        invalid.is_valid()
-        return [
-            *(User(ann).data, User(bob).data, User([ann], many=True).data, User([ann, bob], many=True).data, invalid.errors),
-            *(SortedDict({1: 1}), SortedDict({1: 2}), SortedDict(neg, {1: 1}), SortedDict(lambda each: -each, {1: 1})),
-            *(SortedDict(lambda each: each, {1: 1}), SortedSet([1]), SortedSet([1], key=neg), Prices(a=1), own),
-            relations.Hyperlink("/users/1", ann),
-        ]
+        return ["a", mark_safe("a"), QueryDict("a=1&a=2"), QueryDict("a=2"), QueryDict("a=2", mutable=True)]
 
     key = cached(ttl=1, name="echo")(lambda value: value).key
     keys = list(map(key, values()))
     assert (list(map(key, values())), len(set(keys))) == (keys, len(keys))
+    for value in (User(SimpleNamespace(name="ann")).data, SortedDict(neg, {1: 1})):
+        with suppress(TypeError):
+            raise AssertionError(key(value))
 
 
 if __name__ == "__main__":
@@ -161,6 +119,4 @@ if __name__ == "__main__":
         check_passing_decorator(library, {"ignore": "request_id"})
         check_passing_decorator(library, {"key": lambda request_id, user, page: (user, page)})
     check_supplying_decorator()
-    check_unseen_supplying_decorator()
-    check_django_settings()
     check_arguments()

@@ -1,6 +1,8 @@
 """The Django backend `hypercache.caching.django.HyperCache`, in the frameworks' environment: ``django_backend.py URL``."""
 
 import asyncio
+import json
+import pickle
 import socket
 import sys
 import time
@@ -12,11 +14,12 @@ import redis
 from asgiref.sync import async_to_sync
 from django.conf import settings
 from django.core.cache import cache, caches
+from django.core.exceptions import ImproperlyConfigured
+from django.test import override_settings
 
 URL = sys.argv[1]
 CLIENT = redis.Redis.from_url(URL)
 BACKEND = {"BACKEND": "hypercache.caching.django.HyperCache", "LOCATION": URL, "OPTIONS": {"lease": 20, "socket_timeout": 20}}
-BUILT_IN = {"BACKEND": "django.core.cache.backends.redis.RedisCache", "LOCATION": URL}
 UNUSED = socket.socket()
 UNUSED.bind(("127.0.0.1", 0))
 DOWN = f"127.0.0.1:{UNUSED.getsockname()[1]}"
@@ -24,7 +27,9 @@ SENTINELS = f"redis+sentinel://{DOWN},{urlsplit(URL).netloc}/mymaster/0"
 CACHES = {
     "default": BACKEND,
     "other": {**BACKEND, "KEY_PREFIX": "other"},
-    "built_in": BUILT_IN,
+    "staging": {**BACKEND, "OPTIONS": {"secret": "staging"}},
+    "json": {**BACKEND, "OPTIONS": {"serializer": json, "decode_responses": True}},
+    "empty": {**BACKEND, "OPTIONS": {"secret": ""}},
     "sentinel": {**BACKEND, "LOCATION": SENTINELS},
     "sentinel_list": {**BACKEND, "LOCATION": [SENTINELS]},
     "down": {**BACKEND, "LOCATION": f"redis://{DOWN}"},
@@ -37,14 +42,71 @@ def has_waiter() -> bool:
 
 
 def behaves_like_the_built_in_backend() -> None:
-    assert [cache.get_or_set("n", 41), cache.get_or_set("n", 0), cache.incr("n"), caches["built_in"].get("n")] == [41, 41, 42, 42]
+    assert [cache.get_or_set("n", 41), cache.get_or_set("n", 0), cache.incr("n"), cache.get("n")] == [41, 41, 42, 42]
     assert [cache.get_or_set("none", lambda: None), cache.get_or_set("none", 1)] == [None, None]
     assert [cache.get_or_set("n", "other", version=2), cache.get("n", version=2)] == ["other", "other"]
     assert [cache.get_or_set("zero", 1, timeout=0), cache.has_key("zero")] == [1, False]
     cache.get_or_set("forever", 1, timeout=None)
-    assert (CLIENT.ttl(":1:forever"), 280 < CLIENT.ttl(":1:none") <= 300) == (-1, True)
+    assert (CLIENT.ttl(cache.make_key("forever")), 280 < CLIENT.ttl(cache.make_key("none")) <= 300) == (-1, True)
     assert cache.get_or_set("raced", lambda: cache.set("raced", "set") or "computed") == "set"
     assert [cache.get_or_set("deleted", lambda: cache.delete("deleted") or "outdated"), cache.get("deleted")] == ["outdated", None]
+
+
+def secret_is_required() -> None:
+    for alias, key in (("empty", "production"), ("default", "")):
+        with override_settings(SECRET_KEY=key):
+            try:
+                raise AssertionError(caches.create_connection(alias))
+            except ImproperlyConfigured as error:
+                message = str(error)
+        assert message.endswith('set SECRET_KEY or OPTIONS["secret"]')
+
+
+def secrets_separate_keys_tags_and_clear() -> None:
+    staging = caches["staging"]
+    CLIENT.set(":1:user", earlier := pickle.dumps("of 0.7.0"))
+    assert [staging.get_or_set("user", "test", tags="users"), cache.get_or_set("user", "real", tags="users")] == ["test", "real"]
+    assert (staging.invalidate_tags("users"), staging.get("user"), cache.get("user")) == (1, None, "real")
+    staging.set_many(many := {f"k{number}": number for number in range(1100)})
+    assert (staging.get_many(many) == many, cache.get_many(many), staging.get_many([])) == (True, {}, {})
+    assert (staging.clear(), staging.get_many(many), cache.get("user"), CLIENT.get(":1:user")) == (True, {}, "real", earlier)
+
+
+def value_without_its_signature_is_a_miss() -> None:
+    key = cache.make_key("row")
+    cache.set("other-row", "other")
+    for plant in (
+        lambda: CLIENT.set(key, b"cbuiltins\nexit\n(S'unpickled'\ntR."),
+        lambda: CLIENT.set(key, 7, ex=100),
+        lambda: CLIENT.set(key, b""),
+        lambda: CLIENT.copy(cache.make_key("other-row"), key, replace=True),
+    ):
+        plant()
+        assert (cache.get("row", "none"), cache.get_many(["row", "other-row"])) == ("none", {"other-row": "other"})
+        assert ("row" in cache, asyncio.run(cache.aget("row")), asyncio.run(cache.aget_many(["row"]))) == (False, None, {})
+        for change in (cache.incr, cache.incr_version):
+            with suppress(ValueError):
+                raise AssertionError(change("row"))
+        assert (cache.add("row", "added"), cache.add("row", "again"), cache.get("row")) == (True, False, "added")
+        for get_or_set in (cache.get_or_set, async_to_sync(cache.aget_or_set)):
+            plant()
+            assert (get_or_set("row", "new"), cache.get("row")) == ("new", "new")
+        cache.delete("row")
+        assert cache.get_or_set("row", lambda plant=plant: plant() and "computed") == "computed"
+    CLIENT.delete(key), CLIENT.rpush(key, "a list")
+    assert (cache.get("row"), cache.get_many(["row"]), cache.get_or_set("row", "new"), cache.get("row")) == (None, {}, "new", "new")
+
+
+def increments_are_atomic() -> None:
+    for alias in ("default", "json"):
+        caches[alias].set("count", -50, 1000)
+        with ThreadPoolExecutor(8) as pool:
+            assert sorted(pool.map(lambda _, alias=alias: caches[alias].incr("count"), range(200))) == list(range(-49, 151))
+        assert (caches[alias].decr("count", 50), 900 < CLIENT.ttl(cache.make_key("count")) <= 1000) == (100, True)
+
+
+def clear_ends_a_running_computation() -> None:
+    assert (cache.get_or_set("cleared", lambda: cache.clear() and "outdated"), cache.get("cleared")) == ("outdated", None)
 
 
 def threads_compute_once() -> None:
@@ -139,9 +201,14 @@ async def failed_delete_detaches_a_running_computation() -> None:
 
 
 if __name__ == "__main__":
-    settings.configure(CACHES=CACHES)
+    settings.configure(CACHES=CACHES, SECRET_KEY="production")
     cache.clear()
     behaves_like_the_built_in_backend()
+    secret_is_required()
+    secrets_separate_keys_tags_and_clear()
+    value_without_its_signature_is_a_miss()
+    increments_are_atomic()
+    clear_ends_a_running_computation()
     threads_compute_once()
     threads_share_an_exception()
     tags_belong_to_the_key_prefix()

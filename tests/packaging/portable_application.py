@@ -42,12 +42,12 @@ def main() -> None:
         importlib.import_module(module.name)
     calls, deadline = [], time.monotonic() + 60
 
-    @cached(ttl=600, tags=["numbers"], local=10)
+    @cached(ttl=600, tags=["numbers"], local=10, name="double")
     def double(number: int) -> int:
         calls.append(number)
         return 2 * number
 
-    @cached_batch(ttl=600)
+    @cached_batch(ttl=600, name="squares")
     async def squares(numbers: list[int]) -> dict[int, int]:
         calls.extend(numbers)
         return {number: number * number for number in numbers}

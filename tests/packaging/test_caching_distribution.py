@@ -107,13 +107,20 @@ def test_it_works_without_posix_and_shares_results_with_the_server_package(hyper
     with redis.Redis(port=hypercache_node.port) as client:
         calls = []
 
-        @cached(client, ttl=600, name="shared")
+        @cached(client, ttl=600, name="shared", secret="test")
         def shared(number: int) -> str:
             calls.append(number)
             return "server"
 
         shared(1)
-        output = run(sys.executable, APPLICATION, cwd=tmp_path, PYTHONPATH=str(caching_package), HYPERCACHE_URL=hypercache_node.url)
+        output = run(
+            sys.executable,
+            APPLICATION,
+            cwd=tmp_path,
+            PYTHONPATH=str(caching_package),
+            HYPERCACHE_URL=hypercache_node.url,
+            HYPERCACHE_SECRET="test",
+        )
         assert output == "server light"
         assert (shared(2), calls) == ("light", [1])
 
@@ -132,7 +139,7 @@ def test_the_documented_commands_install_it_with_redis_py_alone(checkout: Path, 
     installed = {line.partition("==")[0].replace("_", "-") for line in pip(python, "list", "--format=freeze").splitlines()}
     assert installed == {"hypercache-caching", "redis"}
     code = "from hypercache_caching import cached; f = cached(ttl=60, name='f')(lambda: 7); print(f(), f(), f.cache_stats().hits)"
-    assert run(python, "-c", code, cwd=tmp_path, HYPERCACHE_URL=hypercache_node.url) == "7 7 1"
+    assert run(python, "-c", code, cwd=tmp_path, HYPERCACHE_URL=hypercache_node.url, HYPERCACHE_SECRET="test") == "7 7 1"
 
 
 @pytest.mark.ecosystem

@@ -61,7 +61,10 @@ class Shop:
 @pytest.fixture
 def shops(hypercache_node, caching_package: Path, tmp_path: Path) -> Iterator[list[Shop]]:
     with ExitStack() as stack:
-        shops = [Shop(stack, tmp_path, PYTHONPATH=str(caching_package), HYPERCACHE_URL=hypercache_node.url) for _ in range(2)]
+        shops = [
+            Shop(stack, tmp_path, PYTHONPATH=str(caching_package), HYPERCACHE_URL=hypercache_node.url, HYPERCACHE_SECRET="test")
+            for _ in range(2)
+        ]
         shops[0].request("PUT", "/products/1", KETTLE)
         shops[1].request("PUT", "/products/2", PAN)
         yield shops

@@ -31,7 +31,7 @@ from hypercache import cached
 
 clients, source = [], {}
 
-@cached(lambda: clients[0], ttl=60, local=10)
+@cached(lambda: clients[0], ttl=60, local=10, secret="test")
 def price():
     return source["price"]
 
