@@ -144,7 +144,9 @@ class Ours(System):
         super().__init__(setup, stack)
         self._key = rsa.generate_private_key(65537, 2048)
         self.repair_seconds = repair_seconds
-        settings = [*node_settings(setup, self._directory), "persistence.rewrite_after=0", "remote.listen=0"]
+        # A node with a password requires a key on its remote port.
+        self._remote_key = [f"remote.key_file={self._directory}/remote.keys"] if setup.production else []
+        settings = [*node_settings(setup, self._directory), "persistence.rewrite_after=0", "remote.listen=0", *self._remote_key]
         # A node that joins gets a copy, as a new replica of the peer does.
         settings += [f"replication.replicas={setup.nodes + 1}", f"replication.repair_interval={repair_seconds}"]
         if tokens:
@@ -202,7 +204,7 @@ class Ours(System):
     def copy_to_standby(self) -> None:
         """Connect a standby cluster of one node."""
         port = free_port()
-        with cluster(1, f"cluster.sharding={self.setup.sharding}", f"remote.listen={port}") as standby:
+        with cluster(1, f"cluster.sharding={self.setup.sharding}", f"remote.listen={port}", *self._remote_key) as standby:
             both = Pair(self._cluster, standby, [f"127.0.0.1:{port}"], Route())
             both.connect()
             both.disconnect()

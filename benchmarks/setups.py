@@ -111,7 +111,7 @@ def primary_first(setup: Setup, nodes: list[Server], store: str = "0") -> list[S
 
 def create_credentials(setup: Setup, directory: Path) -> None:
     """Write the keys and certificates that a set-up needs."""
-    commands: list[list[object]] = [["keygen", directory / "keys"]] if setup.production else []
+    commands: list[list[object]] = [["keygen", directory / name] for name in ("keys", "remote.keys")] if setup.production else []
     if setup.tls:
         commands.append(["certs", "ca", "--dir", directory])
         commands += [["certs", "node", "--dir", directory, "--cluster", _CLUSTER_ID, "--node", i + 1] for i in range(setup.nodes)]

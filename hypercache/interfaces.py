@@ -199,7 +199,11 @@ class IAuthProviderFactory(Interface):
 
 
 class IAuthentication(Interface):
-    """The authentication state of one link, as returned by an `IAuthProvider`."""
+    """The authentication state of one link, as returned by an `IAuthProvider`.
+
+    An accepted peer may join the cluster, and read and change all data. To limit a peer to the messages of plug-ins, give the
+    object the attribute ``is_program = True``. A peer with a program's certificate is limited in any case.
+    """
 
     proof = Attribute("bytes: this side's proof, 32 bytes; empty if none is exchanged.")
     keys = Attribute("None, or a tuple of bytes: (signing key, verification key).")

@@ -127,10 +127,15 @@ def node(directory: Path, force: bool, days: int, cluster: int, node: int, hosts
 @_shared
 @_days(CERTIFICATE_LIFE_DAYS)
 @click.option("--name", required=True, help="The client's name.")
-def client(directory: Path, force: bool, days: int, name: str) -> None:
-    """Create a client certificate."""
+@click.option("--cluster", type=_ID, metavar="ID", help="With --id: the cluster's id.")
+@click.option("--id", "program_id", type=_ID, metavar="ID", help="A program's node.id, for auth providers to check.")
+def client(directory: Path, force: bool, days: int, name: str, cluster: int | None, program_id: int | None) -> None:
+    """Create a client certificate. On the cluster port, it reaches only the messages of plug-ins."""
+    if (cluster is None) != (program_id is None):
+        raise click.UsageError("give both --cluster and --id, or neither")
+    identity = CertificateIdentity(cluster, program_id) if cluster and program_id else None
     try:
-        issued = _authority(directory).issue_client(name, time.time(), days=days)
+        issued = _authority(directory).issue_client(name, time.time(), days=days, identity=identity)
         certificate, key = _write(directory, f"client-{name.replace(' ', '_')}", issued, force=force)
     except HyperCacheError as error:
         raise click.ClickException(str(error)) from None

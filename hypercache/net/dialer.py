@@ -88,7 +88,9 @@ class Dialer:
     @property
     def base_peers_allowed(self) -> bool:
         """Whether links to base peers, which do not support Hello, are allowed."""
-        terms = self._factory.terms
+        terms, gate = self._factory.terms, self._factory.gate
+        if gate is not None and gate.requires_proof:
+            return False
         return self._secure is None and terms is not None and not terms.provider.required
 
     def wait_seconds(self, failures: int) -> float:
@@ -120,6 +122,9 @@ class Dialer:
         except BaseException:
             link.machine.lose()
             raise
+        if base_peer and not link.may_be_base:
+            link.lose("it cannot authenticate")
+            raise HelloUnsupportedError("it does not support Hello, and so cannot authenticate")
         try:
             if self._secure is not None:
                 await link.when_secured()

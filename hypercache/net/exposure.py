@@ -29,7 +29,7 @@ def check_exposure(settings: Settings, sections: Iterable[str] = ("resp", "clust
     if settings.security.insecure:
         return
     for section in sections:
-        if section != "admin" and _is_reachable(settings, section) and not _has_credentials(settings, section, uses_users_file):
+        if section != "admin" and _is_reachable(settings, section) and not has_credentials(settings, section, uses_users_file):
             raise ConfigurationError(
                 f"{section}.listen = {getattr(settings, section).listen!r} can be reached from other machines without any "
                 f"protection; {_credentials_advice(section, uses_users_file)}, require client certificates "
@@ -55,7 +55,7 @@ def unprotected_ports(settings: Settings, server: ServerContext | None) -> list[
     """Return the sections of the ports that ``security.insecure`` opens to other machines now."""
     if not settings.security.insecure:
         return []
-    is_open = {"cluster": not _has_credentials(settings, "cluster", uses_users_file=False), "admin": True}
+    is_open = {"cluster": not has_credentials(settings, "cluster", uses_users_file=False), "admin": True}
     is_open["remote"] = server is not None and server.cluster.remotes is not None and not settings.remote.key_file
     is_open |= dict.fromkeys(_CLIENT_PORTS, server is not None and server.users.is_open)
     return [section for section in is_open if is_open[section] and _is_reachable(settings, section)]
@@ -78,7 +78,8 @@ def _is_reachable(settings: Settings, section: str) -> bool:
     return endpoint is not None and not is_loopback(endpoint) and not _requires_certificates(settings, section)
 
 
-def _has_credentials(settings: Settings, section: str, uses_users_file: bool) -> bool:
+def has_credentials(settings: Settings, section: str, uses_users_file: bool) -> bool:
+    """Return whether the settings give a port passwords or keys."""
     if section == "cluster":
         return settings.security.auth.strip().lower() != "none"
     if section == "remote":

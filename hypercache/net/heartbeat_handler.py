@@ -44,7 +44,7 @@ class HeartbeatHandler:
 
     def handle(self, context: PeerContext, message: Heartbeat) -> HeartbeatResponse | GenericError:
         """Echo the heartbeat's timestamp."""
-        if not message.node_id and context.link.extended and not context.member:
+        if not context.link.is_trusted or (not message.node_id and context.link.extended and not context.member):
             # A program that has called `hypercache.connect` is no node, and only keeps its link open.
             return HeartbeatResponse(message.timestamp, Status.SUCCESS)
         refusal = check_sender(context.link, message.node_id)

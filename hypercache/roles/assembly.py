@@ -36,6 +36,7 @@ from hypercache.roles.wiring.compiled_paths import CompiledPaths
 from hypercache.roles.wiring.consensus import RaftWiring
 from hypercache.roles.wiring.external_replicas import serve_external_replicas
 from hypercache.roles.wiring.keyspace import make_keyspace
+from hypercache.roles.wiring.login_guard import LoginGuard
 from hypercache.roles.wiring.remote import RemotePort, RemoteWiring
 from hypercache.roles.wiring.routing import RoutingWiring
 from hypercache.roles.wiring.sharding import ShardingWiring
@@ -120,6 +121,7 @@ def assemble_node(env: NodeEnvironment) -> NodeParts:
     server.clients.server.cluster.record_import = cluster.consensus.members.record_import
     gateway = serve_external_replicas(env, data.sharding, cluster.port, server.clients)
     remote = RemoteWiring(env, data.sharding, cluster.consensus, cluster.port, cluster.routing.replica_acks, server.clients.server)
+    _guard_logins(env, cluster, remote, server.clients.server)
     control = cluster.consensus.control
     maintenance = Maintenance(env, data.sharding, control, server.clients, cluster.port.peers)
     control.is_indexing = server.store_plugins.is_indexing
@@ -132,6 +134,15 @@ def assemble_node(env: NodeEnvironment) -> NodeParts:
     drain = Drain(env, data.sharding, control, server.clients, data.persistence, has_log_requests, gateway.feeds, server.tier)
     services = OrderedServices("node", *_services(env, data, cluster, server, gateway, remote, maintenance, disks), drain)
     return NodeParts(data, cluster, server, maintenance, drain, services, remote.port, gateway.feeds)
+
+
+def _guard_logins(env: NodeEnvironment, cluster: ClusterParts, remote: RemoteWiring, server: ServerContext) -> None:
+    port = cluster.port
+
+    def has_members() -> bool:
+        return env.identity.clustered if port.membership is None else bool(port.members())
+
+    LoginGuard(env.settings, port.peers, has_members, None if remote.port is None else remote.port.peers).follow(server.users)
 
 
 def _services(

@@ -22,6 +22,7 @@ from hypercache.roles.wiring.client_port import (
 )
 from hypercache.roles.wiring.compiled_paths import CompiledPaths
 from hypercache.roles.wiring.keyspace import packing_of
+from hypercache.roles.wiring.login_guard import LoginGuard
 from hypercache.roles.wiring.proxy import ProxyWiring
 from hypercache.roles.wiring.stats import ProcessStats, membership_info
 from hypercache.roles.workers.former import FormerWorkers
@@ -92,6 +93,7 @@ def assemble_proxy(
     share_parameters(env, server, port)
     share_clients(server, port, lambda: observer.state, env.reactor)
     data_path.serve(server)
+    LoginGuard(settings, port.peers, has_members=lambda: True).follow(server.users)
     former_workers = FormerWorkers(identity.node_id, observer, services["members"], env.reactor)
     paths = CompiledPaths(env.ports, port.peers)
     paths.add_clients(server)

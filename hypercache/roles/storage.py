@@ -23,6 +23,7 @@ from hypercache.roles.process.tuning import log_shutdown_timeout
 from hypercache.roles.role import Role
 from hypercache.roles.wiring.admin import AdminWiring
 from hypercache.roles.wiring.compiled_paths import CompiledPaths
+from hypercache.roles.wiring.login_guard import LoginGuard
 from hypercache.roles.wiring.stats import identity_stats, peer_link_stats
 from hypercache.storage_tier.backends.registry import backend_named, built_in_backends
 from hypercache.storage_tier.server.reads import ReadHandler
@@ -77,6 +78,7 @@ class StorageService(Role):
             after_read=self.writes.schedule_flush,
             node_type=NodeType.STORAGE,
         )
+        LoginGuard(settings, self.cluster_port.peers, has_members=lambda: True).start(requires_login=bool(settings.resp.password))
         self._units = UnitHandler(self.writes)
         self.cluster_port.add_handler(self._units, self.reads)
 

@@ -16,6 +16,7 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
+from hypercache.cli.dev.cluster import new_key, write_keys
 from hypercache.resp.replies import bulks
 from tests.certificates import CLUSTER, TestAuthority
 from tests.chaos.wires import BLOCKED, Weather, owner_of
@@ -28,6 +29,15 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 _IDS_PER_REGION = 1000
+_LOGIN_SETTINGS = {"resp.password", "resp.password_file", "resp.users_file", "resp_tls.clients"}
+
+
+def member_key(directory: Path) -> list[str]:
+    """Return the settings of members that share a key, and create its file if it is missing."""
+    path = directory / "members.keys"
+    if not path.exists():
+        write_keys(path, new_key("members"))
+    return ["security.auth=hmac", f"security.key_file={path}"]
 
 
 def has_workers(options: Collection[str]) -> bool:
@@ -106,9 +116,13 @@ class ProcessCluster(Cluster):
         tls: members authenticate each other with certificates.
         relayed: members reach each other through relays, which `partition` requires.
         region: clusters with TLS have the same ids unless this number differs.
+        key: members authenticate each other with a key, as they do anyway if the first one has a password or a users file.
     """
 
-    def __init__(self, directory: Path, *settings: str, tls: bool = False, relayed: bool = False, region: int = 0) -> None:
+    def __init__(
+        self, directory: Path, *settings: str, tls: bool = False, relayed: bool = False, region: int = 0, key: bool = False
+    ) -> None:
+        self.has_key = key
         self.members: list[Member] = []
         self._directory = directory
         self._settings = settings
@@ -144,7 +158,9 @@ class ProcessCluster(Cluster):
         """Start a member and wait for its ready line. A cache node's seeds are all live nodes; other roles get one seed."""
         number = len(self.members) + 1
         shared = [each.format(number=number) for each in self._settings]
-        options = [f"--set={each}" for each in (*shared, *self._tls_settings(number), *settings)]
+        options = [
+            f"--set={each}" for each in (*self._key_settings([*shared, *settings]), *shared, *self._tls_settings(number), *settings)
+        ]
         seeds = [self._relay_ports.get(each.number, each.cluster_at) for each in self.nodes if each.is_alive]
         options += [f"--join=127.0.0.1:{port}" for port in (seeds if role == "node" else seeds[:1])]
         if self._relays is not None:
@@ -209,6 +225,13 @@ class ProcessCluster(Cluster):
 
     def wait(self, condition: Callable[[], object], seconds: float = PATIENCE_SECONDS) -> None:
         wait_until(condition, seconds)
+
+    def _key_settings(self, settings: list[str]) -> list[str]:
+        """Return the settings for a shared key, if the first member has a login and no other node authentication."""
+        if not self.members and self._authority is None:
+            names = {each.partition("=")[0] for each in settings}
+            self.has_key |= bool(names & _LOGIN_SETTINGS) and not names & {"security.auth", "security.insecure"}
+        return member_key(self._directory) if self.has_key else []
 
     def _tls_settings(self, number: int) -> list[str]:
         if self._authority is None:

@@ -23,7 +23,7 @@ from hypercache.resp.replies import bulks
 from tests.certificates import TestAuthority
 from tests.conftest import PATIENCE_SECONDS, ProxyProcess, free_port, wait_until
 from tests.harness.cluster import encoded
-from tests.harness.processes import Member, ProcessCluster
+from tests.harness.processes import Member, ProcessCluster, member_key
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 trial = pytest.mark.trial
@@ -298,10 +298,12 @@ def test_info_metrics_and_the_slow_log_cover_all_workers(shared):
 
 
 @trial
-def test_a_dead_worker_returns_as_the_same_member_with_the_current_settings(node, start, tmp_path):
+def test_a_dead_worker_returns_as_the_same_member_with_the_current_settings(cluster, start, tmp_path):
+    key = member_key(tmp_path)
+    node = cluster.add(*key)
     config = tmp_path / "proxy.toml"
     config.write_text("[proxy]\nworkers = 2\n")
-    proxy = start(node, f"--config={config}").wait_ready()
+    proxy = start(node, f"--config={config}", *(f"--set={each}" for each in key)).wait_ready()
     one, two = proxy.pair()
     (tmp_path / "password").write_text("sesame\n")
     config.write_text(f"[proxy]\nworkers = 3\n[resp]\nidle_timeout = 700\npassword_file = '{tmp_path}/password'\n")

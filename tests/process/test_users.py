@@ -30,6 +30,7 @@ def lets_in(node: NodeProcess, name: str) -> bool:
 
 @pytest.mark.trial
 def test_user_created_anywhere_applies_everywhere_and_persists(cluster: ProcessCluster) -> None:
+    cluster.has_key = True
     first = cluster.add()
     with redis.Redis(port=first.resp_port) as client:
         client.acl_setuser("admin", enabled=True, passwords=["+admin"], categories=["+@all"], keys=["*"], channels=["*"])

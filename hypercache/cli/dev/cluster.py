@@ -5,6 +5,7 @@ from __future__ import annotations
 import ctypes
 import os
 import random
+import secrets
 import shlex
 import signal
 import socket
@@ -16,10 +17,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.config import load_settings
 from hypercache.errors import ConfigurationError
+from hypercache.net.auth.credentials import ANY_NODE, NodeCredential
 from hypercache.net.auth.handshake import CertificateIdentity
-from hypercache.net.auth.issuing import LOCAL_HOSTS, Authority, make_authority
+from hypercache.net.auth.issuing import Authority, Issued, make_authority
+from hypercache.net.auth.keyfile import add_key
 from hypercache.private_files import make_directory, make_private, private_opener, write_private
 from hypercache.transfer.connection import Server
+from hypercache.wire.signing import KEY_BYTES
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -38,6 +42,7 @@ _CLUSTER_ID: Final = 1
 _STANDBY_CLUSTER_ID: Final = 2
 _FIRST_IDS: Final = {"node": 0, "proxy": 100, "storage": 200, "standby": 300}
 _PROGRAM_ID: Final = 400
+_KEY_LIFE_SECONDS: Final = 365 * 86_400
 _HIGHEST_PORT: Final = 65535
 _PORT_ATTEMPTS_COUNT: Final = 20
 _WORKER_PORTS: Final = range(20000, 32000)
@@ -133,6 +138,8 @@ class LocalCluster:
         port: the first client port. A port that is in use is replaced by a free one, and 0 means free ports only.
         overrides: settings for all members, as ``section.key=value``. With ``proxy.workers``, each proxy gets ports for them.
         has_remote_port: whether the cache nodes listen for another cluster.
+        has_own_auth: whether the members inherit ``security.auth`` from the environment. Without that, TLS or such an override,
+            they get a new key.
         source: the cluster whose standby this one will be. The two get different names, ids and ports.
     """
 
@@ -145,6 +152,7 @@ class LocalCluster:
         *,
         tls: bool,
         has_remote_port: bool = False,
+        has_own_auth: bool = False,
         source: LocalCluster | None = None,
     ) -> None:
         self.id = _STANDBY_CLUSTER_ID if source else _CLUSTER_ID
@@ -172,11 +180,23 @@ class LocalCluster:
             secure_ports(self.ca, [self], ["cluster", "resp"])
             for member in self.members:
                 member.arguments += [f"--set=cluster.id={self.id}", "--set=security.auth=mtls"]
+        self.program_keys: Path | None = None  # the key file of programs, if the members have got a key
+        if not (tls or has_own_auth or any(each.partition("=")[0].strip() == "security.auth" for each in overrides)):
+            self._give_keys(directory)
         for member in self.members:
             member.arguments += [f"--set={each}" for each in overrides]
             if settings.log.level != "debug":
                 # `is_ready` reads the log.
                 member.arguments.append("--set=log.level=info")
+
+    def _give_keys(self, directory: Path) -> None:
+        """Create a key for the members and one for programs."""
+        of_members, self.program_keys = directory / f"members-{self.id}.keys", directory / f"program-{self.id}.keys"
+        program = new_key("program", program="dev")
+        write_keys(of_members, new_key("members"), program)
+        write_keys(self.program_keys, program)
+        for member in self.members:
+            member.arguments += ["--set=security.auth=hmac", f"--set=security.key_file={of_members}"]
 
     def start(self) -> None:
         """Start all processes."""
@@ -210,7 +230,9 @@ class LocalCluster:
         ]
 
     def program_settings(self) -> dict[str, Any]:
-        """Return the TLS settings with which `hypercache.connect` reaches the cluster ports."""
+        """Return the key or the certificate with which `hypercache.connect` reaches the cluster ports, as settings."""
+        if self.program_keys is not None:
+            return {"security.auth": "hmac", "security.key_file": self.program_keys}
         if self.ca is None:
             return {}
         files = {f"cluster_tls.{key}": path for key, path in _tls_files(self.ca, f"program-{self.id}").items()}
@@ -222,23 +244,38 @@ class LocalCluster:
         return f"redis-cli -p {self.members[0].ports['resp']}{tls}"
 
 
+def new_key(key_id: str, program: str = "") -> NodeCredential:
+    """Return a random key that is valid from now."""
+    now = int(time.time())
+    return NodeCredential(key_id, ANY_NODE, secrets.token_bytes(KEY_BYTES), now, now + _KEY_LIFE_SECONDS, program)
+
+
+def write_keys(path: Path, *keys: NodeCredential) -> None:
+    """Replace a key file."""
+    path.unlink(missing_ok=True)
+    for key in keys:
+        add_key(path, key)
+
+
 def secure_ports(ca: Path, clusters: Sequence[LocalCluster], sections: Sequence[str]) -> None:
     """Create a CA and a certificate for each member and for a program. Enable TLS on the ports that ``sections`` names."""
     make_directory(ca.parent)
     issued = make_authority("HyperCache development CA", time.time())
     write_private(ca, issued.certificate)
+    authority = Authority(issued)
 
-    def issue(name: str, identity: CertificateIdentity) -> dict[str, Path]:
-        own, files = Authority(issued).issue_node(identity, time.time(), hosts=LOCAL_HOSTS), _tls_files(ca, name)
+    def save(name: str, own: Issued) -> dict[str, Path]:
+        files = _tls_files(ca, name)
         write_private(files["certificate"], own.certificate)
         write_private(files["key"], own.key)
         return files
 
     for cluster in clusters:
         if "cluster" in sections:
-            issue(f"program-{cluster.id}", CertificateIdentity(cluster.id, _PROGRAM_ID))
+            name = f"program-{cluster.id}"
+            save(name, authority.issue_client(name, time.time(), identity=CertificateIdentity(cluster.id, _PROGRAM_ID)))
         for member in cluster.members:
-            files = issue(member.name, CertificateIdentity(cluster.id, member.node_id))
+            files = save(member.name, authority.issue_node(CertificateIdentity(cluster.id, member.node_id), time.time()))
             secured = [each for each in sections if each in member.ports]
             member.arguments += [f"--set={section}_tls.{key}={path}" for section in secured for key, path in files.items()]
 

@@ -139,6 +139,8 @@ def _show(cluster: LocalCluster, pair: LocalPair | None, directory: Path, *, as_
     click.echo(f"watch:    http://{HOST}:{first['admin']}/ (the dashboard)")
     click.echo(f"inspect:  hypercache status --admin {HOST}:{first['admin']}")
     click.echo(f"logs:     {directory}")
+    if cluster.program_keys is not None:
+        click.echo(f"programs: security.auth=hmac security.key_file={cluster.program_keys}")
     if pair:
         click.echo(f"\nA drill, in another terminal:\n{pair.drill()}")
     click.echo("\ncluster ready: press Ctrl-C to stop it")

@@ -156,7 +156,9 @@ class ReusableCluster:
         return self.local.program_settings() | shared | of_plugins
 
     def _with_new_ports(self) -> LocalCluster:
-        return LocalCluster(self._directory, {"node": self._count, "storage": 0}, 0, self._overrides, tls=self._tls)
+        has_own_auth = "security.auth" in read_settings(None, self._overrides, environment=os.environ).origins
+        counts = {"node": self._count, "storage": 0}
+        return LocalCluster(self._directory, counts, 0, self._overrides, tls=self._tls, has_own_auth=has_own_auth)
 
     def _start(self) -> None:
         for attempt in range(1, _START_ATTEMPTS_COUNT + 1):

@@ -2,19 +2,15 @@
 
 from __future__ import annotations
 
-import secrets
 import shlex
 import time
 from typing import TYPE_CHECKING, Final
 
-from hypercache.cli.dev.cluster import HOST, LocalCluster, secure_ports
+from hypercache.cli.dev.cluster import HOST, LocalCluster, new_key, secure_ports, write_keys
 from hypercache.cli.remote import remote_rows
 from hypercache.errors import ConfigurationError, TransferError
-from hypercache.net.auth.credentials import ANY_NODE, NodeCredential
-from hypercache.net.auth.keyfile import add_key
 from hypercache.resp.remotes import OFFLINE, SYNCING
 from hypercache.transfer.connection import Connection
-from hypercache.wire.signing import KEY_BYTES
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -23,7 +19,6 @@ if TYPE_CHECKING:
 REMOTE_NAME: Final = "dr"
 _PORT_DISTANCE: Final = 100
 _ADDRESSES_COUNT: Final = 3
-_KEY_LIFE_SECONDS: Final = 365 * 86_400
 _ADD_SECONDS: Final = 30.0
 """How long a refusal of ADD is retried. A cluster that has just formed may lack a leader, or the feature level."""
 
@@ -32,9 +27,8 @@ class LocalPair:
     """Two clusters with remote ports. The arguments are those of `LocalCluster`; the standby has only cache nodes."""
 
     def __init__(self, directory: Path, counts: dict[str, int], port: int, overrides: Sequence[str], *, tls: bool) -> None:
-        key_file, now = directory / "remote.keys", int(time.time())
-        key_file.unlink(missing_ok=True)
-        add_key(key_file, NodeCredential("dev", ANY_NODE, secrets.token_bytes(KEY_BYTES), now, now + _KEY_LIFE_SECONDS))
+        key_file = directory / "remote.keys"
+        write_keys(key_file, new_key("dev"))
         overrides = [f"remote.key_file={key_file}", *overrides]
         self.source = LocalCluster(directory, counts, port, overrides, tls=tls, has_remote_port=True)
         nodes, port = {"node": counts["node"], "storage": 0}, port and port + _PORT_DISTANCE

@@ -240,6 +240,8 @@ class Membership:
         """Decide whether to keep an authenticated link; return the reason to drop it, or None."""
         greeting = None if link.negotiation is None else link.negotiation.greeting
         expected = link.expected_peer
+        if not link.is_trusted:
+            return self._program_refusal(link)
         if greeting is not None:
             if greeting.is_program and not link.dialled:
                 # Its ids are those of its certificate, which may be a node's. It is no duplicate, and no other cluster.
@@ -266,6 +268,16 @@ class Membership:
             return None
         # Keep a duplicate process's inbound link, so that the response to its join request can notify it.
         return None if are_duplicates(link, incumbent.link) and not link.dialled else DUPLICATE_LINK
+
+    def _program_refusal(self, link: PeerLink) -> str | None:
+        """Return why a peer without a member's credential may not even be a program, or None."""
+        if link.dialled:
+            return "the certificate or key of the link is not one of a member of this cluster"
+        if link.node_id == self.identity.node_id or link.node_id in self._members:
+            reason = f"it claims to be node {link.node_id}, but has no member's certificate or key"
+            link.factory.reports.error("{address} is refused: {reason}", address=link.address, reason=reason)
+            return reason
+        return None
 
     def _has_left(self, node_id: int) -> bool:
         """Return True if a node was removed. Until a new member has replayed its own admission, that node may have rejoined."""

@@ -50,6 +50,17 @@ def _is_for_remote_port(certificate: Certificate) -> bool:
     return is_server and any(isinstance(name, x509.DirectoryName) for name in names)
 
 
+def is_client_only(certificate: Certificate) -> bool:
+    """Return whether a certificate is not valid for a server. No node has such a certificate, because nodes accept connections."""
+    try:
+        uses = certificate.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
+    except x509.ExtensionNotFound:
+        return False
+    except x509.DuplicateExtension, x509.UnsupportedGeneralNameType, ValueError:
+        return True
+    return ExtendedKeyUsageOID.SERVER_AUTH not in uses
+
+
 def identity_in(certificate: Certificate) -> CertificateIdentity | None:
     """Return the node named by a certificate; None if it names none, several, or an invalid one."""
     try:

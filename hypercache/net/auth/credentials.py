@@ -4,7 +4,8 @@ The format is one JSON object per line, so that a key file can be read, edited a
 
     {"id": "2027-01", "node": 0, "from": "2027-01-01T00:00:00Z", "to": "2028-01-01T00:00:00Z", "key": "c2l4dGVlbiB0aW1lcyB0d28…"}
 
-``node`` is optional and defaults to 0, meaning any member. Empty lines and lines that start with ``#`` are ignored.
+``node`` is optional and defaults to 0, meaning any member. A program's key has ``"program": NAME`` instead. Empty lines and
+lines that start with ``#`` are ignored.
 """
 
 from __future__ import annotations
@@ -37,12 +38,15 @@ class NodeCredential(msgspec.Struct, frozen=True, gc=False):
     key: bytes  # 32 bytes
     valid_from: float  # Unix seconds
     valid_to: float  # Unix seconds, exclusive
+    program: str = ""  # the program that the key is for; empty for a member's key
 
     def __post_init__(self) -> None:
         if not 0 < len(self.key_id.encode()) <= _KEY_ID_MAX_BYTES or not self.key_id.isprintable():
             raise ConfigurationError(f"a key id must have 1 to {_KEY_ID_MAX_BYTES} printable bytes")
         if not 0 <= self.node_id <= _NODE_ID_MAX:
             raise ConfigurationError(f"key {self.key_id!r}: the node must be a node's id, or 0 for any member")
+        if self.program and self.node_id != ANY_NODE:
+            raise ConfigurationError(f"key {self.key_id!r}: it is for a node or for a program, not for both")
         if len(self.key) != KEY_BYTES:
             raise ConfigurationError(f"key {self.key_id!r}: the key must have {KEY_BYTES} bytes, not {len(self.key)}")
         if not 0 <= self.valid_from < self.valid_to <= _LATEST_SECONDS:
@@ -63,17 +67,18 @@ class NodeCredential(msgspec.Struct, frozen=True, gc=False):
 class Keyring:
     """The keys that a node holds. Raises ConfigurationError if two have the same id."""
 
-    __slots__ = ("_by_id", "_by_node")
+    __slots__ = ("_by_id", "_by_node", "_of_programs")
 
     def __init__(self, credentials: Iterable[NodeCredential]) -> None:
         self._by_id: dict[str, NodeCredential] = {}
         self._by_node: dict[int, list[NodeCredential]] = {}
+        self._of_programs: list[NodeCredential] = []
         for each in credentials:
             if each.key_id in self._by_id:
                 raise ConfigurationError(f"two keys have the id {each.key_id!r}")
             self._by_id[each.key_id] = each
-            self._by_node.setdefault(each.node_id, []).append(each)
-        for keys in self._by_node.values():
+            (self._of_programs if each.program else self._by_node.setdefault(each.node_id, [])).append(each)
+        for keys in (*self._by_node.values(), self._of_programs):
             keys.sort(key=lambda each: (each.valid_from, each.key_id), reverse=True)
 
     def __len__(self) -> int:
@@ -94,6 +99,10 @@ class Keyring:
             (tuple(keys) for owner, keys in self._by_node.items() if owner != ANY_NODE and worker_number(owner, node_id)), ()
         )
 
+    def usable_by(self, node_id: int) -> tuple[NodeCredential, ...]:
+        """Return the keys with which a node may dial, the preferred first. A file without members' keys is a program's."""
+        return (*self.of_node(node_id), *self.of_node(ANY_NODE)) if self._by_node else tuple(self._of_programs)
+
     def bound(self, node_id: int, now: float, skew: float) -> bool:
         """Return whether a node has its own key that is valid on every clock within ``skew`` seconds of ``now``."""
         return any(each.valid(now, -skew) for each in self.of_node(node_id))
@@ -104,7 +113,7 @@ class Keyring:
         The node's own keys take precedence over shared ones, and newer over older. ``skew`` is the clock tolerance of peers, in
         seconds. A key that is valid only because of it is the last choice.
         """
-        candidates = (*self.of_node(node_id), *self.of_node(ANY_NODE))
+        candidates = self.usable_by(node_id)
         for allowed in (0.0, skew):
             for each in candidates:
                 if each.valid(now, allowed):
@@ -120,6 +129,7 @@ class _Line(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     valid_from: Annotated[datetime, msgspec.Meta(tz=True)] = msgspec.field(name="from")
     valid_to: Annotated[datetime, msgspec.Meta(tz=True)] = msgspec.field(name="to")
     node: int = ANY_NODE
+    program: Annotated[str, msgspec.Meta(min_length=1)] | msgspec.UnsetType = msgspec.UNSET
 
 
 def parse_keys(data: bytes, source: str) -> Keyring:
@@ -139,7 +149,8 @@ def parse_keys(data: bytes, source: str) -> Keyring:
             raise ConfigurationError(f"{source} has more than {CREDENTIALS_MAX_COUNT} keys; remove the expired ones")
         try:
             given = decode(text)
-            each = NodeCredential(given.id, given.node, given.key, given.valid_from.timestamp(), given.valid_to.timestamp())
+            period = given.valid_from.timestamp(), given.valid_to.timestamp()
+            each = NodeCredential(given.id, given.node, given.key, *period, given.program or "")
         except (msgspec.DecodeError, ConfigurationError) as error:
             raise ConfigurationError(f"{source}, line {number}: {error}; {_FORM}") from None
         first = lines.setdefault(each.key_id, number)
@@ -161,7 +172,7 @@ def key_line(credential: NodeCredential) -> bytes:
     """Format a key as a line for `parse_keys`, including the newline. Fractions of seconds are dropped."""
     values = {
         "id": credential.key_id,
-        "node": credential.node_id,
+        **({"program": credential.program} if credential.program else {"node": credential.node_id}),
         "from": instant(credential.valid_from),
         "to": instant(credential.valid_to),
         "key": base64.b64encode(credential.key).decode(),

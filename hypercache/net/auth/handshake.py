@@ -29,6 +29,7 @@ class Handshake(msgspec.Struct, frozen=True):
     secure: bool  # whether the link uses TLS
     binding: bytes  # the 32-byte TLS channel binding; empty without TLS
     now: float  # the current time in Unix seconds
+    has_certificate: bool = False  # whether the peer has shown a certificate from the CA, even one that names no node
 
     @property
     def peer(self) -> Hello | HelloReply:

@@ -1,13 +1,14 @@
 """Auth provider ``hmac``: mutual proof of a pre-shared key, and derived signing keys (wire-protocol.md, section 3).
 
 The dialler chooses the key and names it in Hello. The listener looks it up, and both sides prove that they hold it. A key file can
-mix two kinds of key:
+mix three kinds of key:
 
 - A *shared* key is held by all members. It proves that a node is a member, but not which one.
 - A *bound* key is used for dialling by one node only, and a listener must hold the keys of all nodes that it accepts. It proves the
   dialler's identity only if the other holders are trusted, because a listener could impersonate the dialler. Of the listener it
   proves only that it has the dialler's key. Bound keys therefore suit nodes that dial but are never dialled, such as proxies: each
   holds only its own key and cannot impersonate another. To authenticate every node individually, use certificates (``mtls``).
+- A *program's* key reaches only the messages of plug-ins. The program holds no other key.
 
 A node that has a valid bound key must use it. It is rejected with a shared key, or any holder of that key could impersonate it.
 
@@ -43,9 +44,11 @@ _REVOKED_KEY_SECONDS: Final = 3.0
 class SharedKeyAuthentication:
     """The proofs and session keys of one link."""
 
-    __slots__ = ("_binding", "_expiry", "_peer_role", "_session", "keys", "proof")
+    __slots__ = ("_binding", "_expiry", "_peer_role", "_session", "is_program", "keys", "proof")
 
-    def __init__(self, session: SessionKeys, *, dialled: bool, binding: bytes, signing: bool, expiry: Callable[[], float]) -> None:
+    def __init__(
+        self, session: SessionKeys, *, dialled: bool, binding: bytes, signing: bool, expiry: Callable[[], float], is_program: bool
+    ) -> None:
         own_role, self._peer_role = (DIALLER, LISTENER) if dialled else (LISTENER, DIALLER)
         sends, receives = (session.dialler, session.listener) if dialled else (session.listener, session.dialler)
         self._session = session
@@ -53,6 +56,7 @@ class SharedKeyAuthentication:
         self.proof = proof(session, own_role, binding)
         self.keys = (sends, receives) if signing else None  # signing key and verification key, or None
         self._expiry = expiry
+        self.is_program = is_program  # whether the key is a program's
 
     @property
     def expires(self) -> float:
@@ -97,7 +101,7 @@ class SharedKeyProvider:
     def usable_until(self) -> float:
         """Return when this node will have no valid key, in Unix seconds. Keys whose periods overlap succeed each other."""
         keys, now = self._keys(), self._wall()
-        candidates = sorted((*keys.of_node(self._node_id), *keys.of_node(ANY_NODE)), key=lambda each: each.valid_from)
+        candidates = sorted(keys.usable_by(self._node_id), key=lambda each: each.valid_from)
         end = 0.0
         for each in candidates:
             if each.valid_from <= max(now, end + self._skew):
@@ -120,6 +124,7 @@ class SharedKeyProvider:
             binding=handshake.binding,
             signing=signing,
             expiry=self._watch(credential, self._expiry(credential, handshake)),
+            is_program=bool(credential.program),
         )
 
     def _watch(self, credential: NodeCredential, expires: float) -> Callable[[], float]:

@@ -97,14 +97,19 @@ class Authority:
         uses = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH)
         return self._issue(f"node {identity.node_id}", names, uses, now, days)
 
-    def issue_client(self, name: str, now: float, *, days: float = CERTIFICATE_LIFE_DAYS) -> Issued:
-        """Issue a client certificate, which is not valid for a server and names no node.
+    def issue_client(
+        self, name: str, now: float, *, days: float = CERTIFICATE_LIFE_DAYS, identity: CertificateIdentity | None = None
+    ) -> Issued:
+        """Issue a client certificate, which is not valid for a server, and so is no member's credential.
 
+        ``identity`` gives a program on the cluster port an id that auth providers can check.
         It is valid for ``days`` from ``now`` (Unix seconds), but no longer than the CA. Raises ConfigurationError for an invalid
         name or an expired CA.
         """
         # Some verifiers reject a certificate without a subject alternative name.
         names: list[x509.GeneralName] = [x509.DirectoryName(_subject(name))]
+        if identity is not None:
+            names.append(x509.UniformResourceIdentifier(node_uri(identity)))
         return self._issue(name, names, (ExtendedKeyUsageOID.CLIENT_AUTH,), now, days)
 
     def issue_remote(

@@ -23,6 +23,9 @@ class Unproven:
     keys = None
     expires = inf
 
+    def __init__(self, *, is_program: bool = False) -> None:
+        self.is_program = is_program
+
     def verify(self, proof: bytes) -> bool:
         """Reject any proof, because none is expected."""
         return False

@@ -34,9 +34,11 @@ from hypercache.wire.messages import (
     GenericError,
     Goodbye,
     HashRingUpdate,
+    Heartbeat,
     Hello,
     KeepAlive,
     LanePause,
+    SchemaRequest,
     StreamReset,
     WindowUpdate,
 )
@@ -51,6 +53,9 @@ _CONTROL: Final = frozenset((Goodbye.TYPE, WindowUpdate.TYPE, StreamReset.TYPE, 
 """Flow control, shutdown and declaration messages, which the link handles itself."""
 
 _LINK_TYPES: Final = _CONTROL | HANDSHAKE_TYPES | {KeepAlive.TYPE}
+_FOR_PROGRAMS: Final = frozenset((*CUSTOM_TYPES, Heartbeat.TYPE, SchemaRequest.TYPE))
+"""The only requests that reach a handler without a member's credential."""
+
 _RAFT: Final = range(0x10, 0x1D)
 _OUT_OF_BAND_CODES: Final = frozenset((ErrorCode.INVALID_VERSION, ErrorCode.CHECKSUM_MISMATCH, ErrorCode.MESSAGE_TOO_LARGE))
 
@@ -293,6 +298,10 @@ class Dispatcher:
                 error = replace(error, text=f"there is no handler for {self._factory.metrics.name_of(message_type)}")
         elif handler.requires_auth and not self._link.decoder.authenticated:
             error = FrameError(message_type, ErrorCode.NOT_AUTHORIZED, "authentication is required")
+        elif not self._link.is_trusted and message_type not in _FOR_PROGRAMS:
+            text = f"{self._factory.metrics.name_of(message_type)} requires a member's certificate or key, and not a program's"
+            self._factory.reports.warn("a message from {address} is refused: {reason}", address=self._link.address, reason=text)
+            error = FrameError(message_type, ErrorCode.NOT_AUTHORIZED, text)
         if error is not None:
             self._link.meters.meter(message_type).received += 1
             self.responder.refuse(error, extension)

@@ -23,6 +23,7 @@ from hypercache.limits import (
     STREAMS_MAX_COUNT,
 )
 from hypercache.listeners import Listeners
+from hypercache.net.auth.gate import Access
 from hypercache.net.log_limiter import LogLimiter
 from hypercache.net.peers.context import PeerContext
 from hypercache.net.peers.lifecycle import LinkState
@@ -40,6 +41,7 @@ if TYPE_CHECKING:
 
     from twisted.internet.interfaces import IAddress, IReactorTime
 
+    from hypercache.net.auth.gate import Gate
     from hypercache.net.metrics import MessageMetrics
     from hypercache.net.peers.handler_registry import Router
     from hypercache.net.peers.handshake import HandshakePolicy
@@ -80,6 +82,7 @@ class PeerFactory(Factory):
     Attributes:
         context_class: the class of the context that handlers get with each message.
         terms: the handshake policy. If None, every peer is a base peer.
+        gate: decides what each peer may send. None in a program, which has no cluster to protect.
         accepting: whether incoming connections are accepted. A node accepts them once its handshake policy is set.
         tracer: handles traced requests; None disables tracing.
         numbers: allocates request numbers for all links.
@@ -123,6 +126,7 @@ class PeerFactory(Factory):
         self.wall = wall
         self.layers = sorted(layers, key=lambda layer: layer.order)
         self.terms: HandshakePolicy | None = None
+        self.gate: Gate | None = None
         self.accepting = True
         self.tracer = tracer
         self.numbers = RequestNumbers()
@@ -208,6 +212,21 @@ class PeerFactory(Factory):
         for link in links:
             link.retire(reason)
         return DeferredList(lost)
+
+    def would_lock_out(self, *, has_peers: bool) -> bool:
+        """Return whether requiring proof would lock out members. ``has_peers`` says whether there are any, linked or not."""
+        assert self.gate is not None
+        has_unproven = any(link.member and link.access is Access.UNPROVEN for link in self.links)
+        return has_unproven or (has_peers and not self.gate.recognizes_members)
+
+    def require_proof(self, is_required: bool) -> None:
+        """Say whether peers must show a credential. If so, close the links of those that have shown none."""
+        assert self.gate is not None
+        was_required, self.gate.requires_proof = self.gate.requires_proof, is_required
+        if is_required and not was_required:
+            for link in list(self.links):
+                if link.access in (Access.UNPROVEN, Access.VISITOR):
+                    link.cut("it has shown no credential, and clients must now log in")
 
     def renew(self, link: PeerLink) -> None:
         """Notify the handshake policy that a link's credentials expire soon."""

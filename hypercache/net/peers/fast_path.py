@@ -1,7 +1,8 @@
 """Python side of the compiled receive path of a link (`hypercache/core/peers/receiver.pxi`).
 
-The compiled core handles common frames from cluster members and from base peers (those that speak only protocol version 0x01). It
-passes all other frames, in order, to `PeerLink.receive`, or to `PeerLink.receive_frames` if they have passed through frame layers.
+The compiled core handles common frames from cluster members and from trusted base peers (those that speak only protocol version
+0x01). It passes all other frames, in order, to `PeerLink.receive`, or to `PeerLink.receive_frames` if they have passed through
+frame layers.
 """
 
 from __future__ import annotations
@@ -75,7 +76,7 @@ class FastPath:
         """Return whether the compiled core may handle frames now."""
         link = self.peer
         # Responses to a base peer must stay in order, and its error count resets only when the decoder sees a valid frame.
-        allowed = link.member if link.extended else not (self.responder.pending or self._decoder.has_errors)
+        allowed = link.member if link.extended else link.is_trusted and not (self.responder.pending or self._decoder.has_errors)
         return allowed and link.state is LinkState.CONNECTED and not (link.ended or self._decoder.pending_bytes)
 
     def lacking(self) -> int:

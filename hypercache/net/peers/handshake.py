@@ -11,9 +11,10 @@ from twisted.logger import Logger
 
 from hypercache._hook_results import finished
 from hypercache.errors import AuthenticationError, LinkLostError, PassingError, PeerAbsentError
+from hypercache.net.auth.gate import Access
 from hypercache.net.auth.handshake import Handshake
 from hypercache.net.peers.lifecycle import LinkState
-from hypercache.net.tls.port import channel_binding, peer_identity
+from hypercache.net.tls.port import channel_binding, peer_certificate, peer_identity
 from hypercache.wire import Capability, ErrorCode, Status
 from hypercache.wire.header import HIGHEST_VERSION
 from hypercache.wire.messages import PROOF_BYTES, AuthProof, AuthResult, GenericError, Hello, HelloReply
@@ -32,6 +33,12 @@ HANDSHAKE_TYPES: Final = frozenset((Hello.TYPE, HelloReply.TYPE, AuthProof.TYPE,
 
 HELLO_TIMED_OUT: Final = "it did not send Hello in time"
 """The `PeerLink.ending` of a link whose peer stayed silent, also in the TLS handshake, as a node does while it loads its data."""
+
+PROOF_REQUIRED: Final = (
+    "the port is closed to peers without a credential, because clients must log in; "
+    'run hypercache keygen FILE, and set security.auth = "hmac" and security.key_file on all members'
+)
+"""Why a peer is refused that has shown no credential."""
 
 
 class HelloUnsupportedError(PassingError):
@@ -315,11 +322,18 @@ class Negotiation:
             secure=self._link.secure,
             binding=channel_binding(transport),
             now=self._policy.wall(),
+            has_certificate=peer_certificate(transport) is not None,
         )
 
     def _complete(self) -> None:
-        """Switch the link to version 0x02, unless the policy keeps another link to the same node instead."""
+        """Switch the link to version 0x02, unless the peer lacks a credential, or the policy drops the link."""
         link = self._link
+        link.check_credential(self._authentication)
+        if link.access is Access.REFUSED:
+            if not link.dialled:
+                link.send_frame(GenericError(ErrorCode.NOT_AUTHORIZED, 0, PROOF_REQUIRED).encode_frame(), GenericError.TYPE)
+            self.fail(AuthenticationError(PROOF_REQUIRED))
+            return
         refusal = self._policy.settle(link)
         if refusal is not None:
             self.fail(PassingError(refusal))

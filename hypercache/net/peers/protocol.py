@@ -20,6 +20,7 @@ from hypercache.errors import LinkLostError
 from hypercache.limits import BUSY_RECENT_SECONDS, PENDING_ANSWERS_MAX_COUNT, REQUESTS_MAX_COUNT, SIGNATURE_BYTES
 from hypercache.listeners import Listeners
 from hypercache.net.addresses import RelayedAddress
+from hypercache.net.auth.gate import Access
 from hypercache.net.layers.pipeline import LayerPipeline
 from hypercache.net.peers._declarations import PeerDeclarations
 from hypercache.net.peers._limits import LINK_LINGER_SECONDS, RENEWAL_SECONDS, TRANSFER_MIN_BYTES
@@ -33,7 +34,7 @@ from hypercache.net.peers.shutdown import GracefulShutdown
 from hypercache.net.peers.write_queue import WriteQueue, encode_frames
 from hypercache.net.streams.fragments import Reassembler
 from hypercache.net.tls.errors import CLOSED_IN_HANDSHAKE
-from hypercache.net.tls.port import explain, looks_like_http, looks_like_tls
+from hypercache.net.tls.port import explain, looks_like_http, looks_like_tls, peer_certificate
 from hypercache.wire import Capability, ErrorCode
 from hypercache.wire.header import BASE_VERSION, EXTENDED_VERSION, length_limits
 from hypercache.wire.messages import KeepAlive
@@ -74,6 +75,8 @@ class PeerLink(SendingLink):
 
     Attributes:
         machine: the life-cycle state machine.
+        access: what the peer's credential allows, as decided by `check_credential`.
+        is_trusted: whether that includes the cluster's own messages.
         secure: the link uses TLS.
         secured: the TLS handshake is complete.
         expected_peer: the peer that was dialled; None for an incoming link.
@@ -104,6 +107,8 @@ class PeerLink(SendingLink):
         super().__init__(factory, dialled=dialled)
         self.decoder = factory.decoder()
         self.machine = life_cycle(self)
+        self.is_trusted = factory.gate is None
+        self.access = Access.MEMBER if self.is_trusted else Access.REFUSED
         self.secure = self.secured = False
         self.expected_peer: ExpectedPeer | None = None
         self.node_id = self.boot = self.relay = 0
@@ -173,7 +178,7 @@ class PeerLink(SendingLink):
         if factory.terms is not None:
             self.negotiation = Negotiation(self, factory.terms)
             self.decoder.stepwise = True
-            self.decoder.authenticated = not factory.terms.provider.required
+            self.decoder.authenticated = not factory.terms.provider.required and (self.secure or self.may_be_base)
         self.machine.open()
         factory.opened(self)
 
@@ -205,10 +210,21 @@ class PeerLink(SendingLink):
     @property
     def may_be_base(self) -> bool:
         """Whether a peer that sends no Hello is accepted."""
-        return self.factory.terms is None or not self.factory.terms.provider.required
+        terms = self.factory.terms
+        return terms is None or (not terms.provider.required and self._access_with(None) is not Access.REFUSED)
+
+    def _access_with(self, authentication: Any) -> Access:
+        gate = self.factory.gate
+        return Access.MEMBER if gate is None else gate.access(peer_certificate(self.transport), authentication)
+
+    def check_credential(self, authentication: Any) -> None:
+        """Decide once what the peer may send. ``authentication`` is the link's verified `IAuthentication`; None for a base peer."""
+        self.access = self._access_with(authentication)
+        self.is_trusted = self.access in (Access.MEMBER, Access.UNPROVEN)
 
     def become_base(self) -> None:
         """Treat the peer as a base peer for the rest of the connection."""
+        self.check_credential(None)
         self.decoder.stepwise = False
         self.decoder.authenticated = True
         self.layering.build(BASE_VERSION, None, self.factory.settings.max_frame)

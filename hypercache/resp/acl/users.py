@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from msgspec.structs import replace
 
-from hypercache.errors import CommandError
+from hypercache.errors import CommandError, ConfigurationError
 from hypercache.listeners import Listeners
 from hypercache.masking import MASK, has_token, looks_random
 from hypercache.resp.acl._audit import LOGIN, LOGIN_FAILED, Audit
@@ -44,6 +44,7 @@ PROTECTED_MODE: Final = (
 )
 _WRONGPASS: Final = "WRONGPASS invalid username-password pair or user is disabled."
 _REFUSED: Final = error(_WRONGPASS)
+_GRANT_ALL: Final = [b"acl", b"setuser", b"default", b"+@all"]
 _SUBSCRIBE: Final = {CHANNEL: b"subscribe", PATTERN: b"psubscribe", SHARD: b"ssubscribe"}
 
 
@@ -87,6 +88,7 @@ class Users:
         self.authenticate_externally: Callable[[Session, bytes, bytes, Callable[[bool], None]], None] | None = None
         self.token_issuers: TokenIssuers | None = None  # None without the authenticator ``jwt``
         self.on_change: Listeners[[]] = Listeners()  # called after the users or their sources have changed
+        self.login_refusal: Callable[[], str] = str  # returns why clients cannot be made to log in now; empty if they can
         self.password = password
 
     # This member's own sources
@@ -101,13 +103,21 @@ class Users:
         self.configure(PASSWORD, password)
 
     def configure(self, name: str, password: bytes) -> None:
-        """Use a password from this member's settings; empty for none. ``name`` is one of `PASSWORD_NAMES`."""
+        """Use a password from this member's settings; empty for none. ``name`` is one of `PASSWORD_NAMES`.
+
+        Raises ValueError if `login_refusal` applies.
+        """
+        if name == PASSWORD and password and not self.requires_login and (refusal := self.login_refusal()):
+            raise ValueError(refusal)
         self._configured[name] = password
         self._refresh()
 
     def read_file(self) -> None:
         """Use the current content of the users file. Raises ConfigurationError, and then keeps the previous one."""
-        self._lines = self._read_lines()
+        lines = self._read_lines()
+        if refusal := self._refuse_login(self._wanted.with_file(self._member, lines)):
+            raise ConfigurationError(refusal)
+        self._lines = lines
         self._refresh()
 
     def _read_lines(self) -> UserLines:
@@ -150,6 +160,28 @@ class Users:
     def is_open(self) -> bool:
         """Whether clients may run commands without authenticating."""
         return self.default.user.enabled and self.default.user.nopass
+
+    @property
+    def requires_login(self) -> bool:
+        """Whether a client without a login lacks some right, and cannot give it to itself."""
+        # A new member refuses all clients until it has the users, and needs a link to get them.
+        return self._limits_anonymous(self.default.user if self.are_known else self._default_in(self._wanted))
+
+    def _default_in(self, registry: Registry) -> User:
+        return registry.default.at(registry.passwords_at(self._member.node_id, self._configured_hashes))
+
+    def _limits_anonymous(self, default: User) -> bool:
+        if not (default.enabled and default.nopass):
+            return True
+        permissions = None if default.root == UNRESTRICTED_USER.root else self._compile(DEFAULT, default)
+        if permissions is None:
+            return False
+        entry = self._server.table.resolve(_GRANT_ALL)
+        return entry is None or permissions.denial(entry, _GRANT_ALL) is not None
+
+    def _refuse_login(self, wanted: Registry) -> str:
+        """Return `login_refusal` if clients would have to log in with these users, and need not now."""
+        return self.login_refusal() if self._limits_anonymous(self._default_in(wanted)) and not self.requires_login else ""
 
     @property
     def catalogue(self) -> Catalogue:
@@ -352,6 +384,8 @@ class Users:
 
     def _checked(self, wanted: Registry, names: Collection[str] = ()) -> Change:
         """Return the change that leads to these users. Raises CommandError if it is not allowed."""
+        if refusal := self._refuse_login(wanted):
+            raise CommandError(f"ERR {refusal}")
         change = self._difference(wanted, names)
         self.check_supported(change)
         return change

@@ -39,6 +39,7 @@ from hypercache.resp.acl.catalogue import Catalogue
 from hypercache.roles._memory.service import check_limit, sizing_warnings
 from hypercache.roles.settings.remote_port import has_remote_port, remote_link_settings
 from hypercache.roles.wiring.client_port import clients_memory, event_classes, stores_by_number
+from hypercache.roles.wiring.login_guard import check_credentials
 from hypercache.roles.wiring.ports import CLUSTER_CLIENTS
 from hypercache.roles.workers.assignment import check_workers
 from hypercache.storage_tier.backends.registry import backend_named
@@ -110,6 +111,7 @@ def _checks(settings: Settings, role: str, plugins: Plugins, reactor: IReactor) 
         yield partial(_check_addresses, settings, section, other)
     yield partial(allowed_names, settings)
     yield partial(_check_membership, settings, role)
+    yield partial(check_credentials, settings, role)
     yield partial(check_plugin_settings, plugins, settings.plugins)
     yield partial(check_provider, settings, plugins.auth_providers.values())
     yield partial(built_in_layers, settings, schema=plugins.schema, count_limited=lambda _: None)

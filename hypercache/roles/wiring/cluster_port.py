@@ -24,6 +24,7 @@ from hypercache.cluster.nodes.membership import Membership
 from hypercache.framework._host import PluginHost, has_program
 from hypercache.limits import CREDENTIALS_CHECK_SECONDS
 from hypercache.net.addresses import ANYWHERE, advertised_address, format_address
+from hypercache.net.auth.gate import Gate
 from hypercache.net.auth.hmac import SharedKeyProvider
 from hypercache.net.auth.providers import provider_named
 from hypercache.net.dialer import Dialer
@@ -57,6 +58,7 @@ if TYPE_CHECKING:
     from hypercache.cluster.control.observer import ClusterObserver
     from hypercache.cluster.nodes.members import LinkWatcher, Member
     from hypercache.config import Settings
+    from hypercache.net.auth.handshake import CertificateIdentity
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.net.reactor.interfaces import IReactor
     from hypercache.net.tracing import Tracer
@@ -148,6 +150,8 @@ class ClusterPort:
             prepare=None if replication is None else partial(prepare, keyspace),
             is_slow=has_slow_value,
         )
+        asks_certificates = self._tls is not None and settings.cluster_tls.clients != "none"
+        self.peers.gate = Gate(self._provider, self._own_identity, asks_certificates=asks_certificates)
         # Peers cannot be authenticated until `join` sets the handshake policy.
         self.peers.accepting = False
         self.plugin_host = PluginHost(plugins.classes, self.peers, self._services, is_strict=settings.plugins.strict)
@@ -207,6 +211,9 @@ class ClusterPort:
         """Send a member a heartbeat now (`Heartbeats.request_promise`)."""
         if self._heartbeats is not None:
             self._heartbeats.request_promise(node_id, voter_epoch, granted)
+
+    def _own_identity(self) -> CertificateIdentity | None:
+        return None if self._tls is None else self._tls.identity
 
     def _promise(self, node_id: int, voter_epoch: int | None) -> bool:
         return not isinstance(self._control, ControlPlane) or self._control.promise(node_id, voter_epoch)

@@ -11,6 +11,7 @@ from twisted.internet.defer import DeferredList
 from hypercache.errors import RemoteError
 from hypercache.framework.link_context import LinkContext
 from hypercache.net.addresses import ANYWHERE, advertised_address, format_address, parse_address
+from hypercache.net.auth.gate import RemoteGate
 from hypercache.net.auth.hmac import SharedKeyProvider
 from hypercache.remote._limits import REMOTE_REQUEST_MAX_BYTES
 from hypercache.remote._source_access import SourceAccess
@@ -60,6 +61,9 @@ class RemotePort:
             tls_section="remote_tls",
         )
         self._dialer = self._context.dialer(env.endpoint_for)
+        self.peers = self._context.peers
+        asks_certificates = self._context.tls is not None and env.settings.remote_tls.clients != "none"
+        self.peers.gate = RemoteGate(self._context.provider, asks_certificates=asks_certificates)
 
     async def open(self) -> None:
         """Listen. Raises ConfigurationError."""
@@ -85,6 +89,9 @@ class RemotePort:
         if link.greeting is not None and link.greeting.cluster_address:
             link.cut("it is a cluster port")
             raise RemoteError("it is a cluster port; use the address in remote.listen")
+        if not link.is_trusted:
+            link.cut("it has a program's credential")
+            raise RemoteError("remote.key_file has a program's key; make one without --program")
         return link
 
     def address(self) -> str:

@@ -61,7 +61,8 @@ class World:
         self._id_offset = len(self.link.worlds) * IDS_PER_CLUSTER
         self.cluster_id = CLUSTER_ID + len(self.link.worlds)
         self.link.worlds.append(self)
-        self._overrides = tuple(overrides)
+        # The simulated network has no strangers, so logins need no node authentication.
+        self._overrides = ("security.insecure=true", *overrides)
         self.settings = load_settings(overrides=self._overrides)
         self.wires = Wires(self.clock, self.random)
         self.log = SimulatedLog(self.clock, self.random, self._delivers, self.wires.latency)

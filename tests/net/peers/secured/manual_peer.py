@@ -10,6 +10,7 @@ from twisted.internet import reactor
 from twisted.internet.endpoints import TCP4ClientEndpoint, connectProtocol
 from twisted.internet.protocol import Protocol
 
+from hypercache.net.tls.port import channel_binding
 from hypercache.wire import Capability, Decoder, Extension, encode_extended
 from hypercache.wire.events import Extended
 from hypercache.wire.messages import AuthProof, AuthResult, GenericError, Hello, HelloReply
@@ -104,7 +105,7 @@ class ManualPeer(Protocol):
             return b""
         frame = frames_of(self.data)[0]
         self._keys = derive_keys(credential.key, self._fields["nonce"], reply.nonce, hello, frame)
-        return AuthProof(proof(self._keys, DIALLER)).encode_frame()
+        return AuthProof(proof(self._keys, DIALLER, channel_binding(self.transport))).encode_frame()
 
     async def link(self, credential: NodeCredential | None = None) -> ManualPeer:
         """Complete the handshake."""

@@ -137,7 +137,7 @@ WITH_CERTIFICATES: dict[str, Case] = {
         "is from an authority (CN=foreign) that is none of those in cluster_tls.ca",
         files=lambda ca, path: msgspec.structs.replace(foreign(path), ca=ca.ca),
     ),
-    "a client's certificate": Case("failed: it has no certificate that names a node", files=lambda ca, path: ca.client()),
+    "a client's certificate": Case("requires a member's certificate or key", files=lambda ca, path: ca.client()),
     "another cluster": Case(": it belongs to cluster 77, this node to 78", settings=("cluster.id=78",)),
 }
 
