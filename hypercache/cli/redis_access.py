@@ -166,23 +166,24 @@ class Access:
         """Return whether clients must log in."""
         has_password = bool(self._value("requirepass"))
         if self._user_lines:
-            is_default_closed = self._convert_user_lines()
+            users = self._convert_user_lines()
         elif acl_file := self._value("aclfile"):
             # Redis reads it after it has changed to its directory.
             self._settings["resp.users_file"] = path = str(Path(self._value("dir"), acl_file))
             if not (has_password or self._requires_certificates):
                 # The file may be on another machine. A node refuses to expose the port if the file requires no login.
                 return True
-            is_default_closed = UsersFile(path).requires_login()
+            users = UsersFile(path).read(None)
         else:
+            users = {}
+        if "default" not in users:
             return has_password
-        if is_default_closed:
-            # In Redis, the rules of the default user replace requirepass.
-            self._settings.pop("resp.password", None)
-        return is_default_closed or has_password
+        # In Redis, the rules of the default user replace requirepass.
+        self._settings.pop("resp.password", None)
+        return not (users["default"].enabled and users["default"].nopass)
 
-    def _convert_user_lines(self) -> bool:
-        """Return whether the lines turn the default user off, or give it a password."""
+    def _convert_user_lines(self) -> dict[str, User]:
+        """Return the users by name."""
         if self._value("aclfile"):
             self._refuse("aclfile", "cannot be combined with user lines")
         if self._users_file is None:
@@ -198,7 +199,7 @@ class Access:
                 # The rule itself may be a mistyped password.
                 raise ConfigurationError(f"{line.origin}: user: a rule is invalid: {error.line.rpartition(': ')[2]}") from None
         self._settings["resp.users_file"] = str(self._users_file.absolute())
-        return "default" in users and not (users["default"].enabled and users["default"].nopass)
+        return users
 
 
 def _rules(line: Directive) -> list[str]:

@@ -149,6 +149,7 @@ def test_restrictions_carry_over(convert, text, expected):
     ("text", "listen"),
     [
         ("requirepass old\nuser default on >new ~* +@all", "0.0.0.0:6379"),
+        ("user default on nopass +@all\nrequirepass old", "127.0.0.1:6379"),
         ("user default ON NOPASS +@all", "127.0.0.1:6379"),
         ("user default on >new nopass +@all", "127.0.0.1:6379"),
         ("user default on nopass >new +@all", "0.0.0.0:6379"),

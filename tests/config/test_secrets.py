@@ -24,6 +24,7 @@ from hypercache.config._plugin_sections import Section
 from hypercache.errors import BackendError, ConfigurationError
 from hypercache.masking import masked, masked_value
 from hypercache.net.tracing.otlp import OTLPExporter
+from hypercache.resp.stats.slowlog_monitor import redact_secrets
 from hypercache.storage_tier.backends.postgres_backend import PostgresEngine
 from hypercache.transfer.connection import Server
 from hypercache.wire.signing import derive_keys
@@ -145,6 +146,11 @@ def test_errors_in_a_file_have_no_secrets(tmp_path: Path, text: str) -> None:
 def test_errors_in_an_override_have_no_secrets(override: str) -> None:
     (fault,) = read_settings(None, [override]).faults
     assert "hunter2" not in fault
+
+
+@pytest.mark.parametrize("name", [b"requirepass", b"TLS-Key-File-Pass", b"tls-client-key-file-pass"])
+def test_slow_log_and_monitor_hide_the_secrets_in_config_set(name: bytes) -> None:
+    assert redact_secrets([b"CONFIG", b"SET", name, b"hunter2"]) == [b"CONFIG", b"SET", name, b"(redacted)"]
 
 
 def test_representations_have_no_secrets() -> None:

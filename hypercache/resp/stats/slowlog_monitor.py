@@ -55,7 +55,10 @@ def redact_secrets(request: list[bytes]) -> list[bytes]:
     if name == b"acl" and len(request) > 2 and request[1].lower() in (b"setuser", b"getuser", b"deluser"):
         return [*request[:2], *[_REDACTED] * (len(request) - 2)]
     if name == b"config" and request[1:2] and request[1].lower() == b"set":
-        secret = (b"requirepass", b"requirepass-second", b"masterauth", b"masteruser", b"primaryauth", b"primaryuser")
+        secret = (
+            *(b"requirepass", b"requirepass-second", b"masterauth", b"masteruser", b"primaryauth", b"primaryuser"),
+            *(b"tls-key-file-pass", b"tls-client-key-file-pass"),
+        )
         return [
             *request[:2],
             *(_REDACTED if i and request[i + 1].lower() in secret else each for i, each in enumerate(request[2:])),
