@@ -13,6 +13,7 @@ from hypercache.cluster_state.sharding import is_numbered
 from hypercache.errors import CommandError
 from hypercache.limits import DATABASES_COUNT
 from hypercache.resp import RequestParser, Session
+from hypercache.resp.acl.visibility import Subject, may_see
 from hypercache.resp.execution.engine import Engine
 from hypercache.resp.replies import bulks
 from hypercache.store.keyspace import store_name
@@ -51,6 +52,10 @@ class UserCommands:
         if not permitted:
             self.require(user, *request, store=first)
         return permitted
+
+    def may_see(self, user: str, store: str, key: bytes) -> bool:
+        """Return whether a user may select a store, and read a key in it."""
+        return may_see(self._clients.server, self._account(user).permissions, Subject(store, (key,)))
 
     def require(self, user: str, *request: bytes, store: str = "") -> None:
         """Raise CommandError unless a user may run a command."""

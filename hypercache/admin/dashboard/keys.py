@@ -33,7 +33,6 @@ class KeyQueries:
     async def describe(self, user: str, store: str, keys: list[bytes]) -> list[dict[str, Any] | None]:
         """Return the type, TTL and memory of each key; None if it does not exist or the user may not access it."""
         replies = await self._commands.attempt(user, store, *((name, key) for key in keys for name in ("TYPE", "PTTL")))
-        local = self._keyspace.named(store)
         described: list[dict[str, Any] | None] = []
         for key, kind, ttl in zip(keys, replies[::2], replies[1::2], strict=True):
             if isinstance(kind, CommandError) and not str(kind).startswith("NOPERM"):
@@ -41,7 +40,7 @@ class KeyQueries:
             if isinstance(kind, CommandError) or kind == b"none":
                 described.append(None)
                 continue
-            size = None if local is None else local.memory_of(key)
+            size = None if self._commands.denial(user, b"MEMORY", b"USAGE", key, store=store) else self._memory_of(store, key)
             described.append({"type": kind.decode(), "ttl_ms": ttl if isinstance(ttl, int) else None, "bytes": size})
         return described
 
@@ -61,7 +60,7 @@ class KeyQueries:
             end = start + DASHBOARD_STRING_BYTES
             (part,) = await self._commands.run(user, store, ("GETRANGE", key, start, end - 1))
             return facts | {"text": display(part, DASHBOARD_STRING_BYTES), "cursor": str(end) if end < length else None}
-        element_bytes = (facts["bytes"] or 0) // max(1, length)
+        element_bytes = (self._memory_of(store, key) or 0) // max(1, length)
         count = min(DASHBOARD_PAGE_COUNT, DASHBOARD_PAGE_BYTES // max(1, element_bytes))
         if not count:
             return facts | {"note": "The elements are too large to display.", "cursor": None}
@@ -73,6 +72,10 @@ class KeyQueries:
         """Run a command that deletes a key or changes its TTL. Return whether it had an effect."""
         (count,) = await self._commands.run(user, store, request)
         return bool(count)
+
+    def _memory_of(self, store: str, key: bytes) -> int | None:
+        local = self._keyspace.named(store)
+        return None if local is None else local.memory_of(key)
 
 
 def _offset(cursor: str) -> int:

@@ -71,9 +71,7 @@ class HotKeys:
         weight = max(1.0, (self._server.stats.commands_processed - processed) / max(1, self._sampled)) / (
             self._clock.seconds() - began
         )
-        visible = (
-            each for each in accesses.most_common() if not self._commands.denial(user, b"TYPE", each[0][1], store=each[0][0])
-        )
+        visible = (each for each in accesses.most_common() if self._commands.may_see(user, *each[0]))
         rows = [
             {"store": store, **key_fields(key), "samples": count, "per_second": round(count * weight, 1)}
             for (store, key), count in islice(visible, DASHBOARD_TOP_COUNT)
@@ -85,7 +83,7 @@ class HotKeys:
         if self._sampled >= self._burst_end:
             self._server.monitor.sample_with(None)
         entry = self._server.table.resolve(request)
-        if entry is None or not entry.has_keys or not entry.accepts(len(request)):
+        if entry is None or entry.channels or not entry.has_keys or not entry.accepts(len(request)):
             return
         for index in key_positions(entry, request)[:_COMMAND_KEYS_MAX_COUNT]:
             if _is_primary(session.store, request[index]):
@@ -118,7 +116,7 @@ class BigKeys:
                     pause_at = time.perf_counter() + BIG_KEYS_STEP_SECONDS
             if self._clock.seconds() >= deadline:
                 break
-        rows = [{**key_fields(key), "bytes": size, "type": _type_name(local, key)} for size, key in biggest]
+        rows = [{**key_fields(key), "bytes": size, "type": self._type_name(user, local, key)} for size, key in biggest]
         return {"rows": rows, "cursor": SLOTS if local is None else cursor}
 
     def _merge(self, biggest: list[tuple[int, bytes]], user: str, store: Store, keys: list[bytes]) -> list[tuple[int, bytes]]:
@@ -132,7 +130,8 @@ class BigKeys:
         ]
         return nlargest(DASHBOARD_TOP_COUNT, biggest + candidates)
 
-
-def _type_name(store: Any, key: bytes) -> str:
-    value = store.peek(key)
-    return "none" if value is None else type_name_of(value)
+    def _type_name(self, user: str, store: Any, key: bytes) -> str:
+        if self._commands.denial(user, b"TYPE", key, store=store.name):
+            return ""
+        value = store.peek(key)
+        return "none" if value is None else type_name_of(value)

@@ -163,6 +163,17 @@ class Permissions:
         is_allowed = any(each.covers(prefix, WRITE if write else READ) for each in scopes)
         return None if is_allowed else Denial(self._name, KEY, prefix + b"*")
 
+    def may_read(self, store: str, keys: Sequence[bytes]) -> bool:
+        """Return whether the key patterns allow reading these keys of a store; without ``keys``, all keys of all stores."""
+        if not keys:
+            return any(each.reads_all and each.may_use("") for each in self._scopes)
+        return all(any(each.may_use(store) and each.may_read(key) for each in self._scopes) for key in keys)
+
+    @property
+    def has_all_channels(self) -> bool:
+        """Whether the user may use any channel."""
+        return any(each.has_all_channels for each in self._scopes)
+
     def may_subscribe(self, channel: bytes, *, is_pattern: bool) -> bool:
         """Return True if the user may subscribe to the channel or pattern. Patterns are compared literally."""
         return any(scope.may_subscribe(channel, is_pattern=is_pattern) for scope in self._scopes)
@@ -220,6 +231,10 @@ class _CompiledSelector:
             is_open and mode & needed and matches(prefix)
             for is_open, (matches, mode) in zip(self._open_ended, self._keys, strict=True)
         )
+
+    def may_read(self, key: bytes) -> bool:
+        """Return whether a key pattern allows reading a key."""
+        return self._keys is None or any(mode & READ and matches(key) for matches, mode in self._keys)
 
     def may_use(self, store: str) -> bool:
         """Return whether an allowed database number selects a store."""

@@ -13,6 +13,7 @@ import msgspec
 
 from hypercache.errors import CommandError
 from hypercache.resp._limits import HOTKEYS_CANDIDATES_COUNT, HOTKEYS_KEY_MAX_BYTES
+from hypercache.resp.acl.visibility import Subject, may_see
 from hypercache.resp.arguments import SYNTAX_ERROR, parse_int
 from hypercache.resp.commands.server.role import is_standalone
 from hypercache.resp.placement import key_positions
@@ -22,6 +23,7 @@ from hypercache.resp.topology import slot_ranges
 from hypercache.slots import SLOTS, slot_of
 
 if TYPE_CHECKING:
+    from hypercache.resp.acl.permissions import Permissions
     from hypercache.resp.context import ServerContext
     from hypercache.resp.session import Session
     from hypercache.resp.table import Command
@@ -122,8 +124,8 @@ class HotKeys:
             for key in selected:
                 top.add(key[:HOTKEYS_KEY_MAX_BYTES], share)
 
-    def report(self) -> dict[str, int | str | bytes]:
-        """Return the fields of HOTKEYS GET."""
+    def report(self, permissions: Permissions | None) -> dict[str, int | str | bytes]:
+        """Return the fields of HOTKEYS GET. A key's store is not recorded, so the user must be allowed to read it in all."""
         options, is_active = self._options, self.poll()
         totals = {"all-commands-all-slots": self._all}
         if options.slots:
@@ -147,7 +149,11 @@ class HotKeys:
             fields["total-net-bytes"] = self._sampled.net_bytes
         for metric, name in zip(_METRICS, ("by-cpu-time-us", "by-net-bytes"), strict=True):
             if metric in self._top:
-                top = self._top[metric].top(options.count)
+                top = [
+                    each
+                    for each in self._top[metric].top(options.count)
+                    if may_see(self._server, permissions, Subject("", (each[0],)))
+                ]
                 fields[name] = array([part for key, weight in top for part in (bulk(key), integer(weight))])
         return fields
 
@@ -253,7 +259,7 @@ def stop(session: Session, args: list[bytes]) -> bytes:
 )
 def get(session: Session, args: list[bytes]) -> bytes:
     tracker = session.server.monitor.hot_keys
-    return nil(session.resp) if tracker is None else array([described(session.resp, tracker.report())])
+    return nil(session.resp) if tracker is None else array([described(session.resp, tracker.report(session.account.permissions))])
 
 
 @_command("hotkeys|reset", 2, summary="Discards the results of the last session.")

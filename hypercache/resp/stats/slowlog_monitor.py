@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections import Counter, deque
-from contextlib import suppress
 from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
+import msgspec
+
 from hypercache.errors import CommandError
 from hypercache.resp._client_identity import ClientIdentity, identify
+from hypercache.resp.acl.visibility import Subject, may_see, subject_of
 from hypercache.resp.arguments import parse_int
 from hypercache.resp.execution.run_as import unwrap_request
 from hypercache.resp.metadata.traits import RUNS_TRANSACTION, SKIP_SLOWLOG
@@ -70,6 +72,28 @@ def redact_secrets(request: list[bytes]) -> list[bytes]:
     return request
 
 
+def _without_arguments(server: ServerContext, request: list[bytes]) -> list[bytes]:
+    """Return the name of a request's command or subcommand, and a placeholder if it has arguments."""
+    entry = server.table.resolve(request)
+    count = 1 if entry is None else 1 + entry.name.count("|")
+    return [*request[:count], _REDACTED] if len(request) > count else request
+
+
+class _Entry(msgspec.Struct):
+    """An entry of a command log."""
+
+    numbers: tuple[int, int, int]  # the id, the Unix time, and the duration or size
+    arguments: list[bytes]
+    subject: Subject
+    address: str
+    name: bytes
+
+    def format(self, reader: Session) -> bytes:
+        is_visible = may_see(reader.server, reader.account.permissions, self.subject)
+        arguments = self.arguments if is_visible else _without_arguments(reader.server, self.arguments)
+        return array([*map(integer, self.numbers), bulks(arguments), bulk(self.address.encode()), bulk(self.name)])
+
+
 class CommandLog:
     """The latest commands whose duration or size reached a threshold. ``changed`` is called when the threshold changes."""
 
@@ -77,7 +101,7 @@ class CommandLog:
         self._threshold = threshold
         self._changed = changed
         self._next_id = 0
-        self.entries: deque[bytes] = deque(maxlen=_ENTRIES_COUNT)  # encoded, newest first
+        self.entries: deque[_Entry] = deque(maxlen=_ENTRIES_COUNT)  # newest first
 
     @property
     def threshold(self) -> int:
@@ -107,6 +131,7 @@ class CommandLog:
         """Record a command if ``value`` reaches the threshold."""
         if value < self.minimum:
             return
+        subject = subject_of(session, unwrap_request(request), _ARGUMENTS_MAX_COUNT)
         request = redact_secrets(request)
         arguments = [
             each
@@ -116,17 +141,14 @@ class CommandLog:
         ]
         if len(request) > _ARGUMENTS_MAX_COUNT:
             arguments[-1] = b"... (%d more arguments)" % (len(request) - _ARGUMENTS_MAX_COUNT + 1)
-        fields = [*map(integer, (self._next_id, session.last_ms // 1000, value)), bulks(arguments)]
         run = session.server.scripting.running if session.scripted else None
         client = session if run is None else run.caller
-        entry = array([*fields, bulk(client.address.encode()), bulk(client.name)])
+        entry = _Entry((self._next_id, session.last_ms // 1000, value), arguments, subject, client.address, client.name)
         self.entries.appendleft(entry)
         self._next_id += 1
 
         def complete(found: ClientIdentity) -> None:
-            # The entry may already have been removed.
-            with suppress(ValueError):
-                self.entries[self.entries.index(entry)] = array([*fields, bulk(found.address.encode()), bulk(found.name)])
+            entry.address, entry.name = found.address, found.name
 
         if client.find_client is not None:
             identify(client, complete)
@@ -237,11 +259,12 @@ class CommandMonitor:
         if hidden or entry is None or not entry.accepts(len(request)):
             return
         header = f"{session.last_ms / 1000:.6f} [{max(0, session.keyspace.index_of(session.store))} {session.address}]"
-        line = b"+%b %b\r\n" % (header.encode(), b" ".join(map(_quoted, redact_secrets(request))))
+        subject, request = subject_of(session, unwrap_request(request), len(request)), redact_secrets(request)
+        whole, redacted = (_monitor_line(header, each) for each in (request, _without_arguments(self._server, request)))
         for each in list(self.monitors):
             # A monitor does not see its own RESET.
             if each is not session or entry.name != "reset":
-                each.push(line)
+                each.push(whole if may_see(self._server, each.account.permissions, subject) else redacted)
 
     def watch(self, session: Session) -> None:
         """Put a session in MONITOR mode."""
@@ -253,6 +276,10 @@ class CommandMonitor:
         if session in self.monitors:
             del self.monitors[session]
             self._observers_changed()
+
+
+def _monitor_line(header: str, request: list[bytes]) -> bytes:
+    return b"+%b %b\r\n" % (header.encode(), b" ".join(map(_quoted, request)))
 
 
 def _quoted(data: bytes) -> bytes:
@@ -291,7 +318,7 @@ def monitor(session: Session, args: list[bytes]) -> bytes:
 )
 def slowlog_get(session: Session, args: list[bytes]) -> bytes:
     """Reply with the latest slow commands: ``SLOWLOG GET [count]``."""
-    return _latest(session.server.monitor.slow, _parse_count(args[2]) if len(args) > 2 else 10)
+    return _latest(session, session.server.monitor.slow, _parse_count(args[2]) if len(args) > 2 else 10)
 
 
 def _parse_count(argument: bytes) -> int:
@@ -302,8 +329,8 @@ def _parse_count(argument: bytes) -> int:
     return count
 
 
-def _latest(log: CommandLog, count: int) -> bytes:
-    return array(list(log.entries if count == -1 else islice(log.entries, count)))
+def _latest(session: Session, log: CommandLog, count: int) -> bytes:
+    return array([each.format(session) for each in islice(log.entries, None if count == -1 else count)])
 
 
 @_command(
@@ -379,7 +406,7 @@ _commandlog = partial(command, group="server", since="8.1.0", direct="quiet")
 )
 def commandlog_get(session: Session, args: list[bytes]) -> bytes:
     count = _parse_count(args[2])
-    return _latest(_log_of(session, args[3]), count)
+    return _latest(session, _log_of(session, args[3]), count)
 
 
 @_commandlog(

@@ -11,6 +11,7 @@ from twisted.logger import Logger
 from hypercache.config import Settings
 from hypercache.errors import CommandError, RequestError
 from hypercache.proxy.stores import ProxyMembers
+from hypercache.resp.execution.run_as import AS_ASYNC
 from hypercache.resp.replies import error
 from hypercache.resp.session import internal_session
 from hypercache.roles.ordered_services import Step
@@ -92,14 +93,17 @@ class WorkerService(ProxyService):
         }
 
     def _run(self, request: list[bytes]) -> bytes | None:
-        """Run a command that another worker has authorized."""
+        """Run a command that another worker has authorized. With the prefix `AS_ASYNC`, it runs as that user."""
         server, store = self.clients.server, self.keyspace.by_index(0)
-        entry = server.table.resolve(request)
-        assert entry is not None
         assert store is not None
         self.keyspace.advance(int(time.time() * 1000))
+        session = internal_session(server, store, self.keyspace.now_ms)
+        if request[0] == AS_ASYNC:
+            session.account, request = server.users.remote_account(request[1], request[2]), request[3:]
+        entry = server.table.resolve(request)
+        assert entry is not None
         try:
-            return entry.function(internal_session(server, store, self.keyspace.now_ms), request)
+            return entry.function(session, request)
         except CommandError as refusal:
             return error(refusal.line)
 

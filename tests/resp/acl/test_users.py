@@ -130,7 +130,7 @@ def test_forwarded_script_runs_with_its_users_permissions() -> None:
 def test_denials_are_counted_and_secrets_are_redacted() -> None:
     client = EngineClient()
     client.server.monitor.slow.threshold = 0
-    client.run("acl", "setuser", "u", "on", ">hidden", "+info", "+slowlog")
+    client.run("acl", "setuser", "u", "on", ">hidden", "+info", "+slowlog", "%R~*")
     client.run("hypercache.as", "u", "on #" + "ab" * 32, 0, "eval", "return 1", 0)
     for args in (("auth", "u", "wrong"), ("auth", "u", "hidden"), ("get", "k"), ("get", "k")):
         client.run(*args)

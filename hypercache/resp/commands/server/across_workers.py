@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 from hypercache.resp.commands.server._across_members import extend_to_members
 from hypercache.resp.commands.server._gathering import extend, first, gather, summed, text
 from hypercache.resp.commands.server.summed_info import has_sums, summed_info
+from hypercache.resp.execution.run_as import AS_ASYNC
 from hypercache.resp.replies import array, error, verbatim
 from hypercache.resp.reply_scanner import elements
 
@@ -32,7 +33,7 @@ def extend_to_workers(table: CommandTable, workers: OtherWorkers) -> None:
         b"config|set": _configure,
         b"config|resetstat": _reset_stats,
         b"info": _info,
-        b"slowlog|get": partial(_run, _join_slow_logs),
+        b"slowlog|get": _slow_log,
         b"slowlog|len": partial(_run, summed),
         b"slowlog|reset": partial(_run, first),
     }
@@ -41,6 +42,12 @@ def extend_to_workers(table: CommandTable, workers: OtherWorkers) -> None:
 
 def _run(join: Join, workers: OtherWorkers, local: CommandFunction, session: Session, args: list[bytes]) -> bytes | None:
     return gather(join, partial(workers.run, args), session, args, local(session, args))
+
+
+def _slow_log(workers: OtherWorkers, local: CommandFunction, session: Session, args: list[bytes]) -> bytes | None:
+    # Each worker hides the arguments that the user may not see.
+    request = [AS_ASYNC, session.account.name.encode(), session.account.user.format(), *args]
+    return gather(_join_slow_logs, partial(workers.run, request), session, args, local(session, args))
 
 
 def _configure(workers: OtherWorkers, local: CommandFunction, session: Session, args: list[bytes]) -> bytes | None:
