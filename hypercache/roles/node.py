@@ -57,7 +57,7 @@ class NodeService(Role):
             remote_port=parts.remote_port,
         )
         self.admin = self.admin_port.resource
-        parts.cluster.consensus.observers.subscribe(self._events.state_changed)
+        parts.cluster.consensus.observers.subscribe(self._events.state_changed, self.admin_port.state_changed)
         import_watchdog = ImportWatchdog(
             parts.data.keyspace,
             is_leader=lambda: control.leader == self.identity.node_id,

@@ -57,6 +57,7 @@ class ProxyService(Role):
             placement=partial(slot_placement, self.data_path.ring, lambda: observer.state, int),
         )
         self.admin = self.admin_port.resource
+        observer.applied.subscribe(self.admin_port.state_changed)
         parts.tick.subscribe(self.clients.sample_rates, self.admin_port.history.sample, self._memory.poll)
 
     def _services(self) -> Iterator[Service]:

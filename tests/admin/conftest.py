@@ -62,6 +62,7 @@ def cluster(tmp_path, monkeypatch):
             await nodes[-1].start()
         servers = [node.service.clients.server for node in nodes]
         await until(lambda: all(is_serving(server.router, server.keyspace.by_index(0), count) for server in servers))
+        await until(lambda: all(server.users.settled for server in servers))
         return nodes
 
     yield start

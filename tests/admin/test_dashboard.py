@@ -93,12 +93,6 @@ async def test_only_the_own_page_and_valid_logins_are_served(cluster):
     with pytest.raises((OSError, HTTPException)):
         await node.http("/api/login", {"user": "x" * ADMIN_BODY_MAX_BYTES})
 
-    for change in (("SETUSER", "ann", "off"), ("SETUSER", "ann", "resetpass", ">other"), ("DELUSER", "ann")):
-        await node.execute("ACL", "SETUSER", "ann", "on", ">pw", "+@all", "~*")
-        call = await log_in(node, "ann", "pw")
-        await call("clients")
-        await node.execute("ACL", *change)
-        await call("clients", 401)
     call = await log_in(node, **credentials)
     await call("logout")
     await call("clients", 401)

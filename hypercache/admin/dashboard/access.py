@@ -15,14 +15,16 @@ from hypercache.admin.dashboard._limits import DASHBOARD_LOGIN_SECONDS, DASHBOAR
 from hypercache.errors import CommandError, HyperCacheError
 from hypercache.net.exposure import is_other_machine
 from hypercache.resp import Session
-from hypercache.resp.acl.rules import hashed
+from hypercache.resp.acl.rules import User, hashed
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from twisted.web.server import Request
 
+    from hypercache.cluster_state.state import ControlState
     from hypercache.resp import ServerContext
+    from hypercache.resp.acl.account import Account
 
 _PROXY_HEADERS: Final = ("forwarded", "x-forwarded-for", "x-real-ip")
 
@@ -66,15 +68,33 @@ class _Login(msgspec.Struct, frozen=True):
     password_hash: bytes | None  # None if the user had no password
     expires: float
 
+    def holds_for(self, user: User) -> bool:
+        return user.enabled and (user.nopass if self.password_hash is None else self.password_hash in user.passwords)
+
 
 class Logins:
-    """The logins on this member. One ends when its user is disabled or deleted, or no longer has that password."""
+    """The logins on this member. One ends for good when its user is disabled, deleted or killed, or loses that password."""
 
     def __init__(self, server: ServerContext, policy: AccessPolicy, seconds: Callable[[], float]) -> None:
         self._server = server
         self._policy = policy
         self._seconds = seconds
         self._logins: dict[str, _Login] = {}  # by token, oldest first
+        server.users.on_update.subscribe(self._review)
+        server.users.on_disconnect.subscribe(self._end_all_of)
+
+    def state_changed(self, before: ControlState, after: ControlState) -> None:
+        """End all logins if this member has skipped a cluster state, in which their users may have been disabled."""
+        if after.version > before.version + 1:
+            self._logins.clear()
+
+    def _review(self, account: Account) -> None:
+        self._logins = {
+            token: each for token, each in self._logins.items() if each.user != account.name or each.holds_for(account.user)
+        }
+
+    def _end_all_of(self, account: Account) -> None:
+        self._logins = {token: each for token, each in self._logins.items() if each.user != account.name}
 
     def log_in(self, request: Request, user: str, password: str) -> str:
         """Return a new token. Raises ApiError if the login is refused."""
@@ -127,10 +147,7 @@ class Logins:
         """Return the name of a request's user. Raises ApiError if it has no valid login."""
         login = self._logins.get(_token(request))
         if login is not None and self._seconds() < login.expires:
-            account = self._server.users.get(login.user.encode())
-            user = None if account is None else account.user
-            if user and user.enabled and (user.nopass if login.password_hash is None else login.password_hash in user.passwords):
-                return login.user
+            return login.user
         self.log_out(request)
         raise ApiError(401, "log in first")
 

@@ -158,6 +158,8 @@ class Api:
         else:
             # A route that changes all members lists those that did not answer.
             outcome = {"outcome": UNKNOWN if isinstance(result, dict) and result.get("missing") else OK}
+            # The login may have ended meanwhile.
+            logins.user_of(request)
             return result
         finally:
             if changed is not None:

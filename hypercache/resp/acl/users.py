@@ -89,6 +89,8 @@ class Users:
         self.token_issuers: TokenIssuers | None = None  # None without the authenticator ``jwt``
         self.on_change: Listeners[[]] = Listeners()  # called after the users or their sources have changed
         self.login_refusal: Callable[[], str] = str  # returns why clients cannot be made to log in now; empty if they can
+        self.on_update: Listeners[[Account]] = Listeners()  # called after each change of a user, from any source
+        self.on_disconnect: Listeners[[Account]] = Listeners()  # called when a user is deleted, or all its clients are killed
         self.password = password
 
     # This member's own sources
@@ -502,6 +504,7 @@ class Users:
     def _update(self, account: Account, user: User) -> None:
         """Replace an account's user and update its open connections."""
         before, account.user = account.user, user
+        self.on_update(account)
         if not account.used:
             return
         account.permissions = None if user.root == UNRESTRICTED_USER.root else self._compile(account.name, user)
@@ -529,6 +532,7 @@ class Users:
 
     def _close(self, account: Account) -> None:
         """Close the connections of a deleted user."""
+        self.on_disconnect(account)
         for client in self._server.clients:
             if client.session.account is not account:
                 continue

@@ -56,6 +56,11 @@ class CommandAdmission:
         self._pause_until_ms = pause_until_ms
         self._server.choose_engine()
 
+    def pause(self, now_ms: int, timeout_ms: int, *, writes_only: bool) -> None:
+        """Begin a CLIENT PAUSE. As in Redis, the stricter mode and the later end time win over those of a pause in force."""
+        self.pause_writes_only = writes_only and (self.pause_writes_only or self._pause_until_ms <= now_ms)
+        self.pause_until_ms = max(self._pause_until_ms, now_ms + timeout_ms)
+
     @property
     def write_refusal(self) -> str:
         """The error text for all local writes; empty if writes are allowed."""

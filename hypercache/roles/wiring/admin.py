@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from hypercache.admin.dashboard.events import EventLog
+    from hypercache.cluster_state.state import ControlState
     from hypercache.net.metrics import MessageMetrics
     from hypercache.net.resp_server.factory import ClientFactory
     from hypercache.roles.base import RoleContext
@@ -112,6 +113,7 @@ class AdminWiring:
         if clients is not None and placement is not None:
             data = DataAccess(Logins(clients.server, policy, context.reactor.seconds), UserCommands(clients), placement)
             topics |= data_queries(clients, data.commands)
+        self._data = data
         self.inspector = Inspector(context.identity.node_id, cluster_port.link_to, topics)
         cluster_port.add_handler(self.inspector.handler())
         self.cluster = ClusterReport(self.inspector, status, time.time)
@@ -127,6 +129,11 @@ class AdminWiring:
             not_ready_reason=lambda: not_ready_reason() or self._missing_keys(),
             clock=context.reactor,
         )
+
+    def state_changed(self, before: ControlState, after: ControlState) -> None:
+        """Pass a change of the cluster state to the dashboard's logins."""
+        if self._data is not None:
+            self._data.logins.state_changed(before, after)
 
     def cover(self, group: ProcessGroup) -> None:
         """Make `/stats` and `/metrics` cover a group. The report for `/cluster` does not, because each process sends its own."""

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 from hypercache.errors import CommandError
 from hypercache.resp import session as modes
 from hypercache.resp.arguments import parse_int
-from hypercache.resp.commands.server.client_filters import FILTER_SYNTAX, flags_of, matching_clients
+from hypercache.resp.commands.server.client_filters import FILTER_SYNTAX, flags_of, matching_clients, whole_user
 from hypercache.resp.execution.confirmation import confirmed
 from hypercache.resp.execution.import_source import NOT_IMPORTING
 from hypercache.resp.metadata.traits import ALLOW_PAUSED, DISCOVERY
@@ -216,6 +216,8 @@ def client_kill(session: Session, args: list[bytes]) -> bytes | None:
             raise CommandError("ERR No such client")
         return _kill(session, matches, OK)
     matches = matching_clients(session, args[2:], kills=True)
+    if (account := whole_user(session, args[2:])) is not None:
+        session.server.users.on_disconnect(account)
     return _kill(session, matches, integer(len(matches)))
 
 
@@ -242,6 +244,13 @@ def _kill(session: Session, clients: list[Client], reply: bytes) -> bytes | None
 )
 def client_pause(session: Session, args: list[bytes]) -> bytes:
     """Pause all commands, or only writes, for a number of milliseconds."""
+    timeout_ms, writes_only = parse_pause(args)
+    session.server.admission.pause(session.keyspace.now_ms, timeout_ms, writes_only=writes_only)
+    return OK
+
+
+def parse_pause(args: list[bytes]) -> tuple[int, bool]:
+    """Return the milliseconds of a CLIENT PAUSE, and whether it affects only writes. Raises CommandError."""
     timeout = parse_int(args[2], "timeout is not an integer or out of range")
     if timeout < 0:
         raise CommandError("ERR timeout is negative")
@@ -250,14 +259,7 @@ def client_pause(session: Session, args: list[bytes]) -> bytes:
         raise CommandError("ERR syntax error")
     if mode not in (b"WRITE", b"ALL"):
         raise CommandError("ERR CLIENT PAUSE mode must be WRITE or ALL")
-    server = session.server
-    now_ms = session.keyspace.now_ms
-    # As in Redis, the stricter mode and the later end time win.
-    server.admission.pause_writes_only = mode == b"WRITE" and (
-        server.admission.pause_writes_only or server.admission.pause_until_ms <= now_ms
-    )
-    server.admission.pause_until_ms = max(server.admission.pause_until_ms, now_ms + timeout)
-    return OK
+    return timeout, mode == b"WRITE"
 
 
 @client_command(

@@ -11,6 +11,7 @@ from hypercache.resp.arguments import SYNTAX_ERROR, is_integer, parse_int
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
 
+    from hypercache.resp.acl.account import Account
     from hypercache.resp.contracts import Client
     from hypercache.resp.session import Session
 
@@ -89,6 +90,14 @@ def matching_clients(session: Session, args: list[bytes], *, kills: bool) -> lis
         and not (skip_me and client.session is session)
         and all(matches(client) != option.startswith("NOT-") for option, matches in predicates.items())
     ]
+
+
+def whole_user(session: Session, args: list[bytes]) -> Account | None:
+    """Return the user whose normal clients valid filters select without exception, if there is one."""
+    filters = {option: value or b"" for option, value, _ in _filters(args) if option != "SKIPME"}
+    if filters.pop("TYPE", b"normal").lower() != b"normal" or filters.keys() != {"USER"}:
+        return None
+    return session.server.users.get(filters["USER"])
 
 
 def filtered_ids(args: list[bytes]) -> list[int]:
