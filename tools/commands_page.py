@@ -38,11 +38,11 @@ GROUPS = {
 
 DIFFERENCES = {
     "acl|deluser": "closes the users' connections on all nodes",
-    "acl|log": "lists the denials on this node, including those in scripts that it ran",
+    "acl|log": "lists the denials on [all members](../guide/clients.md#client-commands)",
     "acl|setuser": "applies to [all nodes](../guide/users.md) and is not allowed in a transaction",
     "bitop": "also has the operations DIFF, DIFF1, ANDOR and ONE",
     "client|capa": "records `redirect` for CLIENT LIST, but no client is redirected, because every node accepts writes",
-    "client|list": "and CLIENT KILL have the filters of Valkey 9, and [can cover other nodes](../guide/clients.md#client-commands)",
+    "client|list": "and CLIENT KILL have the filters of Valkey 9, and [cover all members](../guide/clients.md#client-commands)",
     "client|pause": "lets AUTH and SENTINEL CKQUORUM run; `quorum` and `raft` stores keep expiring keys",
     "client|tracking": "works for [keys on any node](../guide/clients.md#client-side-caching)",
     "cluster|addslots": "is refused, because slots are assigned automatically",

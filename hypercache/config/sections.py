@@ -79,7 +79,7 @@ class RespSettings(_Section, frozen=True):
     authenticators: tuple[str, ...] = ()
     second_password: Annotated[str, Spec(secret=True)] = ""
     second_password_file: Annotated[str, Spec(path=True)] = ""
-    client_scope: Annotated[str, Spec(choices=("node", "cluster"))] = "node"
+    client_scope: Annotated[str, Spec(choices=("node", "cluster"))] = "cluster"
 
 
 class RespClusterSettings(_Section, frozen=True):

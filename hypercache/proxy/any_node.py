@@ -10,6 +10,7 @@ from hypercache.raft_stores.gateway import NO_LEADER
 from hypercache.resp.replies import error
 from hypercache.resp.reply_scanner import split_all_replies
 from hypercache.routing.forwarding import CommandTask, Forwarding, next_attempt, refuse
+from hypercache.routing.paused import extend_if_paused, hold_if_paused
 from hypercache.routing.pending_batch import collect_replies
 from hypercache.wire import ErrorCode
 from hypercache.wire.messages import CommandReply, GenericError
@@ -123,6 +124,7 @@ class AnyNode:
         return next((node for node in nodes if self._link_to(node) is not None), 0)
 
     def _retry_later(self, session: Session, tasks: list[CommandTask]) -> None:
+        extend_if_paused(session, tasks, self.deadline())
         wait = next_attempt(tasks, self._clock.seconds())
         if wait is None:
             refuse(tasks, self.forwarding.refusal)
@@ -130,6 +132,8 @@ class AnyNode:
         self._clock.callLater(wait, self._resend, session, tasks, self._node)
 
     def _resend(self, session: Session, tasks: list[CommandTask], failed: int) -> None:
+        if hold_if_paused(session, tasks, self._retry_later):
+            return
         if self._node == failed:
             # Switch to the next node, if there is one.
             nodes = self._nodes()

@@ -178,6 +178,10 @@ class Gateway:
         if self._call is None:
             self._call = self._clock.callLater(0, self._flush)
 
+    def has_writes(self) -> bool:
+        """Return whether writes are waiting for the log, or may wait for a reservation."""
+        return bool(self._units or self._in_flight or self._reservations.active)
+
     def is_busy(self) -> bool:
         """Return whether commands are waiting for the log."""
         return bool(self._units or self._in_flight or self._readers) or self._read_barrier.is_busy

@@ -309,7 +309,7 @@ class RemoteClients(Protocol):
         """Return the other members that may have any of these clients."""
 
     def run(self, request: list[bytes], client_ids: Collection[int], done: Callable[[list[bytes], str], None]) -> None:
-        """Run a command without ACL checks on the members that have the clients, or without ids on all that are not down.
+        """Run a command without ACL checks on the members that have the clients, or without ids on all.
 
         The outcome is their replies in RESP2.
         """

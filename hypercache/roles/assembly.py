@@ -306,7 +306,7 @@ def _build_server(env: NodeEnvironment, data: DataParts, cluster: ClusterParts) 
     )
     server = make_server(env, clients, keyspace, process, sections, **services)
     share_parameters(env, server, cluster.port)
-    share_clients(server, cluster.port, lambda: consensus.control.state, env.reactor)
+    share_clients(env, server, cluster.port, lambda: consensus.control.state, consensus.gateway.has_writes)
     watch = server.admission.write_watch
     replication.non_members.watch(lambda: watch.is_on, lambda store, _: watch.notice_store(store, "a program on the cluster port"))
     hold_script_changes(server, replication.changes)

@@ -91,7 +91,7 @@ def assemble_proxy(
         services["advertised"] = lambda: parse_address(env.ports.client_address())
     server = make_server(env, clients, keyspace, process, sections, **services)
     share_parameters(env, server, port)
-    share_clients(server, port, lambda: observer.state, env.reactor)
+    share_clients(env, server, port, lambda: observer.state, has_log_writes=lambda: False)
     data_path.serve(server)
     LoginGuard(settings, port.peers, has_members=lambda: True).follow(server.users)
     former_workers = FormerWorkers(identity.node_id, observer, services["members"], env.reactor)

@@ -52,6 +52,7 @@ from hypercache.routing.forwarding import (
     refuse,
     run_unless_survived,
 )
+from hypercache.routing.paused import extend_if_paused, hold_if_paused
 from hypercache.routing.pending_batch import PendingBatch, collect_replies
 from hypercache.routing.retry_queue import RetryQueue
 from hypercache.routing.scatter_gather import FlushOptions, ScatterGather
@@ -709,6 +710,7 @@ class Router:
 
         After a ring change they get a second timeout: detecting a failure may have used up the first, and a handover follows.
         """
+        extend_if_paused(session, tasks, self._clock.seconds() + self._timeout)
         extension = self._timeout if self._ring_age() < self._timeout else 0.0
         wait = next_attempt(tasks, self._clock.seconds() - extension - self.grace_period())
         if wait is None:
@@ -724,6 +726,8 @@ class Router:
         if (session.closing or session.is_finishing) and session.keyspace.is_replaced(session.store):
             # The client may have selected the store by a number, and its connection was too late to follow the mapping.
             refuse(tasks, DISCONNECTED)
+            return
+        if hold_if_paused(session, tasks, self._retry_later):
             return
         if tasks and isinstance(log := session.store.log, RefusingLog):
             # The store was dropped, so no node will run them.

@@ -53,14 +53,14 @@ def test_expiry_at_any_moment_loses_no_reply(level, place):
 def test_forwarded_write_gets_its_reply_and_no_later_command_runs(command):
     cluster = cluster_with()
     client, key = expiring(cluster, 60), cluster.key_of(2)
-    client.ask("HELLO", 3)
+    number = client.ask("HELLO", 3)[b"id"]
     client.ask("SUBSCRIBE", "news")
     cluster.slow_down(1, [1], [2])
     client.send_all(("INCR", key), ("ACL", "WHOAMI"), ("INCR", key))
     cluster.run(0.01)
     other = cluster.logged_in("admin", "secret")
     other.send(*command.split())
-    cluster.wait(lambda: b"user=billing" not in cluster.admin.ask("CLIENT", "LIST"), 0.5)
+    cluster.wait(lambda: not cluster.admin.ask("CLIENT", "LIST", "ID", number), 0.5)
     other.send("PUBLISH", "news", "x")
     cluster.wait(lambda: client.is_closed, 2)
     assert (received(client), cluster.admin.ask("GET", key)) == ([1], b"1")

@@ -111,9 +111,10 @@ def test_a_client_counts_as_blocked_once_the_primary_has_it_and_only_at_its_node
     route = Route("unsharded node")
     slow_link(route)
     client, observer = route.connect(), route.connect()
+    listing = ("CLIENT", "LIST", "ID", client.ask("CLIENT", "ID"))
     client.send(*route.words("XREAD BLOCK 0 STREAMS @k $"))
     route.cluster.run(ROUND_TRIP_SECONDS / 4)
-    assert (blocked_count(route, route.via), b"flags=b" in observer.ask("CLIENT", "LIST")) == (0, False)
+    assert (blocked_count(route, route.via), b"flags=b" in observer.ask(*listing)) == (0, False)
     route.cluster.run(ROUND_TRIP_SECONDS)
     assert (blocked_count(route, route.via), blocked_count(route, route.primary)) == (1, 0)
     assert b"flags=b" in observer.ask("CLIENT", "LIST")
@@ -374,7 +375,7 @@ def test_a_timeout_ends_although_the_primary_does_not_respond(monkeypatch: pytes
 @pytest.mark.medium
 def test_a_wait_that_a_paused_primary_has_returned_goes_there_again() -> None:
     route = Route("unsharded node")
-    route.ask("CLIENT PAUSE 300 WRITE")
+    route.cluster.client(route.primary, clustered=True).ask("CLIENT", "PAUSE", 300, "WRITE")
     (client,) = route.block("XREAD BLOCK 0 STREAMS @k $")
     route.cluster.run(1.0)
     slow_link(route)

@@ -26,7 +26,7 @@ FRAME_BYTES: Final = 4 * MIB
 PAUSE_MS: Final = 700
 WAITING_COUNT: Final = 200
 # Long timeouts, because slowness is not an error here.
-SETTINGS: Final = (f"cluster.max_frame={FRAME_BYTES}", "cluster.forward_timeout=60")
+SETTINGS: Final = (f"cluster.max_frame={FRAME_BYTES}", "cluster.forward_timeout=60", "resp.client_scope=node")
 
 
 class ThreeNodes:

@@ -13,7 +13,6 @@ from hypercache.cluster_state._client_ids import RANGE_COUNT, base_id, id_range
 from hypercache.wire.messages import ClientCommand, Hello, HelloReply
 from tests.harness.simulated import SimulatedClient, SimulatedCluster
 
-WIDE = "resp.client_scope=cluster"
 NO_TARGET = "ERR The client ID you want redirect to does not exist"
 
 
@@ -138,16 +137,16 @@ def test_a_transaction_gets_the_replies_of_other_members(data: Any) -> None:
 # The scope of the other filters
 
 
-def test_other_filters_and_pauses_cover_only_the_node_by_default() -> None:
-    cluster = SimulatedCluster(2)
+def test_other_filters_and_pauses_cover_only_the_node_with_the_scope_node() -> None:
+    cluster = SimulatedCluster(2, "resp.client_scope=node")
     (caller, own), (other, _) = connect(cluster, 1), connect(cluster, 2)
     assert listed(caller.ask("CLIENT", "LIST")) == [own]
     assert (caller.ask("CLIENT", "KILL", "TYPE", "normal"), caller.ask("CLIENT", "PAUSE", 60_000)) == (0, b"OK")
     assert other.ask("PING") == b"PONG"
 
 
-def test_the_cluster_scope_covers_all_members() -> None:
-    cluster, members = with_proxy(WIDE)
+def test_other_filters_and_pauses_cover_all_members_by_default() -> None:
+    cluster, members = with_proxy()
     for here in members:
         (caller, own), others = connect(cluster, here), [connect(cluster, number) for number in members]
         assert listed(caller.ask("CLIENT", "LIST")) == sorted([own, *(each for _, each in others)])
@@ -165,13 +164,13 @@ def test_the_cluster_scope_covers_all_members() -> None:
 
 
 def test_a_redis_cluster_client_keeps_the_scope_of_its_node() -> None:
-    cluster = SimulatedCluster(2, WIDE)
+    cluster = SimulatedCluster(2)
     connect(cluster, 2)
     assert len(listed(cluster.client(1, clustered=True).ask("CLIENT", "LIST"))) == 1
 
 
 def test_a_list_may_exceed_a_frame() -> None:
-    cluster = SimulatedCluster(2, WIDE)
+    cluster = SimulatedCluster(2)
     client, number = connect(cluster, 2)
     client.ask("CLIENT", "SETNAME", "n" * 300_000)
     assert listed(cluster.ask(1, "CLIENT", "LIST", "NAME", "n" * 300_000)) == [number]
@@ -183,7 +182,7 @@ def test_a_list_may_exceed_a_frame() -> None:
 @pytest.mark.parametrize("fault", ["kill", "stop"])
 @pytest.mark.parametrize("member", [2, 3], ids=["node", "proxy"])
 def test_a_member_that_has_ended_has_no_clients(fault: str, member: int) -> None:
-    cluster, members = with_proxy(WIDE)
+    cluster, members = with_proxy()
     (caller, own), (_, number) = connect(cluster, 1), connect(cluster, members[member])
     getattr(cluster, fault)(members[member])
     assert (caller.ask("CLIENT", "KILL", "ID", number), listed(caller.ask("CLIENT", "LIST"))) == (0, [own])
@@ -191,20 +190,21 @@ def test_a_member_that_has_ended_has_no_clients(fault: str, member: int) -> None
 
 
 @pytest.mark.parametrize("member", [2, 3], ids=["node", "proxy"])
-def test_a_silent_member_fails_the_commands_that_name_its_clients_and_is_left_out_of_the_others(member: int) -> None:
-    cluster, members = with_proxy(WIDE)
+def test_a_silent_member_fails_kills_and_commands_with_its_ids_and_is_left_out_of_the_others(member: int) -> None:
+    cluster, members = with_proxy()
     (caller, own), (_, number) = connect(cluster, 1), connect(cluster, members[member])
     cluster.pause(members[member])
     began = cluster.world.clock.seconds()
     assert listed(caller.ask("CLIENT", "LIST")) == [own]
     for command in (("KILL", "ID"), ("UNBLOCK",), ("LIST", "ID"), ("TRACKING", "on", "REDIRECT")):
         assert is_unreachable(caller.ask("CLIENT", *command, number), members[member])
+    assert is_unreachable(caller.ask("CLIENT", "KILL", "USER", "default"), members[member])
     assert cluster.world.clock.seconds() - began < CLIENT_COMMAND_MAX_SECONDS
     assert caller.ask("CLIENT", "KILL", "ID", connect(cluster, 2)[1]) == 1
 
 
 def test_a_node_that_is_cut_off_does_not_report_its_own_clients_as_all() -> None:
-    cluster = SimulatedCluster(3, WIDE)
+    cluster = SimulatedCluster(3)
     caller = cluster.client(3)
     cluster.partition([3], [1, 2])
     assert is_unreachable(caller.ask("CLIENT", "KILL", "USER", "default"), 1)
@@ -218,7 +218,7 @@ def test_an_overlapping_range_of_a_silent_member_does_not_fail_a_command(monkeyp
 
 
 def test_members_of_earlier_releases_get_no_request(monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster = SimulatedCluster(3, WIDE)
+    cluster = SimulatedCluster(3)
     for greeting in (Hello, HelloReply):
         monkeypatch.setattr(greeting, "has_client_commands", property(lambda self: self.node_id != 3))
     ids = [connect(cluster, number)[1] for number in (2, 3)]

@@ -72,7 +72,7 @@ def lose_writes(scene: Scene, entry: int, *commands: Sequence[object]) -> Simula
 def test_write_that_waits_at_a_primary_which_is_cut_off_does_not_run_after_it_was_resent() -> None:
     scene = Scene()
     cluster, client = scene.cluster, scene.cluster.client(scene.third)
-    assert cluster.ask(scene.primary, "CLIENT", "PAUSE", 2200, "WRITE") == b"OK"
+    assert cluster.client(scene.primary, clustered=True).ask("CLIENT", "PAUSE", 2200, "WRITE") == b"OK"
     client.send("SET", scene.key, "first")
     cluster.run(0.05)
     cluster.partition([scene.primary], [scene.successor, scene.third])
@@ -175,12 +175,12 @@ def test_write_is_not_run_again_after_a_merge_has_brought_it_back() -> None:
     client.send("INCR", scene.key)
     cluster.wait(lambda: cluster.proxy(proxy).data_path.router.forwarding.retried, step=0.0002)
     # The resent write waits at the successor until the former primary is back.
-    assert cluster.send(scene.successor, "CLIENT", "PAUSE", 2400, "WRITE") == []
+    assert cluster.client(scene.successor, clustered=True).send("CLIENT", "PAUSE", 2400, "WRITE") == []
     cluster.run(0.05)
     assert not client.replies
     cluster.heal()
     cluster.wait(lambda: store.get(scene.key) == b"2")
-    cluster.ask(scene.successor, "CLIENT", "UNPAUSE")
+    cluster.client(scene.successor, clustered=True).ask("CLIENT", "UNPAUSE")
     scene.assert_unknown(client)
     assert scene.final_values() == {b"2"}
 
@@ -188,13 +188,13 @@ def test_write_is_not_run_again_after_a_merge_has_brought_it_back() -> None:
 def test_write_that_waits_in_a_replaced_primary_does_not_run_when_its_slots_return() -> None:
     scene = Scene("cluster.forward_timeout=30")
     cluster, client = scene.cluster, scene.cluster.client(scene.third)
-    assert cluster.ask(scene.primary, "CLIENT", "PAUSE", 12_000, "WRITE") == b"OK"
+    assert cluster.client(scene.primary, clustered=True).ask("CLIENT", "PAUSE", 12_000, "WRITE") == b"OK"
     client.send("INCR", scene.key)
     cluster.run(0.05)
     cluster.pause(scene.primary)
     assert scene.replies(client) == [2]
     assert scene.final_values() == {b"2"}
-    assert cluster.ask(scene.primary, "CLIENT", "UNPAUSE") == b"OK"
+    assert cluster.client(scene.primary, clustered=True).ask("CLIENT", "UNPAUSE") == b"OK"
     assert scene.final_values() == {b"2"}
 
 

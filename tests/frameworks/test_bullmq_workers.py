@@ -16,8 +16,8 @@ pytestmark = [pytest.mark.ecosystem, needs_node_js]
 
 def test_get_workers_covers_all_members_with_the_cluster_scope(tmp_path):
     with ProcessCluster(tmp_path) as cluster:
-        cluster.form("resp.client_scope=cluster")
-        cluster.add("resp.client_scope=cluster", role="proxy")
+        cluster.form()
+        cluster.add(role="proxy")
         ports = [str(each.resp_at) for each in cluster.members]
         command, environment = ["node", HERE / "bullmq_workers.js", *ports], {**os.environ, "NODE_PATH": str(PACKAGES)}
         found = subprocess.check_output(command, env=environment, timeout=PATIENCE_SECONDS, text=True)

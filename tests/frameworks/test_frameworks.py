@@ -83,11 +83,10 @@ def secured(start, tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def cluster(start):
-    """Return three nodes and a proxy, with the setting that the guide gives for a balancer."""
-    scope = "--set", "resp.client_scope=cluster"
-    first = start("first", *scope)
-    others = [start(name, "--join", first.cluster, *scope) for name in ("second", "third")]
-    return [first, *others], start("proxy", "--join", first.cluster, *scope, kind=ProxyProcess)
+    """Return three nodes and a proxy."""
+    first = start("first")
+    others = [start(name, "--join", first.cluster) for name in ("second", "third")]
+    return [first, *others], start("proxy", "--join", first.cluster, kind=ProxyProcess)
 
 
 @pytest.fixture(scope="module")

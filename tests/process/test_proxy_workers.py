@@ -258,7 +258,7 @@ def test_a_redirect_target_must_exist_and_its_loss_is_reported(shared):
 
 @trial
 def test_nodes_and_workers_reach_each_others_clients(node, start):
-    proxy = start(node, "--workers=2", "--set=resp.client_scope=cluster").wait_ready()
+    proxy = start(node, "--workers=2").wait_ready()
     with socket.create_connection(("127.0.0.1", node.resp_at), PATIENCE_SECONDS) as connected:
         at_node, (one, two) = Connection(connected), proxy.pair()
         ids = [each.ask("CLIENT", "ID") for each in (at_node, one, two)]
@@ -278,6 +278,10 @@ def test_info_metrics_and_the_slow_log_cover_all_workers(shared):
     assert (one.ask("ECHO", "one"), two.ask("ECHO", "two")) == (b"one", b"two")
     assert two.ask("CONFIG", "SET", "slowlog-log-slower-than", 10**9) == b"OK"
     assert {b"one", b"two"} <= {entry[3][-1] for entry in one.ask("SLOWLOG", "GET", -1)}
+    limited = shared.connect()
+    assert one.ask("ACL", "SETUSER", "limited", "on", "nopass", "+slowlog") == limited.ask("AUTH", "limited", "any") == b"OK"
+    assert [entry[3] for entry in limited.ask("SLOWLOG", "GET", -1) if entry[3][0] == b"ECHO"] == [[b"ECHO", b"(redacted)"]] * 2
+    assert one.ask("CLIENT", "KILL", "USER", "limited") == 1
     assert (len(one.ask("SLOWLOG", "GET", 1)), one.ask("SLOWLOG", "RESET"), two.ask("SLOWLOG", "LEN")) == (1, b"OK", 0)
     first, second = one.info("all"), two.info("all")
     assert first["cmdstat_echo"].startswith("calls=2,")
@@ -347,7 +351,7 @@ def test_a_worker_that_keeps_failing_is_restarted_with_growing_delays(node, star
 
 @trial
 def test_a_frozen_worker_gets_no_clients_and_is_replaced(node, start):
-    proxy = start(node, "--workers=2").wait_ready()
+    proxy = start(node, "--workers=2", "--set=resp.client_scope=node").wait_ready()
     one, _ = proxy.pair()
     pid = proxy.pids()[1]
     os.kill(pid, signal.SIGSTOP)

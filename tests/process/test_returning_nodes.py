@@ -303,9 +303,13 @@ def test_a_raft_write_at_a_node_with_an_old_directory_gets_no_other_reply(cluste
     cluster.start(3)
     wait_until(lambda: status(cluster, 3) and cluster.ask(3, "PING") == b"PONG", what="a node that has loaded its data")
     with ThreadPoolExecutor(len(keys)) as pool:
-        writes = [pool.submit(cluster.client(3).ask, "SET", key, "mine") for key in keys]
+        writers = [cluster.client(3) for _ in keys]
+        ids = [each.ask("CLIENT", "ID") for each in writers]
+        writes = [pool.submit(writer.ask, "SET", key, "mine") for writer, key in zip(writers, keys, strict=True)]
         wait_until(
-            lambda: any(each.done() for each in writes) or cluster.ask(3, "CLIENT", "LIST").count(b"cmd=set") == len(keys),
+            lambda: (
+                any(each.done() for each in writes) or cluster.ask(3, "CLIENT", "LIST", "ID", *ids).count(b"cmd=set") == len(keys)
+            ),
             what="waiting writes",
         )
         cluster.heal()

@@ -559,7 +559,7 @@ def test_client_commands_leave_out_an_older_node(
     extract(SIXTH_RELEASE, tmp_path / "release")
     monkeypatch.chdir(tmp_path)
     old = start("old", environment={"PYTHONPATH": str(tmp_path / "release")})
-    one, two = (start(name, join=[old], settings=["resp.client_scope=cluster"]) for name in ("one", "two"))
+    one, two = (start(name, join=[old]) for name in ("one", "two"))
     until(lambda: in_sync(two, 3))
     with old.client() as bystander, one.client() as caller, two.client() as other:
         ids = [each("CLIENT", "ID") for each in (bystander, other)]

@@ -11,6 +11,7 @@ import msgspec
 
 from hypercache.errors import CommandError, ConfigurationError
 from hypercache.resp.acl.account import DEFAULT, NODE
+from hypercache.resp.acl.log import DEFAULT_COUNT
 from hypercache.resp.acl.rules import line_of
 from hypercache.resp.acl.users import Change
 from hypercache.resp.arguments import parse_int
@@ -197,7 +198,7 @@ def log(session: Session, args: list[bytes]) -> bytes:
     if len(args) == 3 and args[2].upper() == b"RESET":
         denials.clear()
         return OK
-    count = parse_int(args[2]) if len(args) == 3 else 10
+    count = parse_int(args[2]) if len(args) == 3 else DEFAULT_COUNT
     return denials.format(session.resp, session.keyspace.now_ms, max(0, count))
 
 

@@ -10,10 +10,14 @@ import msgspec
 from hypercache.resp.acl._audit import DENIED
 from hypercache.resp.acl.permissions import AUTH
 from hypercache.resp.commands.server.client import describe
-from hypercache.resp.replies import array, bulk, described, double
+from hypercache.resp.replies import array, bulk, described, double, mapping
+from hypercache.resp.reply_scanner import elements, text_of
 
 if TYPE_CHECKING:
     from hypercache.resp.session import Session
+
+DEFAULT_COUNT: Final = 10
+"""The entries that ACL LOG returns without a count."""
 
 _GROUPING_WINDOW_MS: Final = 60_000
 _GROUPING_SCAN_COUNT: Final = 10
@@ -53,6 +57,20 @@ class _Entry(msgspec.Struct):
                 "timestamp-last-updated": self.since_ms,
             },
         )
+
+
+def in_protocol(resp: int, entry: bytes) -> bytes:
+    """Convert an entry of another member from RESP2."""
+    parts = elements(entry)
+    fields = dict(zip(parts[::2], parts[1::2], strict=True))
+    age = bulk(b"age-seconds")
+    fields[age] = double(resp, float(text_of(fields[age])))
+    return mapping(resp, list(fields.items()))
+
+
+def last_updated_ms(entry: bytes) -> int:
+    """Return the last field of an encoded entry."""
+    return int(entry.rpartition(b":")[2])
 
 
 class DenialLog:

@@ -245,6 +245,7 @@ class KeyLocks:
 
     def __init__(self) -> None:
         self._queues: dict[Any, deque[_Ticket]] = {}
+        self.tickets: set[object] = set()  # one for each script that holds its keys or waits for them
 
     def take(self, keys: Iterable[Any], begin: Callable[[Callable[[], None]], None]) -> None:
         """Call ``begin`` with a release function once all keys are acquired, possibly immediately."""
@@ -254,10 +255,13 @@ class KeyLocks:
             queue = self._queues.setdefault(key, deque())
             ticket.behind += bool(queue)
             queue.append(ticket)
-        ticket.end = partial(self._end, acquired)
+        ticket.end = partial(self._end, ticket, acquired)
+        self.tickets.add(ticket)
         ticket.start_if_first()
 
-    def _end(self, keys: set[Any]) -> None:
+    def _end(self, ended: _Ticket, keys: set[Any]) -> None:
+        self.tickets.remove(ended)
+        del ended.end  # it refers to the ticket
         due = []
         for key in keys:
             queue = self._queues[key]

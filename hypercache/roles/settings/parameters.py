@@ -134,7 +134,7 @@ def _of_clients(server: ServerContext, limits: ClientLimits, settings: Settings)
         limits.value_max = server.value_max_bytes = max(min(1024 * 1024, settings.resp.value_max), parse_memory(value))
 
     def set_query_buffer(value: str) -> None:
-        limits.query_buffer = max(1024 * 1024, parse_memory(value))
+        limits.query_buffer = max(min(1024 * 1024, settings.resp.query_buffer), parse_memory(value))
 
     def memory_max() -> str:
         return f"{-limits.memory_max}%" if limits.memory_max < 0 else str(limits.memory_max)

@@ -26,24 +26,25 @@ CLUSTER_WIDE: Final = {
     "resp.notify_keyspace_events": "notify-keyspace-events",
     "resp.busy_reply_threshold": "busy-reply-threshold",
     "resp.acl_pubsub_default": "acl-pubsub-default",
+    "resp.idle_timeout": "timeout",
+    "resp.query_buffer": "client-query-buffer-limit",
+    "resp.output_max": "client-output-buffer-limit",
     **{f"encoding.{key}": key.replace("_", "-") for key in EncodingSettings.__struct_fields__},
 }
-"""The settings that concern data, and their CONFIG SET names. CONFIG SET changes these on all nodes."""
+"""The settings that concern data or limit each client, and their CONFIG SET names. CONFIG SET changes these on all nodes."""
 
 PARAMETERS: Final = {
     **CLUSTER_WIDE,
     "memory.maxmemory": "maxmemory",
     "memory.maxmemory_clients": "maxmemory-clients",
     "resp.max_clients": "maxclients",
-    "resp.idle_timeout": "timeout",
     "resp.tcp_keepalive": "tcp-keepalive",
     "resp.password": "requirepass",
     "resp.second_password": "requirepass-second",
-    "resp.query_buffer": "client-query-buffer-limit",
 }
 """Reloadable settings and their CONFIG SET names."""
 
-LIMITS: Final = {"resp.output_pause": "output_pause", "resp.output_max": "output_max", "resp.output_stall": "output_stall"}
+LIMITS: Final = {"resp.output_pause": "output_pause", "resp.output_stall": "output_stall"}
 """Reloadable settings and their attributes in `ClientLimits`."""
 
 TOKENS: Final = "jwt."
@@ -55,6 +56,8 @@ def parameter_text(settings: Settings, name: str) -> str:
     value = attrgetter(name)(settings)
     if name == "resp.busy_reply_threshold":
         return str(round(value * 1000))
+    if name == "resp.output_max":
+        return f"normal {value} 0 0"
     return f"{value:g}" if isinstance(value, float) else str(value)
 
 

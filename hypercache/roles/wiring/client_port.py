@@ -16,6 +16,7 @@ from twisted.logger import Logger
 from hypercache.cluster.clients._client_commands import ClientCommands
 from hypercache.cluster.clients._redirects import MemberRedirects
 from hypercache.cluster.clients.overrides import ClusterOverrides
+from hypercache.cluster.clients.pause import ClusterPause
 from hypercache.cluster_state._client_ids import base_id
 from hypercache.errors import ConfigurationError
 from hypercache.limits import DRAIN_SECONDS, STORE_NAME_MAX_BYTES
@@ -194,11 +195,18 @@ def share_parameters(context: Environment, server: ServerContext, cluster_port: 
     cluster_port.add_handler(overrides.handler(), _share_watch(server.admission.write_watch, overrides))
 
 
-def share_clients(server: ServerContext, cluster_port: ClusterPort, state: Callable[[], ControlState], clock: IReactorTime) -> None:
+def share_clients(
+    context: Environment,
+    server: ServerContext,
+    cluster_port: ClusterPort,
+    state: Callable[[], ControlState],
+    has_log_writes: Callable[[], bool],
+) -> None:
     """Let CLIENT commands and redirected invalidations pass between this member's clients and those of the others."""
-    server.cluster.clients = commands = ClientCommands(server, cluster_port.members, state, clock)
+    pause = ClusterPause(server.admission, context.wall)
+    server.cluster.clients = commands = ClientCommands(server, cluster_port.members, state, context.reactor, pause, has_log_writes)
     server.trackers.remote = redirects = MemberRedirects(server, commands, cluster_port.link_to)
-    cluster_port.watch_links(redirects)
+    cluster_port.watch_links(redirects, pause)
     cluster_port.add_handler(commands.handler(), *redirects.handlers())
 
 

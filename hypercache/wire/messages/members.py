@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import msgspec
+
 from hypercache.wire.kinds import count, entries, flag, length, reserved, rest, short_text, text, u8, u16, u32, u64
 from hypercache.wire.schema import Message
 
@@ -219,12 +221,22 @@ class ClusterState(Message, frozen=True, gc=False):
     state: bytes
 
 
+class PauseState(msgspec.Struct, frozen=True):
+    """The cluster's CLIENT PAUSE, as one member knows it (`hypercache.cluster.clients.pause`)."""
+
+    paused: int  # the stamp of the latest PAUSE; 0 for none
+    unpaused: int  # likewise of UNPAUSE
+    remaining_ms: int
+    writes_only: bool
+
+
 class ClientCommand(Message, frozen=True):
     """A CLIENT command for the receiver's clients; without a request, the sender redirects invalidations to these ids."""
 
     TYPE, ANSWER = 0x45, 0x46
     request: list[bytes]
     ids: list[int]  # the clients that it names
+    pause: PauseState | None = None  # sent with PAUSE and UNPAUSE, and alone over a new link
 
 
 class ClientCommandReply(Message, frozen=True):

@@ -1,4 +1,4 @@
-"""The CLIENT commands that reach the clients of other members (docs/internals/routing.md).
+"""The commands that reach the clients of other members: CLIENT and ACL LOG (docs/internals/routing.md).
 
 Each runs on the caller's node, which validates it, and then on the others. Its reply combines theirs.
 """
@@ -9,12 +9,14 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from hypercache.errors import CommandError
+from hypercache.resp.acl.log import DEFAULT_COUNT, in_protocol, last_updated_ms
 from hypercache.resp.arguments import is_integer
 from hypercache.resp.commands.server._gathering import extend, first, gather, successful, summed, text
 from hypercache.resp.commands.server.client_filters import filtered_ids
 from hypercache.resp.execution.call import explain
 from hypercache.resp.pubsub.tracking_commands import NO_TARGET, parse_tracking
-from hypercache.resp.replies import OK, error, verbatim
+from hypercache.resp.replies import OK, array, error, verbatim
+from hypercache.resp.reply_scanner import elements
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
@@ -26,10 +28,11 @@ if TYPE_CHECKING:
 
 
 def extend_to_members(table: CommandTable, workers: OtherWorkers | None = None) -> None:
-    """Make a table's CLIENT commands reach other members. Call it before the table's first engine is created."""
+    """Make a table's commands reach other members. Call it before the table's first engine is created."""
     extend(
         table,
         {
+            b"acl|log": partial(_run, _join_denials, (), workers),
             b"client|list": partial(_list, workers),
             b"client|kill": partial(_kill, workers),
             b"client|unblock": partial(_unblock, workers),
@@ -141,6 +144,15 @@ def _start_tracking(members: list[int], local: CommandFunction, session: Session
 
 def _any_ok(session: Session, args: list[bytes], replies: list[bytes]) -> bytes:
     return OK if OK in replies else replies[0]
+
+
+def _join_denials(session: Session, args: list[bytes], replies: list[bytes]) -> bytes:
+    own, *others = replies
+    if own == OK:
+        return OK
+    entries = [*elements(own), *(in_protocol(session.resp, entry) for each in successful(others) for entry in elements(each))]
+    entries.sort(key=last_updated_ms, reverse=True)
+    return array(entries[: max(0, int(args[2])) if len(args) > 2 else DEFAULT_COUNT])
 
 
 def _join_clients(session: Session, args: list[bytes], replies: list[bytes]) -> bytes:
