@@ -21,9 +21,8 @@ WORKERS ?= $(shell expr $$(nproc) + 1)
 # Always write .pyc files, or every node start would recompile all modules.
 export PYTHONDONTWRITEBYTECODE :=
 
-# A node also runs without the compiled core, and says so in its first log line.
 run: $(VENV)/.build-tools
-	@$(MAKE) --no-print-directory --jobs=2 TOGETHER=1 BROKEN_CORE="|| true" core $(VENV)/.installed
+	@$(MAKE) --no-print-directory --jobs=2 TOGETHER=1 core $(VENV)/.installed
 	$(BIN)/twistd -n --pidfile= hypercache node $(ARGS)
 
 # In a fresh clone, installing packages and compiling dominate the time before the first test, so they run in parallel.
@@ -36,7 +35,8 @@ build: $(VENV)/.installed core
 
 # Builds the compiled core if the content of its sources has changed. QUICK=1 skips optimization, for the edit loop.
 core: $(VENV)/.build-tools
-	@$(BIN)/python tools/build_core.py $(if $(QUICK),--quick) $(BROKEN_CORE)
+	@$(install_compiler)
+	@$(BIN)/python tools/build_core.py $(if $(QUICK),--quick)
 
 lint: $(VENV)/.installed-dev $(VENV)/.linted-core
 	$(BIN)/ruff format --check .
@@ -53,8 +53,8 @@ types: $(VENV)/.installed-dev
 GATE := $(BIN)/python tools/gate.py
 
 # Writes the bytecode of the tests. Otherwise each worker would.
-$(VENV)/.collected: $(VENV)/.installed-dev
-	@HYPERCACHE_PURE=1 $(BIN)/pytest --collect-only >/dev/null 2>&1; touch $@
+$(VENV)/.collected: $(VENV)/.installed-dev | core
+	@$(BIN)/pytest --collect-only >/dev/null 2>&1; touch $@
 
 pytest: $(VENV)/.installed-dev $(if $(ARGS),,$(VENV)/.collected) build servers
 ifeq ($(ARGS),)
@@ -95,7 +95,7 @@ SANITIZED := $(CURDIR)/build/sanitized
 sanitize: $(VENV)/.installed-dev
 	@rm -f $(SANITIZED)/report.*
 	@CC=gcc $(BIN)/python tools/build_core.py --sanitize $(SANITIZED)
-	@env -u HYPERCACHE_PURE LD_PRELOAD="$$(gcc -print-file-name=libasan.so)" PYTHONMALLOC=malloc PYTHONPATH=$(CURDIR)/tools/sanitized \
+	@env LD_PRELOAD="$$(gcc -print-file-name=libasan.so)" PYTHONMALLOC=malloc PYTHONPATH=$(CURDIR)/tools/sanitized \
 		ASAN_OPTIONS=detect_leaks=0:log_path=$(SANITIZED)/report UBSAN_OPTIONS=print_stacktrace=1:log_path=$(SANITIZED)/report \
 		$(BIN)/pytest $(ARGS); status=$$?; cat $(SANITIZED)/report.* 2>/dev/null && exit 1; exit $$status
 
@@ -169,14 +169,19 @@ ifeq ($(shell test ! -e $(BIN)/python || $(BIN)/python $(IS_RECENT) || echo old)
 .PHONY: $(VENV)/bin/python
 endif
 
-# Also installs a compiler and headers for the core if possible; a node runs without them. Only Debian's own Python needs a
-# separate headers package.
+# Installs a compiler and the headers if they are missing. Only Debian's own Python needs a separate headers package.
+# If that is impossible, the build of the core says what to install.
+define install_compiler
+missing=$$(echo '#include <stdio.h>' | $${CC:-cc} -E - >/dev/null 2>&1 || echo gcc libc6-dev; \
+	$(PYTHON) -c 'import os, sys, sysconfig as s; sys.exit(s.get_config_var("prefix") == "/usr" and \
+		not os.path.exists(s.get_path("include", "posix_prefix") + "/Python.h"))' || echo $(notdir $(PYTHON))-dev); \
+	test -z "$$missing" || ./tools/apt-install $$missing 2>/dev/null || true
+endef
+
+# pip needs the compiler too, for a package that has no wheel.
 $(VENV)/bin/python: | $(filter $(OWN_PYTHON),$(PYTHON))
-	@missing=$$($(PYTHON) -c 'import ensurepip' 2>/dev/null || echo $(notdir $(PYTHON))-venv; \
-		echo '#include <stdio.h>' | cc -E - >/dev/null 2>&1 || echo gcc libc6-dev; \
-		$(PYTHON) -c 'import os, sys, sysconfig as s; sys.exit(s.get_config_var("prefix") == "/usr" and \
-			not os.path.exists(s.get_path("include", "posix_prefix") + "/Python.h"))' || echo $(notdir $(PYTHON))-dev); \
-		test -z "$$missing" || ./tools/apt-install $$missing || true
+	@$(PYTHON) -c 'import ensurepip' 2>/dev/null || ./tools/apt-install $(notdir $(PYTHON))-venv || true
+	@$(install_compiler)
 	$(PYTHON) -m venv --clear $(VENV)
 
 # Updates the locked versions of everything that the targets install with pip and npm.
@@ -238,7 +243,7 @@ pythons: $(VENV)/bin/python
 		prefix=$(CURDIR)/$(VENV)/pythons/$$version; \
 		test $$prefix/.installed -nt locks/dev.txt || { \
 			{ test -x $$prefix/bin/python || micromamba create --yes --quiet --prefix $$prefix --channel conda-forge python=$$version pip >/dev/null; } \
-			&& HATCH_BUILD_NO_HOOKS=true $$prefix/bin/python $(PIP) -c locks/dev.txt -e '.[local]' pytest pytest-twisted pytest-timeout hypothesis \
+			&& HATCH_BUILD_NO_HOOKS=true $$prefix/bin/python $(PIP) -c locks/dev.txt -e '.[local]' Cython pytest pytest-twisted pytest-timeout hypothesis \
 			&& touch $$prefix/.installed; } || true; \
 	done
 
@@ -315,4 +320,4 @@ suite-sources: $(VENV)/.installed-dev
 	@$(BIN)/python tools/suites.py --download || true
 
 clean:
-	rm -rf $(VENV) build dist hypercache/core/*.so hypercache/core/not_built.txt .mypy_cache .ruff_cache .pytest_cache .hypothesis
+	rm -rf $(VENV) build dist hypercache/core/*.so .mypy_cache .ruff_cache .pytest_cache .hypothesis

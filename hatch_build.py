@@ -12,7 +12,7 @@ from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 
 class CompiledCore(BuildHookInterface[Any]):
-    """Runs tools/build_core.py. If the core cannot be built, the wheel is pure Python."""
+    """Runs tools/build_core.py. The installation fails if the core cannot be built."""
 
     _scratch: tempfile.TemporaryDirectory[str] | None = None
 
@@ -21,18 +21,26 @@ class CompiledCore(BuildHookInterface[Any]):
         if ".".join(map(str, sys.version_info[:3])) not in self.metadata.core.python_constraint:
             # pip refuses this Python only after the build.
             return
-        command = [sys.executable, str(Path(self.root) / "tools" / "build_core.py")]
         if version == "editable":
-            subprocess.run(command, check=False)
+            self._build()
             return
         self._scratch = tempfile.TemporaryDirectory(prefix="hypercache-wheel-")
-        subprocess.run([*command, self._scratch.name], check=False)
-        for path in Path(self._scratch.name).iterdir():
-            build_data["force_include"][str(path)] = f"hypercache/core/{path.name}"
-            if path.suffix == ".so":
-                build_data["pure_python"], build_data["infer_tag"] = False, True
+        self._build(self._scratch.name)
+        (module,) = Path(self._scratch.name).iterdir()
+        build_data["force_include"][str(module)] = f"hypercache/core/{module.name}"
+        build_data["pure_python"], build_data["infer_tag"] = False, True
+
+    def _build(self, *arguments: str) -> None:
+        tool = Path(self.root) / "tools" / "build_core.py"
+        if status := subprocess.run([sys.executable, tool, *arguments], check=False).returncode:
+            # The tool has printed the reason, which a traceback would bury.
+            self._clean_up()
+            raise SystemExit(status)
 
     def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:
         """Clean up."""
+        self._clean_up()
+
+    def _clean_up(self) -> None:
         if self._scratch is not None:
             self._scratch.cleanup()

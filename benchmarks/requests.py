@@ -6,7 +6,7 @@ from hashlib import sha1
 
 import msgspec
 
-from hypercache.values.crc64 import crc64
+from hypercache.core.dumps import crc64
 from hypercache.values.hashes import Hash
 from hypercache.values.rdb import dump
 

@@ -6,8 +6,6 @@ FROM python:3.14-bookworm AS build
 COPY . /src
 RUN python -m venv /opt/hypercache
 RUN /opt/hypercache/bin/pip install --no-cache-dir '/src[jwt,s3,search]'
-# Fail instead of shipping an image without the compiled core.
-RUN /opt/hypercache/bin/python -P -c "import hypercache.core as core; assert core.COMPILED, core.REASON"
 # twistd writes its plug-in cache on first use, which a read-only file system would prevent.
 RUN /opt/hypercache/bin/twistd --help
 

@@ -8,6 +8,7 @@
     │   ├── MalformedMessageError   0x0100: a payload does not match its layout
     │   ├── MessageTooLargeError    0x0004: a value does not fit into a frame
     │   └── SignatureError          a signed frame does not verify
+    ├── CoreUnavailableError    the compiled core is missing, out of date or broken; also an ImportError
     ├── SchemaError             an invalid or duplicate message declaration
     ├── PluginError             a plug-in cannot be loaded, or conflicts with another
     ├── AuthenticationError     a peer failed to authenticate; the text goes to the log only
@@ -277,3 +278,7 @@ class CommandError(HyperCacheError):
     def __init__(self, line: str) -> None:
         super().__init__(line)
         self.line = line
+
+
+class CoreUnavailableError(HyperCacheError, ImportError):
+    """The compiled core is missing, out of date or broken."""

@@ -8,8 +8,14 @@ from typing import TYPE_CHECKING, Any
 from twisted.logger import Logger, globalLogPublisher
 from twisted.python import usage
 
+from hypercache.errors import ConfigurationError, CoreUnavailableError, PluginError, StorageError
+
+try:
+    import hypercache.core  # noqa: F401 - most imports below need it, and would fail with a traceback
+except CoreUnavailableError as error:
+    raise SystemExit(f"hypercache: {error}") from None
+
 from hypercache.config import Settings, read_settings
-from hypercache.errors import ConfigurationError, PluginError, StorageError
 from hypercache.roles.process.signals import block_signals
 from hypercache.roles.process.tuning import gc_paused
 

@@ -7,7 +7,6 @@ import itertools
 import os
 import random
 import re
-import runpy
 import shutil
 import signal
 import socket
@@ -23,7 +22,6 @@ import pytest
 from hypothesis import settings
 from twisted.logger import formatEvent, globalLogPublisher
 
-from hypercache.core import COMPILED, REASON
 from hypercache.roles.process.tuning import gc_paused
 from hypercache.wire import SCHEMA
 from hypercache.wire.schema import declare
@@ -64,15 +62,9 @@ BUILD_SECONDS = 1800.0
 
 
 def pytest_configure() -> None:
-    """Refuse to test a compiled core that is older than its sources."""
-    # Nodes and tools would reject this variable as an unknown setting.
+    """Rename a variable that nodes and tools would reject as an unknown setting."""
     if os.environ.pop("HYPERCACHE_REQUIRE_SERVERS", ""):
         os.environ["REQUIRE_SERVERS"] = "1"
-    module = sys.modules.get("hypercache.core._compiled")
-    if module is not None and module.__file__ is not None:
-        tool = runpy.run_path(str(Path(__file__).parents[1] / "tools" / "build_core.py"))
-        if tool["sources_mark"]().encode() not in Path(module.__file__).read_bytes():
-            raise pytest.UsageError("hypercache/core has changed since it was compiled: make build")
 
 
 def pytest_sessionstart() -> None:
@@ -83,8 +75,7 @@ def pytest_sessionstart() -> None:
 
 def pytest_report_header(config: pytest.Config) -> list[str]:
     seed = config.getoption("--seed")
-    core = "core: compiled" if COMPILED else f"core: Python alone: {REASON}"
-    return [core] if seed is None else [core, f"again: --seed {seed}"]
+    return [] if seed is None else [f"again: --seed {seed}"]
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

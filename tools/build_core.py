@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Builds `hypercache.core._compiled`, unless a build of the same sources and flags exists.
 
-The target folder gets either the module or `not_built.txt` with a one-line reason. Cython must be installed. CC, CPPFLAGS, CFLAGS
-and LDFLAGS are honored. The generated C and the modules are cached in `$XDG_CACHE_HOME/hypercache` or `~/.cache/hypercache`.
+Cython must be installed. CC, CPPFLAGS, CFLAGS and LDFLAGS are honored. The generated C and the modules are cached in
+`$XDG_CACHE_HOME/hypercache` or `~/.cache/hypercache`.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ import importlib.metadata
 import os
 import platform
 import re
+import runpy
 import shlex
 import shutil
 import subprocess
@@ -31,8 +32,6 @@ if TYPE_CHECKING:
 ROOT = Path(__file__).resolve().parents[1]
 CORE = ROOT / "hypercache" / "core"
 NAME = "_compiled"
-NOTE = "not_built.txt"
-SOURCES = {".pyx", ".pxi", ".pxd"}
 COMPILERS = ("cc", "gcc", "clang")
 CYTHON = [
     "-3",
@@ -67,6 +66,9 @@ CACHE_MAX_BYTES = 256 << 20
 """Above this size, the cache drops the files that were used least recently."""
 PROGRESS_SECONDS = 10.0
 
+# The package cannot be imported before the core is built.
+sources_mark: Callable[[], str] = runpy.run_path(str(CORE / "sources.py"))["sources_mark"]
+
 
 class CannotBuildError(Exception):
     """The machine lacks a compiler, headers or sanitizers."""
@@ -86,7 +88,7 @@ class FailedError(Exception):
 
 
 def build(folder: Path, own_flags: list[str]) -> None:
-    """Build the module into a folder, or write the reason why that failed.
+    """Build the module into a folder.
 
     Args:
         folder: the target.
@@ -97,23 +99,16 @@ def build(folder: Path, own_flags: list[str]) -> None:
         FailedError: compilation failed.
     """
     module = folder / f"{NAME}{sysconfig.get_config_var('EXT_SUFFIX')}"
-    note = folder / NOTE
-    try:
-        given = [*own_flags, *flags()]
-        mark = fingerprint(given)
-        for known in (module, CORE / module.name):
-            if known.exists() and mark.encode() in known.read_bytes():
-                if known != module:
-                    shutil.copy(known, module)
-                break
-        else:
-            # Remove the stale module first, so that a failed build cannot leave it in use.
-            module.unlink(missing_ok=True)
-            compile_into(module, given, mark)
-    except (CannotBuildError, FailedError) as error:
-        note.write_text(f"{error}\n")
-        raise
-    note.unlink(missing_ok=True)
+    given = [*own_flags, *flags()]
+    mark = fingerprint(given)
+    for known in (module, CORE / module.name):
+        if known.exists() and mark.encode() in known.read_bytes():
+            if known != module:
+                shutil.copy(known, module)
+            return
+    # Remove the stale module first, so that a failed build cannot leave it in use.
+    module.unlink(missing_ok=True)
+    compile_into(module, given, mark)
 
 
 def compile_into(module: Path, given: list[str], mark: str) -> None:
@@ -243,15 +238,6 @@ def fingerprint(given: list[str]) -> str:
     return f"{sources_mark()}{hashlib.sha256(repr(made).encode()).hexdigest()}"
 
 
-def sources_mark() -> str:
-    """Return the hash of the sources, which is embedded in every module built from them."""
-    digest = hashlib.sha256()
-    for path in sorted(CORE.rglob("*")):
-        if path.suffix in SOURCES:
-            digest.update(f"\0{path.relative_to(CORE)}\0".encode() + path.read_bytes())
-    return f"hypercache-core:{digest.hexdigest()}:"
-
-
 def flags() -> list[str]:
     """Return the fixed compiler flags and those from the environment."""
     headers = [f"-I{folder}" for folder in header_folders()]
@@ -293,18 +279,32 @@ def find_compiler() -> list[str]:
     """Return the command for the C compiler.
 
     Raises:
-        CannotBuildError: there is none, or Python's headers are missing.
+        CannotBuildError: there is none, or headers are missing. The message names what to install.
     """
     if sys.platform != "linux":
         raise CannotBuildError("it needs Linux")
     command = variable("CC") or [next(filter(shutil.which, COMPILERS), "")]
+    if command[0] and not shutil.which(command[0]):
+        raise CannotBuildError(f"install {command[0]}, which CC names")
+    missing = {}
     if not command[0]:
-        raise CannotBuildError("there is no C compiler (Debian packages gcc and libc6-dev)")
-    if not shutil.which(command[0]):
-        raise CannotBuildError(f"CC names {command[0]}, which is not there")
+        missing["a C compiler"] = "gcc libc6-dev"
+    elif not has_c_headers(command):
+        missing["the headers of the C library"] = "libc6-dev"
     if not any((Path(folder) / "Python.h").exists() for folder in header_folders()):
-        raise CannotBuildError("Python's headers are missing (Debian package python3-dev)")
+        missing["Python's headers"] = f"python{sysconfig.get_python_version()}-dev"
+    if missing:
+        raise CannotBuildError(f"install {' and '.join(missing)} (Debian: apt install {' '.join(missing.values())})")
     return command
+
+
+def has_c_headers(compiler: list[str]) -> bool:
+    """Return False if the compiler lacks the headers of the C library. The build reports any other failure."""
+    try:
+        run([*compiler, *flags(), "-E", "-include", "stdlib.h", "-x", "c", os.devnull], compiler[0])
+    except FailedError as error:
+        return "stdlib.h" not in str(error)
+    return True
 
 
 def run(command: list[str], name: str, *, step: str = "", cwd: Path | None = None) -> str:
@@ -341,7 +341,7 @@ def say(line: str) -> None:
 
 
 def main() -> int:
-    """Return 1 if compilation fails, and `UNAVAILABLE` if sanitizers are requested but unavailable."""
+    """Return 1 if the build fails, and `UNAVAILABLE` if sanitizers are requested but unavailable."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("folder", nargs="?", type=Path, default=CORE, help="target folder; default: the source folder")
     parser.add_argument("--sanitize", action="store_true", help="build with AddressSanitizer and UBSan, for tests")
@@ -356,10 +356,10 @@ def main() -> int:
         if arguments.sanitize:
             sys.stderr.write(f"Tests under sanitizers are left out: {error}\n")
             return UNAVAILABLE
-        sys.stderr.write(f"HyperCache runs in Python alone, and slower: its core was not built: {error}\n")
-        return 0
+        sys.stderr.write(f"HyperCache cannot build its compiled core: {error}\n")
+        return 1
     except FailedError as error:
-        sys.stderr.write(f"{error.output}\nHyperCache runs in Python alone, and slower: its core was not built: {error}\n")
+        sys.stderr.write(f"{error.output}\nHyperCache cannot build its compiled core: {error}\n")
         return 1
     return 0
 

@@ -14,10 +14,13 @@ import inspect
 import re
 import sys
 import textwrap
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
 from zope.interface.interface import InterfaceClass
+
+from hypercache import core
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -87,11 +90,10 @@ def define(module: str, name: str, members: Sequence[str], *, constructed: bool)
         return _define_interface(value)
     if isinstance(value, type):
         return _define_class(value, members, constructed=constructed)
-    # A function of the compiled core has no source. Its Python implementation describes it.
-    if functions := _functions(_module_body(module), f"python_{name}"):
-        return _define_function(functions, None)._replace(
-            name=name, signature=_signature(functions[0], None).replace("python_", "", 1)
-        )
+    if getattr(value, "__module__", "") == f"{core.__name__}._compiled":
+        # The stub of the compiled core has the signature, and the function has the docstring.
+        stub = ast.parse(Path(inspect.getfile(core)).with_name("_compiled.pyi").read_text())
+        return Definition(name, _signature(_functions(stub.body, name)[0], None), Docstring.parse(value.__doc__))
     body = _body_that_defines(module, name)
     if functions := _functions(body, name):
         return _define_function(functions, value)

@@ -53,7 +53,6 @@ class Stage:
     paths: tuple[str, ...] = ()
     options: tuple[str, ...] = ()
     environment: Mapping[str, str] = field(default_factory=dict)
-    skips_expected: bool = False  # whether its environment rules out tests that another stage runs
 
 
 @dataclass(frozen=True)
@@ -68,14 +67,6 @@ class Part:
 
 
 _ALL_SLOTS: Final = Stage("clusters with 16,384 slots", "few_slots and not trial")
-_PURE: Final = Stage(
-    "without the compiled core",
-    "not trial and not process",
-    distribution="loadfile",
-    paths=("tests/store", "tests/resp"),
-    environment={"HYPERCACHE_PURE": "1"},
-    skips_expected=True,
-)
 _FEW_SLOTS: Final = {"FEW_SLOTS": "1"}
 
 # Tests of real nodes spend half their time waiting, so their stages share the cores with more workers.
@@ -97,11 +88,10 @@ PARTS: Final = {
             Stage("other medium tests", "medium and not (trial or few_slots)", _CORES + 1, "loadfile"),
             Stage("simulators and slow tests", "deterministic", _CORES + 1),
             replace(_ALL_SLOTS, name="one in 8 clusters with 16,384 slots", options=("--sample=8",)),
-            _PURE,
         ),
         budget=1900,
     ),
-    "repeats": Part((_ALL_SLOTS, replace(_PURE, marks="slow and not process")), budget=700),
+    "repeats": Part((_ALL_SLOTS,), budget=700),
     "seeds": Part((Stage("simulators with new seeds", "new_seeds"),), seeded=True, budget=400),
     "processes": Part(
         (
@@ -216,8 +206,7 @@ class _Run:
         passed, failed, skipped = _outcomes(reports)
         result.passed += len(passed)
         result.failures += [self._command(test, *self._repeated) for test in failed]
-        if not self.stage.skips_expected:
-            result.not_run.update(reason for reason in skipped.values() if not reason.startswith(NOT_APPLICABLE))
+        result.not_run.update(reason for reason in skipped.values() if not reason.startswith(NOT_APPLICABLE))
         # pytest itself may fail. Only the user's options may leave a stage without tests.
         if status and not failed and not (status == _NO_TESTS and self._options):
             result.failures.append(self._command(*self._selection))

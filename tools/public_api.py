@@ -2,7 +2,7 @@
 """Records the API that docs/reference/public-api.md declares, unless it has changed incompatibly.
 
 The page lists the names. This tool imports them and describes each as an `Entry`. tests/public_api compares the entries with the
-recorded ones. An entry holds only what is equal on all Python versions, with and without the compiled core.
+recorded ones. An entry holds only what is equal on all Python versions.
 """
 
 from __future__ import annotations

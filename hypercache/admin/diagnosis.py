@@ -176,8 +176,6 @@ def _resources(name: str, report: dict[str, Any], *, holds_keys: bool) -> Iterat
     is_persistent = report["settings"].get("persistence.mode") in ("snapshot", "log")
     if disk["total"] and disk["free"] < max(disk["total"] * DOCTOR_DISK_FREE_SHARE, memory["used"] if is_persistent else 0):
         yield WARNING, f"the disk of {name} has only {disk['free'] // MIB:,} MiB free", "free or add space in node.data_dir"
-    if not report["compiled"]:
-        yield WARNING, f"{name} runs without the compiled core, which is several times slower", "see its first log line"
 
 
 def _security(name: str, report: dict[str, Any]) -> Iterator[Reason]:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 from msgspec.structs import replace
 
 from hypercache.changes.record_codec import TYPED
-from hypercache.core import COMPILED
+from hypercache.core import _compiled
 from hypercache.values._decoded_ahead import DecodedAhead, is_slow_to_decode
 from hypercache.wire import Operation
 from hypercache.wire.messages import QuorumRecords, QuorumWrite, ReplicateData
@@ -19,8 +19,6 @@ if TYPE_CHECKING:
     from hypercache.store import Keyspace
     from hypercache.wire import Message
 
-if COMPILED:
-    from hypercache.core import _compiled
 
 _SETS_TYPED: Final = (Operation.SET_TYPED, Operation.SET_TYPED | Operation.PART)
 
@@ -34,7 +32,7 @@ class LargeValues:
 
     def add(self, data: bytes) -> Any:
         """Return what stands for a serialized value that is not a plain string: its `DecodedAhead`, or itself."""
-        if not (COMPILED and is_slow_to_decode(data)):
+        if not is_slow_to_decode(data):
             return data
         value = DecodedAhead(data, self._free)
         self._steps.append(value.steps(_compiled))

@@ -1,7 +1,7 @@
 """Encodes batches of records from a store and applies them to a store.
 
-Most records consist only of key, value, deadline and stamp. The compiled core, if available, copies those directly between table
-and message, and leaves the rare cases to Python.
+Most records consist only of key, value, deadline and stamp. The compiled core copies those directly between table and message,
+and leaves the rare cases to Python.
 """
 
 from __future__ import annotations
@@ -11,8 +11,7 @@ from collections import defaultdict
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.changes.message_builder import deletion_of
-from hypercache.changes.record_codec import EVICTED, RECORD, TOMBSTONE, entry
-from hypercache.core import COMPILED
+from hypercache.core import _compiled
 from hypercache.errors import MalformedMessageError
 from hypercache.limits import DELTA_VALUE_MIN_BYTES, REPLICATION_RUN_BYTES
 from hypercache.slots import slot_of
@@ -27,8 +26,6 @@ if TYPE_CHECKING:
 
     Keys = list[tuple[bytes, Change]]
 
-if COMPILED:
-    from hypercache.core import _compiled
 
 _HEAD_BYTES: Final = 5
 _ENTRY_BYTES: Final = 33
@@ -52,12 +49,9 @@ def encode_records_batch(
         The encoded `SlotRecords`; the keys it covers (empty if it has no records); the keys that need a request of their own; and
         the index of the first unprocessed key.
     """
-    table: Any = getattr(store, "table", None)
-    if COMPILED and type(table) is _compiled.Table:
-        return _compiled.encode_records_batch(
-            store, keys, start, REPLICATION_RUN_BYTES, DELTA_VALUE_MIN_BYTES, acknowledged, deletion_of
-        )
-    return encode_batch_in_python(store, keys, start, acknowledged)
+    return _compiled.encode_records_batch(
+        store, keys, start, REPLICATION_RUN_BYTES, DELTA_VALUE_MIN_BYTES, acknowledged, deletion_of
+    )
 
 
 def encode_keys_batch(
@@ -74,41 +68,7 @@ def encode_keys_batch(
     Returns:
         The same as `encode_records_batch`, with bare keys instead of pairs.
     """
-    table: Any = getattr(store, "table", None)
-    if COMPILED and type(table) is _compiled.Table:
-        return _compiled.encode_keys_batch(store, keys, start, REPLICATION_RUN_BYTES, DELTA_VALUE_MIN_BYTES, change, deletion_of)
-    payload, batch, individual, end = encode_batch_in_python(store, [(key, change) for key in keys[start:]], 0, ())
-    return payload, [key for key, _ in batch], [key for key, _ in individual], start + end
-
-
-def encode_batch_in_python(
-    store: SourceStore, keys: Keys, start: int, acknowledged: Container[tuple[str, bytes]]
-) -> tuple[bytes, Keys, Keys, int]:
-    """Pure Python version of `encode_records_batch`, for any store."""
-    deletions: list[QuorumRecord] = []
-    records: list[QuorumRecord] = []
-    batch: Keys = []
-    individual: Keys = []
-    size = _HEAD_BYTES + len(store.name.encode())
-    while start < len(keys) and size < REPLICATION_RUN_BYTES:
-        key, change = keys[start]
-        record = None if change.follows else store.record(key)
-        if change.follows or (store.name, key) in acknowledged or (record is not None and record.size >= DELTA_VALUE_MIN_BYTES):
-            individual.append(keys[start])
-        else:
-            batch.append(keys[start])
-            if record is not None:
-                records.append(entry(RECORD, key, record.stamp, record.deadline, record.value))
-                size += _ENTRY_BYTES + len(key) + len(record.value)
-            else:
-                stamp, evicted = deletion_of(store, key, change)
-                if stamp:
-                    deletions.append(entry(EVICTED if evicted else TOMBSTONE, key, stamp))
-                    size += _ENTRY_BYTES + len(key)
-        start += 1
-    # Deletions come first, so that they free memory for the records.
-    result = SlotRecords(store.name, (*deletions, *records))
-    return result.encode_payload(), batch if result.records else [], individual, start
+    return _compiled.encode_keys_batch(store, keys, start, REPLICATION_RUN_BYTES, DELTA_VALUE_MIN_BYTES, change, deletion_of)
 
 
 def count_in_batch(data: bytes) -> int:
@@ -144,14 +104,12 @@ def apply_records(store: Any, data: bytes, latest_ms: int, has_room: Callable[[A
     Returns:
         The number of records handled, or -1 if all were.
     """
-    if not COMPILED:
-        return 0
     return _compiled.apply_records(store, data, latest_ms, has_room)
 
 
 def apply_newer_records(store: Any, records: tuple[QuorumRecord, ...], latest_ms: int) -> int:
     """Apply the leading records while each is simply newer than the local one. Returns how many were applied."""
-    if not COMPILED or max([len(each.value) for each in records], default=0) >= DELTA_VALUE_MIN_BYTES:
+    if max([len(each.value) for each in records], default=0) >= DELTA_VALUE_MIN_BYTES:
         return 0
     applied = _compiled.apply_records(store, SlotRecords("", records).encode_payload(), latest_ms, None, True)
     return len(records) if applied < 0 else applied

@@ -1,5 +1,10 @@
 """The ``hypercache`` command."""
 
-from hypercache.cli.main import main
+from hypercache.errors import CoreUnavailableError
+
+try:
+    from hypercache.cli.main import main
+except CoreUnavailableError as error:
+    raise SystemExit(f"hypercache: {error}") from None
 
 __all__ = ["main"]

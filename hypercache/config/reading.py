@@ -32,7 +32,7 @@ VARIABLE: Final = "HYPERCACHE_"
 _FILE: Final = "HYPERCACHE_CONFIG"
 """The variable that names the configuration file."""
 
-_NO_SETTINGS: Final = frozenset((_FILE, "HYPERCACHE_PURE", "HYPERCACHE_URL", "HYPERCACHE_SECRET", "HYPERCACHE_TOKEN_FILE"))
+_NO_SETTINGS: Final = frozenset((_FILE, "HYPERCACHE_URL", "HYPERCACHE_SECRET", "HYPERCACHE_TOKEN_FILE"))
 
 _KUBERNETES_VARIABLE: Final = re.compile(r"HYPERCACHE_(\w+_)?(SERVICE_(HOST|PORT\w*)|PORT(_\d+_(TCP|UDP|SCTP)\w*)?)")
 """Variables that Kubernetes sets in every container if a service is named hypercache."""

@@ -1,35 +1,43 @@
-"""Loads the compiled core, or falls back to pure Python.
-
-Attributes:
-    COMPILED: whether `hypercache.core._compiled` is importable and enabled.
-    REASON: why the core is not in use; empty if it is.
-"""
+"""The compiled core. Importing this package raises `CoreUnavailableError` unless the core was built from the current sources."""
 
 from __future__ import annotations
 
-import os
+import mmap
 from importlib import import_module
+from importlib.util import find_spec
 from pathlib import Path
+from typing import Final
 
-__all__ = ["COMPILED", "REASON"]
+from hypercache.core.sources import sources_mark
+from hypercache.errors import CoreUnavailableError
 
-_NO = {"", "0", "no", "false", "off"}
+_MODULE: Final = f"{__name__}._compiled"
 
 
-def _fallback_reason() -> str:
-    if os.environ.get("HYPERCACHE_PURE", "").strip().lower() not in _NO:
-        return "HYPERCACHE_PURE is set"
-    name = f"{__name__}._compiled"
+def _load() -> None:
+    spec = find_spec(_MODULE)
+    if spec is None or spec.origin is None:
+        raise _unavailable("is not built for this Python")
+    # Checked before the import, which may fail in any way if the module is of other sources.
+    if not _contains(Path(spec.origin), sources_mark().encode()):
+        raise _unavailable("was built from other sources")
     try:
-        import_module(name)
+        import_module(_MODULE)
     except ImportError as error:
-        if error.name != name or not isinstance(error, ModuleNotFoundError):
-            return f"it cannot be loaded: {error}"
-        # The build leaves its reason here.
-        note = Path(__file__).with_name("not_built.txt")
-        return f"it was not built: {note.read_text().strip()}" if note.exists() else "it was not built"
-    return ""
+        raise _unavailable(f"cannot be loaded ({error})") from error
 
 
-REASON: str = _fallback_reason()
-COMPILED: bool = not REASON
+def _unavailable(state: str) -> CoreUnavailableError:
+    advice = "run `make build` in a checkout, or install HyperCache again"
+    return CoreUnavailableError(f"the compiled core of HyperCache {state}: {advice}")
+
+
+def _contains(path: Path, mark: bytes) -> bool:
+    if not path.stat().st_size:
+        return False
+    # Mapped instead of read: after freeing a buffer of this size, malloc would keep more free memory.
+    with path.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as content:
+        return content.rfind(mark) >= 0
+
+
+_load()

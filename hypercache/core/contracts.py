@@ -8,7 +8,7 @@ because the core imports them.
 
 - A type variable stands for a class of a higher layer whose instances the core gets from one Python object and passes to another.
 - `object` is a value that the core ignores, or only tests for identity or class.
-- `Any` is a stored value, or an attribute declared with an interface or the pure Python counterpart of a core class.
+- `Any` is a stored value, or an attribute declared with an interface.
 """
 
 from __future__ import annotations

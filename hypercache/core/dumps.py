@@ -4,13 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from hypercache.core import COMPILED
+from hypercache.core._compiled import crc64, rdb_decode, rdb_encode, rdb_items, rdb_stream_node
 from hypercache.values import _rdb_pieces, rdb
-
-if COMPILED:
-    from hypercache.core._compiled import crc64, rdb_decode, rdb_encode, rdb_items, rdb_stream_node
-else:
-    from hypercache.values.crc64 import crc64
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -19,12 +14,12 @@ if TYPE_CHECKING:
     from hypercache.values._versions import LargeValue
     from hypercache.values.streams import Id
 
-__all__ = ["crc64", "dump", "encode_items", "encode_large", "encode_value", "restore"]
+__all__ = ["crc64", "dump", "encode_large", "encode_value", "restore"]
 
 
 class _Reader(rdb.Reader):
     def stream_node(self) -> tuple[list[Id], list[tuple[bytes, ...]]]:
-        found = rdb_stream_node(self._data, self.at) if COMPILED else None
+        found = rdb_stream_node(self._data, self.at)
         if found is None:
             return super().stream_node()
         ids, rows, self.at = found
@@ -33,18 +28,13 @@ class _Reader(rdb.Reader):
 
 def encode_value(value: Any) -> list[bytes]:
     """Encode a value as a list of pieces, starting with its type."""
-    pieces = rdb_encode(value) if COMPILED else None
+    pieces = rdb_encode(value)
     return rdb.encode_value(value) if pieces is None else pieces
 
 
 def encode_large(large: LargeValue) -> Iterator[Piece]:
     """Like `encode_value`, but the pieces are encoded lazily."""
-    return _rdb_pieces.rdb_pieces(large, encode_items)
-
-
-def encode_items(items: list[Any]) -> bytes:
-    """Encode the strings, scores and unsigned numbers of a collection."""
-    return rdb_items(items) if COMPILED else _rdb_pieces.encode_items(items)
+    return _rdb_pieces.rdb_pieces(large, rdb_items)
 
 
 def dump(value: Any) -> bytes:
@@ -57,5 +47,5 @@ def restore(data: bytes, *, wraps_ids: bool = True) -> Any:
 
     A large collection may have the class that the compiled table stores it in. See `hypercache.values.rdb.restore` for the option.
     """
-    value = rdb_decode(data) if COMPILED else None
+    value = rdb_decode(data)
     return rdb.restore(data, wraps_ids=wraps_ids, new_reader=_Reader) if value is None else value

@@ -22,8 +22,8 @@ from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.core import COMPILED
-from hypercache.core.dumps import crc64, encode_items, encode_large, encode_value
+from hypercache.core import _compiled
+from hypercache.core.dumps import crc64, encode_large, encode_value
 from hypercache.external_replicas.deltas import changed_fields, replayable
 from hypercache.limits import DELTA_VALUE_MIN_BYTES, KIB
 from hypercache.resp.arguments import INT64_MAX
@@ -42,9 +42,6 @@ from hypercache.values.sets import Set
 from hypercache.values.sorted_sets import SortedSet
 from hypercache.values.streams import Stream
 from hypercache.values.tags import without_tags
-
-if COMPILED:
-    from hypercache.core import _compiled
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterable, Iterator, Sequence
@@ -184,16 +181,14 @@ class RedisEncoder:
 
     def changes(self, store: Store, keys: list[bytes]) -> Iterator[bytes | Iterator[Piece]]:
         """Yield the commands for some changed keys. Those that send a large value are an iterator of pieces."""
-        table: Any = store.table
         versions, left_out = self._versions[store.name], self._left_out[store.name]
         for start in range(0, len(keys), _STEP_KEYS_COUNT):
-            others = step = keys[start : start + _STEP_KEYS_COUNT]
+            step = keys[start : start + _STEP_KEYS_COUNT]
             known = {key: versions.pop(key) for key in versions.keys() & step} if versions else {}
             if left_out:
                 left_out.difference_update(step)
-            if COMPILED and type(table) is _compiled.Table:
-                commands, others = _compiled.state_commands(table, step, DELTA_VALUE_MIN_BYTES)
-                yield commands
+            commands, others = _compiled.state_commands(store.table, step, DELTA_VALUE_MIN_BYTES)
+            yield commands
             for key in others:
                 found = self._commands(store, key, known.get(key))
                 yield b"".join(map(encoded_command, found)) if isinstance(found, list) else found
@@ -223,7 +218,7 @@ class RedisEncoder:
             commands = self._ttl_commands(key, zip(rows[::3], rows[2::3], strict=True))
             rest.extend(map(encoded_command, commands))
             del rows[2::3]
-            yield encode_items(rows)
+            yield _compiled.rdb_items(rows)
 
     def _whole_entry(self, store: Store, row: Row) -> bytes:
         key, tagged, deadline, stamp = row

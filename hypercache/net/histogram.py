@@ -5,7 +5,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.core import COMPILED
+from hypercache.core._compiled import Durations
 from hypercache.limits import LATENCY_BOUNDS_SECONDS
 
 if TYPE_CHECKING:
@@ -18,41 +18,6 @@ PERCENTILES: Final = {"p50": 500, "p90": 900, "p99": 990, "p999": 999}
 """The reported percentiles: name and quantile in thousandths."""
 
 _DURATIONS: Final = ("average_seconds", "slowest_seconds", "total_seconds")
-
-
-class PyHistogram:
-    """Histogram of durations in seconds. `hypercache/core/peers/histogram.pxi` is the compiled equivalent.
-
-    Attributes:
-        counts: the count per bucket of `BOUNDS_SECONDS`, followed by an overflow bucket.
-        average_seconds: the exponential moving average with weight 0.5, reported as `_latency_ms`.
-        slowest_seconds, total_seconds: the maximum and the sum.
-        parent: a histogram that records everything that this one does, or None.
-    """
-
-    __slots__ = ("average_seconds", "counts", "parent", "slowest_seconds", "total_seconds")
-
-    def __init__(self) -> None:
-        self.counts = [0] * (len(BOUNDS_SECONDS) + 1)
-        self.average_seconds = self.slowest_seconds = self.total_seconds = 0.0
-        self.parent: PyHistogram | None = None
-
-    def record(self, seconds: float, count: int = 1) -> None:
-        """Record ``count`` samples of one duration. A negative duration, caused by a clock step, counts as 0."""
-        seconds = max(seconds, 0.0)
-        self.counts[bisect_left(BOUNDS_SECONDS, seconds)] += count
-        self.total_seconds += seconds * count
-        self.slowest_seconds = max(self.slowest_seconds, seconds)
-        average = self.average_seconds
-        self.average_seconds = (average + seconds) / 2 if count == 1 else seconds + (average - seconds) * 0.5**count
-        if self.parent is not None:
-            self.parent.record(seconds, count)
-
-
-if TYPE_CHECKING or not COMPILED:
-    Durations = PyHistogram
-else:
-    from hypercache.core._compiled import Durations
 
 
 class Latency(Durations):
@@ -99,17 +64,17 @@ class Latency(Durations):
         }
 
 
-class LoadedLatency(PyHistogram):
+class LoadedLatency:
     """A histogram with the queries of `Latency`, built from `Latency.as_numbers`. The compiled one cannot be assigned to."""
 
-    __slots__ = ()
+    __slots__ = ("counts", *_DURATIONS)
 
     count: Any = Latency.count
     percentile: Any = Latency.percentile
     cumulative: Any = Latency.cumulative
 
     def __init__(self, numbers: Mapping[str, Any]) -> None:
-        super().__init__()
+        self.counts = [0] * (len(BOUNDS_SECONDS) + 1)
         for bucket, count in numbers["counts"].items():
             self.counts[bucket] = count
         for name in _DURATIONS:

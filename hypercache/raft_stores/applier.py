@@ -6,7 +6,7 @@ import random
 from functools import cache
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from hypercache.core import COMPILED
+from hypercache.core import _compiled
 from hypercache.errors import CommandError
 from hypercache.limits import OUTPUT_BUFFER_MAX_BYTES
 from hypercache.raft_stores._limits import RAFT_ANSWER_MAX_BYTES, RAFT_VALUE_MAX_BYTES
@@ -29,8 +29,6 @@ if TYPE_CHECKING:
 
     from hypercache.store import Store
 
-if COMPILED:
-    from hypercache.core import _compiled
 
 _INTERNAL_ERROR: Final = error("ERR internal error, see the node's log")
 _REFUSED: Final = error("ERR this command does not run on a store of level raft")
@@ -165,8 +163,7 @@ class Applier:
         session = self._session
         session.store = store
         session.resp = resp
-        table: Any = store.table
-        is_bare = COMPILED and store.is_bare and type(table) is _compiled.Table
+        table, is_bare = store.table, store.is_bare
         replies: list[bytes] = []
         while len(replies) < len(requests):
             request = requests[len(replies)]

@@ -10,9 +10,8 @@ from __future__ import annotations
 
 import re
 from operator import methodcaller
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Final
 
-from hypercache.core import COMPILED
 from hypercache.errors import CommandError
 from hypercache.resp._limits import GLOB_PATTERN_MAX_BYTES
 
@@ -58,37 +57,6 @@ class Glob:
             self.matches = re.compile(_expression(tokens), re.DOTALL).fullmatch
         else:
             self.matches = _Automaton(tokens).matches
-
-
-class GlobSet:
-    """Glob patterns in the order of their addition."""
-
-    def __init__(self) -> None:
-        self._globs: dict[bytes, Glob] = {}
-
-    def __len__(self) -> int:
-        return len(self._globs)
-
-    def add(self, glob: Glob) -> None:
-        """Add a pattern."""
-        self._globs[glob.text] = glob
-
-    def discard(self, pattern: bytes) -> None:
-        """Remove a pattern, if it is in the set."""
-        self._globs.pop(pattern, None)
-
-    def matching(self, text: bytes) -> list[bytes]:
-        """Return the patterns that match a string."""
-        return [pattern for pattern, glob in self._globs.items() if glob.matches_all or glob.matches(text)]
-
-
-def new_glob_set() -> GlobSet:
-    """Return an empty set, which is compiled if the core is in use."""
-    if not COMPILED:
-        return GlobSet()
-    from hypercache.core import _compiled
-
-    return cast("GlobSet", _compiled.GlobSet())
 
 
 def literal_prefix(pattern: bytes) -> bytes:

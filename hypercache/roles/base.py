@@ -12,7 +12,6 @@ from twisted.internet.endpoints import HostnameEndpoint
 from twisted.logger import Logger
 
 from hypercache.cluster_state.report import GroupStatus, status_report
-from hypercache.core import COMPILED, REASON
 from hypercache.net.exposure import check_exposure
 from hypercache.net.reactor.epoll import epoll_reactor
 from hypercache.net.tracing import Tracer, make_exporter
@@ -54,7 +53,6 @@ class RoleContext:
     def __init__(
         self, role: str, settings: Settings, sections: Sequence[str], reactor: IReactor, *, has_stores: bool = False
     ) -> None:
-        _log.info("the core is {core}", core="compiled" if COMPILED else f"Python alone, and slower: {REASON}")
         check_exposure(settings, sections, uses_users_file=role == "node")
         # The settings, with connection limits reduced to fit the open-file limit.
         self.settings = settings = fit_to_fd_limit(settings)

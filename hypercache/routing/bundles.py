@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from twisted.logger import Logger
 
-from hypercache.core import COMPILED
+from hypercache.core._compiled import ForwardQueue
 from hypercache.errors import BusyError, DeadlineError, LinkLostError, MessageTooLargeError
 from hypercache.resp.parser import RequestParser
 from hypercache.routing._origins import note_timeout
@@ -46,7 +46,7 @@ class Bundles:
         reads: the reads in flight that GETs may join; None on a node.
 
     Attributes:
-        queue: the compiled queue of commands to forward; None without the compiled core.
+        queue: the compiled queue of commands to forward.
     """
 
     def __init__(self, forwarding: Forwarding, clock: IReactorTime, timeout: float, reads: Any = None) -> None:
@@ -54,11 +54,7 @@ class Bundles:
         self._clock = clock
         self._timeout = timeout
         self._splits = RetryQueue(clock, _SPLIT_SLICE_COUNT)
-        self.queue: Any = None
-        if COMPILED:
-            from hypercache.core._compiled import ForwardQueue
-
-            self.queue = ForwardQueue(self, forwarding, timeout, reads)
+        self.queue: Any = ForwardQueue(self, forwarding, timeout, reads)
 
     def send(self, bundle: NodeBatch[Session, CommandEntry]) -> None:
         """Send a bundle. If that fails, forward its commands through the general path."""

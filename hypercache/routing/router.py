@@ -121,7 +121,7 @@ class Router:
     Attributes:
         relays: this node holds no keys, so data commands never run locally.
         forwarding: sends commands to other nodes and tracks them.
-        forward_queue: the compiled queue that bundles commands of many clients; None without the compiled core.
+        forward_queue: the compiled queue that bundles commands of many clients.
         halted: the error for all data commands once this node has stopped serving; otherwise empty.
         may_run_again: see the arguments.
         out_of_sync_count: how often this node has ceased to be in sync.

@@ -1,6 +1,6 @@
 -- JSON, compatible with lua-cjson including its limits and error messages.
 --
--- The compiled core handles common, valid input (`lua_json.pxi`). This file handles the rest, and all input without the core.
+-- The compiled core handles common, valid input (`lua_json.pxi`). This file handles the rest, and all input if the core cannot attach.
 
 local tools, core = ...
 

@@ -14,7 +14,7 @@ import lupa
 import msgspec
 from lupa import luajit21
 
-from hypercache.core import COMPILED
+from hypercache.core import _compiled
 from hypercache.errors import HyperCacheError
 from hypercache.limits import MIB
 from hypercache.scripting._limits import SCRIPT_MEMORY_SLACK_BYTES
@@ -114,7 +114,7 @@ class Runtime:
             "seed": seed,
             "memory": memory / 1024,
         }
-        # The compiled core's handle on this Lua state. If the core is present but cannot attach, None and the reason.
+        # The compiled core's handle on this Lua state. If the core cannot attach, None and the reason.
         self.core_runtime, self.slow_reason = _attach_core(lua, memory, provided)
         parts = lua.table_from({part.encode(): _chunk(lua, part) for part in _LUA_MODULES})
         sandbox = _chunk(lua, "sandbox")(lua.table_from({name.encode(): each for name, each in provided.items()}), parts)
@@ -218,10 +218,6 @@ def sha1hex(text: bytes) -> bytes:
 
 def _attach_core(lua: Any, memory: int, provided: dict[str, Any]) -> tuple[Any, str]:
     """Attach the compiled core to a Lua state. Return its handle, or None and the reason."""
-    if not COMPILED:
-        return None, ""
-    from hypercache.core import _compiled
-
     # Only Lua's own loader passes the ``lua_State`` to a C function.
     load, path = lua.globals()[b"package"][b"loadlib"], _compiled.__file__.encode()
     enter = load(path, b"luaopen_hypercache")

@@ -5,12 +5,12 @@ from __future__ import annotations
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
+from hypercache.core._compiled import Memory
 from hypercache.limits import MEMORY_HEADROOM_SHARE
 from hypercache.listeners import Listeners
 from hypercache.store._limits import EVICTION_STEPS_PER_MS_COUNT
 from hypercache.store.eviction_order import RUN_MAX_COUNT, eviction_order, run_length
 from hypercache.store.store import Store
-from hypercache.store.table import new_memory
 
 if TYPE_CHECKING:
     import random
@@ -50,7 +50,7 @@ class MemoryLimits:
         # Stores driven by a Raft log (`Store.log`), by name. They have their own time, and never expire or evict keys on their own.
         self.logged: Mapping[str, Store] = {}
         self.undefined: dict[str, Store] = {}  # stores loaded from disk that have not been defined since, by name
-        self.memory = new_memory()
+        self.memory = Memory()
         self.nearly_full: Listeners[[]] = Listeners()  # called if copies arrive in a nearly full memory
         self.limit_changed: Listeners[[]] = Listeners()  # called after the limit of the node or of a store is set
         # By store name, or `_NODE`: the most that a member with no higher limit holds. This node takes as much.
@@ -131,9 +131,8 @@ class MemoryLimits:
     def cap_writes(self, caps: Mapping[str, int]) -> None:
         """Refuse the writes to each named store while the node uses more than some bytes, because a replica is full then."""
         self._caps = caps
-        if self.memory is not None:
-            bound = min(filter(None, (self._maxmemory, *caps.values())), default=0)
-            self.memory.bound, self.memory.is_capped = -1 if self._fits_nothing else bound, bound != self._maxmemory
+        bound = min(filter(None, (self._maxmemory, *caps.values())), default=0)
+        self.memory.bound, self.memory.is_capped = -1 if self._fits_nothing else bound, bound != self._maxmemory
 
     def set_limits(self, store: Store, *, maxmemory: int, policy: EvictionPolicy | None, ttl_ms: int) -> None:
         """Change the limits of a local store. Without a ``policy``, it follows the default one. `maintain` evicts any excess."""
@@ -159,8 +158,7 @@ class MemoryLimits:
             used += store.used_bytes()
         if self.logged:
             used += sum(map(Store.used_bytes, self.logged.values()))
-        if self.memory is not None:
-            self.memory.overhead = used - self.memory.used
+        self.memory.overhead = used - self.memory.used
         if used > self.peak_bytes:
             self.peak_bytes = used
         return used
@@ -387,8 +385,7 @@ class MemoryLimits:
             if self._evict(store):
                 store.table.evictions_left = (run_length(store) if len(order) > 1 else RUN_MAX_COUNT) - 1
                 self._evicting = store
-                if self.memory is not None:
-                    self.memory.evicting = store.table
+                self.memory.evicting = store.table
                 return True
         # The others may still have tombstones to drop.
         return any(self._evict(store) for store in stores if store not in order)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from hypercache.values._versions import keep_versions, shallow_copy
 
 if TYPE_CHECKING:
-    from hypercache.store.table import Table
+    from hypercache.core._compiled import Table
     from hypercache.values._versions import LargeValue
 
 

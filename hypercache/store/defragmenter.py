@@ -1,6 +1,6 @@
 """Active defragmentation of the compiled core's allocator, and the return of its free memory (docs/internals/memory.md).
 
-The allocator belongs to the process, and each node moves the blocks of its own stores. Without the core, there is nothing to do.
+The allocator belongs to the process, and each node moves the blocks of its own stores.
 """
 
 from __future__ import annotations
@@ -8,17 +8,14 @@ from __future__ import annotations
 import ctypes
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from hypercache.core import COMPILED
+from hypercache.core import _compiled
 from hypercache.limits import DEFRAG_CPU_MAX_PERCENT
 from hypercache.store._limits import DEFRAG_RETRY_SECONDS, DEFRAG_THRESHOLD_PERCENT, FREE_MEMORY_KEPT_BYTES
-
-if COMPILED:
-    from hypercache.core import _compiled
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator
 
-    from hypercache.store.table import Table
+    from hypercache.core._compiled import Table
 
 _STEP_COUNT: Final = 256
 """Blocks visited per step."""
@@ -46,7 +43,7 @@ class SlabUsage(NamedTuple):
 
 def slab_usage() -> SlabUsage:
     """Return the allocator's current memory use."""
-    return SlabUsage(*_compiled.slab_usage()) if COMPILED else SlabUsage()
+    return SlabUsage(*_compiled.slab_usage())
 
 
 class Defragmenter:
@@ -67,8 +64,6 @@ class Defragmenter:
 
         It acts only on memory that was already unused at the previous call, so a workload that soon needs it again costs nothing.
         """
-        if not COMPILED:
-            return
         idle_bytes = _compiled.take_idle_bytes()
         while idle_bytes > FREE_MEMORY_KEPT_BYTES and (purged := _compiled.purge_units()):
             idle_bytes -= purged
@@ -121,10 +116,9 @@ class Defragmenter:
 
     def purge_slabs(self) -> None:
         """Return all free slabs to the system at once."""
-        if COMPILED:
-            _compiled.take_idle_bytes()
-            while _compiled.purge_units():
-                pass
+        _compiled.take_idle_bytes()
+        while _compiled.purge_units():
+            pass
 
     def purge(self) -> None:
         """Return all free slabs to the system at once, and the free memory of the C heap if its allocator supports that."""
@@ -134,11 +128,9 @@ class Defragmenter:
 
     def memory_fields(self) -> dict[str, str | int | float]:
         """Return the fields for INFO's memory section."""
-        fields: dict[str, str | int | float] = {"active_defrag_running": self.cpu_percent}
-        if not COMPILED:
-            return fields | {"mem_allocator": "libc"}
         usage = slab_usage()
-        return fields | {
+        return {
+            "active_defrag_running": self.cpu_percent,
             "mem_allocator": "slab",
             "allocator_allocated": usage.allocated,
             "allocator_active": usage.active,

@@ -121,7 +121,7 @@ class SoonestToExpire(_Sampled):
 
 
 class SmallAndMainFifo(_Sampled):
-    """``s3fifo``: the table chooses the key (`hypercache.store.s3fifo`). Keys are sampled only if that key may not be evicted."""
+    """``s3fifo``: the table chooses the key (`core/table/s3fifo.pxi`). Keys are sampled only if that key may not be evicted."""
 
     def score(self, candidate: Candidate) -> float:
         """Return the idle time."""

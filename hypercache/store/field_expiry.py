@@ -4,25 +4,26 @@ The slot's primary removes an expired field, on access or in the background, and
 and read-only stores only hide the field. Equal stamps therefore always mean equal values.
 
 If a hash has more than 1,024 expired fields, they are removed in steps, and commands hide the rest. Plug-ins and ``raft`` stores
-remove all at once, as do HGETALL, HKEYS, HVALS and HRANDFIELD without the compiled core.
+remove all at once.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
+from hypercache.core._compiled import Table
 from hypercache.errors import CommandError
 from hypercache.limits import DELTA_VALUE_MIN_BYTES
 from hypercache.slots import slot_of
-from hypercache.store.table import NEVER, new_table
+from hypercache.store.table import NEVER
 from hypercache.values import Opaque, measured, type_of
 from hypercache.values.expiring_hashes import ExpiringHash, has_field_ttls
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from hypercache.core._compiled import Table
     from hypercache.store.store import Store
-    from hypercache.store.table import Table
     from hypercache.values.registry import Parts
 
 STEP_COUNT: Final = 16
@@ -128,7 +129,7 @@ def watch_deadline(store: Store, key: bytes, soonest: int) -> None:
     """Put a key into the expiry index, with the earliest deadline of its fields in Unix milliseconds."""
     due = store._due
     if due is None:
-        due = store._due = new_table(0, store._rng)
+        due = store._due = Table(0, store._rng)
     if due.put(key, b"", soonest, 0):
         for other in due.sample(_STALE_CHECKS_COUNT):
             if store.table.deadline(other) is None and other != key:

@@ -20,8 +20,8 @@ if TYPE_CHECKING:
     import random
     from collections.abc import Callable, Mapping
 
+    from hypercache.core._compiled import Table
     from hypercache.store._relocation import Listener
-    from hypercache.store.table import Table
 
 DEFAULT_STORE: Final = "default"
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import sys
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from hypercache.limits import KIB
 from hypercache.slots import slot_of
@@ -15,7 +15,6 @@ from hypercache.store import field_expiry
 from hypercache.store._limits import EXPIRY_EVENTS_LEAVING_COUNT
 from hypercache.store.eviction import S3FIFO_CODE, Candidate
 from hypercache.store.replica import MS_SHIFT, note_removal
-from hypercache.store.table import Table
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -79,7 +78,7 @@ def has_own_share(store: Store) -> bool:
 
 def evicts_in_core(store: Store) -> bool:
     """Return whether the compiled core can run `evict_among`."""
-    return type(store.table) is not Table and store.table.policy != 0 and store._backing is None and store._histories is None
+    return store.table.policy != 0 and store._backing is None and store._histories is None
 
 
 def evict_among(store: Store, slots: Sequence[int], count: int, size: int = sys.maxsize) -> int:
@@ -102,9 +101,8 @@ def evict_among(store: Store, slots: Sequence[int], count: int, size: int = sys.
 
 
 def _evict_in_core(store: Store, slots: Sequence[int], count: int, size: int) -> int:
-    table: Any = store.table
     removed: list[tuple[bytes, int | None]] = []
-    evicted: int = table.evict_among(slots, count, size, None if store._events is None else removed)
+    evicted = store.table.evict_among(slots, count, size, None if store._events is None else removed)
     for key, expired_stamp in removed:
         if expired_stamp is None:
             store._events.happened(store, "e", "evicted", key)

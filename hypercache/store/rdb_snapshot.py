@@ -6,15 +6,12 @@ import weakref
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.core import COMPILED
+from hypercache.core._compiled import Snapshot, rdb_snapshot_entries
 from hypercache.core.dumps import encode_large, encode_value
 from hypercache.slots import slot_of
 from hypercache.values._versions import LargeValue, large_value
 from hypercache.values.rdb import file_entry
 from hypercache.values.tags import Tagged, without_tags
-
-if COMPILED:
-    from hypercache.core._compiled import Snapshot, rdb_snapshot_entries
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -130,7 +127,7 @@ class RdbSnapshot:
 
     def _scan(self) -> bool:
         """Queue the next records. Return False at the end."""
-        if COMPILED and type(self._frozen) is Snapshot:
+        if type(self._frozen) is Snapshot:
             data, count, rows, has_records = rdb_snapshot_entries(self._frozen, self._owned, self._now_ms, _STEP_RECORDS_COUNT)
             self._encoded.append(data)
             self._encoded_bytes += len(data)
@@ -145,7 +142,7 @@ class RdbSnapshot:
 def open_snapshot(store: Store, owned: bytes, now_ms: int, encode: EncodeRow = backup_entry) -> RdbSnapshot:
     """Take a snapshot for a backup. It is released with its last reference, or when it has been read."""
     frozen: Any = store.freeze(reads_versions=True)
-    if COMPILED and type(frozen) is Snapshot:
+    if type(frozen) is Snapshot:
         frozen.needs_stamps = encode is not backup_entry
     snapshot = RdbSnapshot(frozen, owned, now_ms, encode)
     store._rdb_snapshots = tuple(map(weakref.ref, (*open_snapshots(store), snapshot)))

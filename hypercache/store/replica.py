@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 import msgspec
 
-from hypercache.core import COMPILED
+from hypercache.core._compiled import replay_commands
 from hypercache.levels import QUORUM
 from hypercache.slots import slot_of
 from hypercache.store import field_expiry
@@ -29,8 +29,6 @@ if TYPE_CHECKING:
 
     from hypercache.store.store import Store
 
-if COMPILED:
-    from hypercache.core._compiled import replay_commands
 
 __all__ = [
     "MS_SHIFT",
@@ -236,7 +234,7 @@ def apply_commands(
         return False
     if store.table.stamp_of(key) != follows:
         return None
-    if done is None and COMPILED and (done := replay_commands(store, key, commands, deadline, stamp, follows)) is None:
+    if done is None and (done := replay_commands(store, key, commands, deadline, stamp, follows)) is None:
         return True
     value, rest = store.table.get(key), commands[done:]
     if rest and type(value) is bytes and len(value) >= PATCHED_STRING_MIN_BYTES:

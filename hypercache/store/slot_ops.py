@@ -12,15 +12,12 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 from xxhash import xxh64_intdigest
 
-from hypercache.core import COMPILED
+from hypercache.core._compiled import count_unhashed, rdb_entries, sum_digests
 from hypercache.core.dumps import encode_value
 from hypercache.slots import flags_of, numbered, slot_of, slots_in
 from hypercache.store._limits import JOINT_DIGESTS_MAX_COUNT, RUNNING_DIGESTS_MIN_COUNT
-from hypercache.store.table import NEVER, Table
+from hypercache.store.table import NEVER
 from hypercache.values.rdb import file_entry
-
-if COMPILED:
-    from hypercache.core._compiled import count_unhashed, rdb_entries, sum_digests
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -69,10 +66,9 @@ def keys_in_slot(store: Store, slot: int, count: int) -> list[bytes]:
 
 def dump_slot(store: Store, slot: int) -> tuple[bytes, int]:
     """Return the live keys of a slot as entries of an RDB file, and their number."""
-    table: Any = store.table
-    now_ms = store.expiry_ms
-    data, count, others = rdb_entries(table, slot, now_ms) if COMPILED else (b"", 0, table.keys(slot, now_ms))
-    entries = [file_entry(key, table.deadline(key), encode_value(table.get(key)), table.tags(key)) for key in others]
+    table, now_ms = store.table, store.expiry_ms
+    data, count, others = rdb_entries(table, slot, now_ms)
+    entries = [file_entry(key, table.deadline(key) or 0, encode_value(table.get(key)), table.tags(key)) for key in others]
     return b"".join((data, *entries)), count + len(entries)
 
 
@@ -116,7 +112,7 @@ def digest_cost(store: Store, slot: int) -> int:
 
 def _running_digests(store: Store) -> Any:
     """Return the store's table if it keeps the digests up to date, otherwise None."""
-    return store.table if type(store.table) is not Table and store.table.count > RUNNING_DIGESTS_MIN_COUNT else None
+    return store.table if store.table.count > RUNNING_DIGESTS_MIN_COUNT else None
 
 
 def joint_digest(store: Store, slots: Sequence[int], rehash_max: int) -> int | None:

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from xxhash import xxh3_128_intdigest
 
-from hypercache.core import COMPILED
+from hypercache.core._compiled import Table
 from hypercache.errors import CommandError
 from hypercache.levels import ASYNC, level_of
 from hypercache.limits import DELTA_VALUE_MIN_BYTES, EVICTION_SAMPLES_COUNT, TOMBSTONE_TTL_SECONDS, TOMBSTONES_MAX_COUNT
@@ -41,9 +41,9 @@ from hypercache.store.expiry_events import ExpiryEvents
 from hypercache.store.fill_leases import FillLeases
 from hypercache.store.histories import Histories
 from hypercache.store.missing_keys import MissingKeys, parse_token
-from hypercache.store.operation_log import new_operation_log
+from hypercache.store.operation_log import OperationLog
 from hypercache.store.replica import MS_SHIFT, Record
-from hypercache.store.table import NEVER, STAMP_STEP, TICK_MS, new_table
+from hypercache.store.table import NEVER, STAMP_STEP, TICK_MS
 from hypercache.store.tombstones import Tombstones
 from hypercache.values import measured
 from hypercache.values._versions import LargeValue, frozen_value
@@ -57,9 +57,10 @@ if TYPE_CHECKING:
     import random
     from collections.abc import Collection, Iterator, Sequence
 
+    from hypercache.core._compiled import Table
     from hypercache.store.invalidated_tags import InvalidatedTags
     from hypercache.store.replica import Backing
-    from hypercache.store.table import Frozen, Table
+    from hypercache.store.table import Frozen
 
 _IDLE_MAX_TICKS: Final = (1 << 30) - 1
 _GAP_BYTES: Final = 1 << 20
@@ -288,7 +289,7 @@ class Store:
         tombstone_ttl_ms: int = int(TOMBSTONE_TTL_SECONDS * 1000),
         memory: Any = None,
     ) -> None:
-        self.table: Table = new_table(origin, rng, memory)
+        self.table: Table = Table(origin, rng, memory)
         self.table.tombstones = self._tombstones = Tombstones(tombstones_max, tombstone_ttl_ms)
         self._rng = rng
         self._expires_alone = True
@@ -317,7 +318,7 @@ class Store:
         self._conflict_resolver: Any = None
         self._ttl_ms = 0
         self._log = self._guard = self._source = self._pressure = None
-        self.operation_log = new_operation_log()
+        self.operation_log = OperationLog()
         self.name = name
         self.packing = _DEFAULT_PACKING
         self.maxmemory = maxmemory
@@ -738,8 +739,8 @@ class Store:
         found: list[bytes] = []
         if not 0 <= cursor < SLOTS:
             return 0, found
-        table: Any = self.table
-        if COMPILED and not table.settles and (pattern is None or len(pattern.text) <= _PATTERN_MAX_BYTES):
+        table = self.table
+        if not table.settles and (pattern is None or len(pattern.text) <= _PATTERN_MAX_BYTES):
             now_ms = slot_ops.listing_ms(self)
             cursor, found = table.scan(cursor, count, now_ms, b"*" if pattern is None else pattern.text)
             return cursor, found
@@ -866,7 +867,7 @@ class Store:
         value = None if self._expires_now(key) or self.table.patch(key, at, piece) < 0 else self.table.get(key)
         if value is None:
             old = self.peek(key) or b""
-            if at - len(old) > _GAP_BYTES and COMPILED and not self.table.copies:
+            if at - len(old) > _GAP_BYTES and not self.table.copies:
                 # Avoid writing to pages that are already zero.
                 self.replace(key, bytes(at + len(piece)), by)
                 self.table.patch(key, 0, old)

@@ -1,4 +1,4 @@
-"""Store operations on tags. `hypercache.values.tags` defines tag lists, and `hypercache.store.tag_index` the index."""
+"""Store operations on tags. `hypercache.values.tags` defines tag lists, and `core/table/tag_index.pxi` the index."""
 
 from __future__ import annotations
 

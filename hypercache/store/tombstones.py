@@ -15,28 +15,24 @@ not listed, saved or counted as used memory.
 
 from __future__ import annotations
 
-from collections import OrderedDict, deque
+from collections import OrderedDict
 from itertools import count, islice
 from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.core import COMPILED
+from hypercache.core import _compiled
 from hypercache.limits import RECENT_REMOVALS_MAX_BYTES, TOMBSTONE_SETTLE_SECONDS
 from hypercache.slots import SLOTS, slot_of
-from hypercache.store.memory import COLLECTED_BYTES, STAMP_BYTES, bytes_cost
-
-if COMPILED:
-    from hypercache.core import _compiled
+from hypercache.store.memory import COLLECTED_BYTES, STAMP_BYTES
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Iterator, Sequence
 
 # The core's containers keep keys and stamps outside of Python's allocator, which rarely returns memory to the system.
-_KeyStamps: Final[Any] = _compiled.KeyStamps if COMPILED else dict
-_StampQueue: Final[Any] = _compiled.StampQueue if COMPILED else deque
+_KeyStamps: Final[Any] = _compiled.KeyStamps
 
-_ORDER_BYTES: Final = 18 if COMPILED else bytes_cost(0) - 8 + STAMP_BYTES + 64 + 8
-"""Size of a queue entry, without the key's bytes. In Python it is a tuple, whose key and stamp the dict shares."""
+_ORDER_BYTES: Final = 18
+"""Size of a queue entry, without the key's bytes."""
 
 _SLOT_BYTES: Final = 64 + COLLECTED_BYTES
 """Size of a slot's entry in `Tombstones.by_slot`, beyond ``__sizeof__``."""
@@ -62,22 +58,6 @@ _NEAR_SHARE: Final = 8
 _EMPTY: Final[dict[bytes, int]] = {}
 
 _GENERATION_MS: Final = int(TOMBSTONE_SETTLE_SECONDS * 1000)
-
-
-class _PureRemovals(dict[bytes, int]):
-    """A generation of recent removals without the core."""
-
-    def __sizeof__(self) -> int:
-        return super().__sizeof__() + len(self) * (STAMP_BYTES + bytes_cost(0))
-
-    def later_than(self, stamp: int) -> list[tuple[bytes, int]]:
-        return [pair for pair in self.items() if pair[1] > stamp]
-
-    def latest(self) -> int:
-        return max(self.values(), default=0)
-
-
-_Removals: Final[Any] = _compiled.KeyStamps if COMPILED else _PureRemovals
 
 
 class Tombstones:
@@ -136,8 +116,8 @@ class Tombstones:
         # (key, stamp) in insertion order: all of `_aged`, then `_recent`. An entry is stale if its stamp is no longer the key's. A
         # sweep moves live entries from one queue to the other and drops stale ones, so that repeatedly deleted keys neither fill
         # memory nor displace other tombstones.
-        self._aged: deque[tuple[bytes, int]] = _StampQueue()
-        self._recent: deque[tuple[bytes, int]] = _StampQueue()
+        self._aged = _compiled.StampQueue()
+        self._recent = _compiled.StampQueue()
 
     def get(self, slot: int, key: bytes) -> int:
         """Return the stamp of the key's deletion, or 0."""
@@ -149,7 +129,7 @@ class Tombstones:
     def begin_removals(self, stamp: int) -> None:
         """Prepare for `add_removal`. Other replicas may have removed keys without a tombstone up to ``stamp``."""
         if not self.removals:
-            self.removals.append(_Removals())
+            self.removals.append(_KeyStamps())
             self.latest_lost = max(self.latest_lost, stamp)
 
     def add_removal(self, key: bytes, stamp: int) -> None:
@@ -170,7 +150,7 @@ class Tombstones:
     def _begin_generation(self) -> None:
         if len(self.removals) > 1:
             self.latest_lost = max(self.latest_lost, self.removals.pop().latest())
-        self.removals.insert(0, _Removals())
+        self.removals.insert(0, _KeyStamps())
 
     def removals_after(self, stamp: int) -> list[tuple[bytes, int]]:
         """Return the recent removals with a later stamp, as (key, stamp)."""
@@ -197,7 +177,7 @@ class Tombstones:
     def items(self) -> Iterator[tuple[bytes, int]]:
         """Yield each key and its stamp. Tombstones that are added during the iteration may be missed, and keys may repeat."""
         for slot in self.slots():
-            for key in _keys_of(self.by_slot.get(slot, _EMPTY)):
+            for key in reversed(self.by_slot.get(slot, _EMPTY)):
                 if stamp := self.get(slot, key):
                     yield key, stamp
 
@@ -318,7 +298,7 @@ class Tombstones:
             self.collect_slot(slot, stamp)
             yield
             return
-        keys = _keys_of(stamps)
+        keys = reversed(stamps)
         while some := list(islice(keys, _STEP_COUNT)):
             for key in some:
                 if 0 < self.by_slot.get(slot, _EMPTY).get(key, 0) <= stamp:
@@ -367,7 +347,7 @@ class Tombstones:
         """Drop all state."""
         self._cancel_collection()
         self.count = self.used_bytes = 0
-        self.removals[:] = [_Removals() for _ in self.removals]
+        self.removals[:] = [_KeyStamps() for _ in self.removals]
         for container in (self._synced, self.floors, self.evicted, self.by_slot, self._aged, self._recent):
             container.clear()
 
@@ -452,8 +432,3 @@ class Tombstones:
         if key in self.evicted:
             self.evicted.remove(key)
             self.used_bytes -= _EVICTED_BYTES
-
-
-def _keys_of(stamps: dict[bytes, int]) -> Iterator[bytes]:
-    """Return an iterator during which the stamps may change. Only a dict has to be copied for that."""
-    return reversed(stamps if COMPILED else list(stamps))

@@ -8,10 +8,11 @@ from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.backoff import Backoff
+from hypercache.core._compiled import Table
 from hypercache.errors import CommandError
 from hypercache.limits import CHANGED_KEY_BYTES, CHANGED_KEYS_MAX_BYTES
 from hypercache.slots import SLOTS
-from hypercache.store.table import NEVER, Table, new_table
+from hypercache.store.table import NEVER
 from hypercache.store_plugins._limits import (
     CHANGED_KEYS_BATCH_BYTES,
     CHANGED_KEYS_BATCH_COUNT,
@@ -275,7 +276,7 @@ class Subscription:
             until, deadline = store.unchanged_until(key), store.table.deadline(key)
             if until != NEVER and deadline is not None and not 0 < deadline <= now_ms:
                 if self._deadlines is None:
-                    self._deadlines = new_table(0, Random(0))
+                    self._deadlines = Table(0, Random(0))
                 # An expired field that the primary has not removed yet hides the deadline of the next one.
                 self._deadlines.put(key, b"", max(until, now_ms + 1), 0)
             elif self._deadlines is not None:

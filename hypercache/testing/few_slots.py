@@ -9,16 +9,13 @@ import sys
 from typing import Final
 
 from hypercache import slots
-from hypercache.core import COMPILED
+from hypercache.core._compiled import divide
 
 FEW_SLOTS: Final = 256
 
 if "hypercache.ring" in sys.modules:
     raise ImportError("import this before any module that reads the slot count")
-if COMPILED:
-    from hypercache.core._compiled import divide
-
-    divide(FEW_SLOTS)
+divide(FEW_SLOTS)
 slots.SLOTS, slots.SLOT_MASK = FEW_SLOTS, FEW_SLOTS - 1  # type: ignore[misc]
 slots.SLOT_NUMBERS = slots.SLOT_NUMBERS[:FEW_SLOTS]  # type: ignore[misc]
 slots.ALL_SLOTS = slots.flags_of(range(FEW_SLOTS))  # type: ignore[misc]

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, BinaryIO, Final
 
 import msgspec
 
-from hypercache.core import COMPILED
+from hypercache.core._compiled import rdb_commands, rdb_skip_elements
 from hypercache.core.dumps import crc64
 from hypercache.errors import MalformedMessageError, TransferError
 from hypercache.limits import TRANSFER_BATCH_BYTES
@@ -23,9 +23,6 @@ from hypercache.values import rdb
 from hypercache.values.listpack import PackedError
 from hypercache.values.rdb_modules import KEY_METADATA, read_items, read_key_metadata
 from hypercache.values.tags import unpack_tags
-
-if COMPILED:
-    from hypercache.core._compiled import rdb_commands, rdb_skip_elements
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -207,7 +204,7 @@ class RdbReader(rdb.Reader):
             while True:
                 if self._awaits_first_key and self._first_key_has_eviction_data():
                     yield Field(EVICTION_FIELD, b"")
-                if COMPILED and now_ms is not None and not self._importing_slots:
+                if now_ms is not None and not self._importing_slots:
                     commands, self.at, count, expired = rdb_commands(self._buffer, self.at, now_ms, shift_ms, replaces)
                     if count or expired:
                         self._drop_parsed()
@@ -365,10 +362,9 @@ class RdbReader(rdb.Reader):
             elif code == _SORTED_SET:
                 self.skip(8)
             count -= 1
-            if COMPILED:
-                # The core passes over the elements that are in the buffer.
-                self.at, skipped = rdb_skip_elements(self._buffer, self.at, code, count)
-                count -= skipped
+            # The core passes over the elements that are in the buffer.
+            self.at, skipped = rdb_skip_elements(self._buffer, self.at, code, count)
+            count -= skipped
 
     def _skip_module_value(self) -> None:
         """Pass over tagged items up to the end tag: two kinds of integer, float, double and string."""

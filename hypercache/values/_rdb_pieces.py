@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import struct
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.values import rdb
@@ -21,25 +20,10 @@ if TYPE_CHECKING:
     from hypercache.values._versions import LargeValue
 
 TYPES: Final = {bytes: b"\x00", List: b"\x01", Set: b"\x02", Hash: b"\x04", SortedSet: b"\x05", ExpiringHash: b"\x18"}
-_SCORE: Final = struct.Struct("<d")
-
-
-def encode_items(items: list[Any]) -> bytes:
-    """Encode strings, scores and unsigned numbers."""
-    return b"".join(
-        [
-            rdb.encode_string(item)
-            if type(item) is bytes
-            else _SCORE.pack(item)
-            if type(item) is float
-            else rdb.encode_length(item)
-            for item in items
-        ]
-    )
 
 
 def rdb_pieces(large: LargeValue, encode: Callable[[list[Any]], bytes]) -> Iterator[Piece]:
-    """Yield the type, and then the value without its tags. ``encode`` is `encode_items`, or its compiled equivalent."""
+    """Yield the type, and then the value without its tags. ``encode`` encodes a list of strings, scores and unsigned numbers."""
     version = large.version
     kind = version.kind.values
     if kind is Stream:

@@ -10,8 +10,8 @@ functions, as `dataclasses` does:
   decoding copies the last field once, or not at all if it is a piece of its own.
 - ``read_entry(data, at) -> (entry, end)``, for list entries.
 
-With the compiled core, its `Layout` encodes and decodes from the same declaration, and falls back to these functions for invalid or
-large messages.
+The compiled core's `Layout` encodes and decodes from the same declaration, and falls back to these functions for invalid or large
+messages.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from collections.abc import Callable, Sequence
 from operator import attrgetter
 from typing import Any, Final
 
-from hypercache.core import COMPILED
+from hypercache.core._compiled import Layout
 from hypercache.core.checksum import crc32
 from hypercache.errors import MalformedMessageError, MessageTooLargeError
 from hypercache.wire import kinds
@@ -96,11 +96,7 @@ def _is_list_of_numbers(tail: Sequence[kinds.Part]) -> bool:
 def compiled_layout(
     make: type[Any], parts: Sequence[kinds.Part], functions: dict[str, Any], *, trails: bool, decode_map: Any = None
 ) -> Any:
-    """Return the compiled core's layout for a declaration, or None if there is no core or it does not support it."""
-    if not COMPILED:
-        return None
-    from hypercache.core._compiled import Layout
-
+    """Return the compiled core's layout for a declaration, or None if the core does not support it."""
     try:
         return Layout(make, parts, trails, attrgetter("LAYOUT"), functions, decode_map)
     except ValueError:

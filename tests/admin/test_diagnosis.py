@@ -15,7 +15,6 @@ DAY = 86_400
 def member(number, **changes):
     report = {
         "host": f"host-{number}",
-        "compiled": True,
         "clock_ms": 0,
         "memory": {"used": GIB, "maxmemory": 2 * GIB, "cgroup_limit": 0, "system": 8 * GIB},
         "limits": {"open_files": 65536, "max_clients": 10_000},
@@ -65,7 +64,6 @@ def test_sound_cluster_has_no_findings():
         ({"limits": {"open_files": 1024, "max_clients": 736}}, "warning: n3 accepts only 736 clients"),
         ({"disk": {"free": 9 * GIB}}, "warning: the disk of n3 has only 9,216 MiB free"),
         ({"disk": {"free": GIB // 2, "total": GIB}}, "warning: the disk of n3 has only 512 MiB free"),
-        ({"compiled": False}, "warning: n3 runs without the compiled core"),
         ({"unprotected_ports": ["resp"]}, "warning: other machines can reach resp.listen of n3"),
         ({"expiry": {"security.key_file": {"expires_at": 30 * DAY}}}, "notice: security.key_file of n3 expires in 30 days"),
     ],

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from hypercache.core import COMPILED
 from hypercache.resp.commands.types import lists
 from hypercache.resp.execution.engine import Engine
 from hypercache.routing._waits import forwarder, primary
@@ -409,7 +408,6 @@ def test_the_primary_keeps_a_limited_amount_of_replies(monkeypatch: pytest.Monke
 # Cost
 
 
-@pytest.mark.skipif(not COMPILED, reason="needs the compiled core")
 @routes("unsharded proxy", "unsharded node", "sharded node")
 def test_a_job_takes_two_messages_and_one_attempt_and_no_python_engine(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     route, calls = Route(name), Counter[str]()

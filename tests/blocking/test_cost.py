@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import pytest
 from twisted.internet.task import Clock
 
-from hypercache.core import COMPILED
 from hypercache.resp import built_in_commands
 from hypercache.resp.execution import blocking, remote_blocking, wait_queue, waiters
 from hypercache.resp.execution._limits import BLOCKED_SLICE_SECONDS
@@ -149,7 +148,6 @@ def test_renewing_a_subscription_retries_no_waiter(monkeypatch: pytest.MonkeyPat
     assert (attempts, served(clients)) == ([], [0])
 
 
-@pytest.mark.skipif(not COMPILED, reason="needs the compiled core")
 @pytest.mark.parametrize("waits", ["BLMOVE jobs running LEFT LEFT 0", "XREAD BLOCK 0 STREAMS jobs 0", "PLUG.TAKE jobs 1 0"])
 def test_commands_on_other_keys_stay_in_the_core(waits: str) -> None:
     client = EngineClient(table=built_in_commands().extended(COMMANDS))

@@ -145,6 +145,9 @@ def test_library_passes_its_tests_and_derives_the_same_keys_with_each_python(sit
     imports = "import collections, datetime, pathlib; from hypercache_caching import cached"
     key = f"{imports}; print(cached(ttl=1, name='f')(lambda a, b=2: 0).key({argument}))"
     assert site.run("-c", key, python=python) == site.run("-c", key)
+    # The tests start nodes, and each version of Python needs its own build of the core.
+    if subprocess.run([python, "-c", "import hypercache.core"], cwd=ROOT, capture_output=True, check=False).returncode:
+        subprocess.run([python, "tools/build_core.py", "--quick"], cwd=ROOT, check=True, timeout=BUILD_SECONDS)
     command = [python, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-m", "not ecosystem and not slow", str(HERE)]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False, timeout=BUILD_SECONDS)
     assert done.returncode == 0, done.stdout + done.stderr

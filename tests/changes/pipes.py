@@ -12,7 +12,7 @@ from hypercache.raft_stores.applier import Applier as Commands
 from hypercache.raft_stores.command_replay import Replayer
 from hypercache.replication.stream.backfill import Backfill
 from hypercache.replication.stream.feed import Feed
-from hypercache.replication.sync.diff import compare, keys_of, known_records, summary
+from hypercache.replication.sync.diff import compare_slots, listed_records
 from hypercache.store import Keyspace
 from hypercache.wire import Decoder
 from hypercache.wire.events import Event, Extended
@@ -121,13 +121,13 @@ class Pipe:
         feed.overflowed = False
         store, other = self.source.store(), self.target.store()
         feed.send_floors(self.source.keyspace.stores)
-        slots = {slot for each in (store, other) for slot in (*each.slots_in_use(), *each.tombstone_slots())}
-        owed = compare(summary(store, slots), known_records(other, slots), store.floor).owed
+        slots = list({slot for each in (store, other) for slot in (*each.slots_in_use(), *each.tombstone_slots())})
+        owed = compare_slots(store, slots, listed_records(other, slots))[0]
 
         def sent(count: int, complete: bool) -> None:
             feed.overflowed = feed.overflowed or not complete
 
-        feed.add_backfill(Backfill(store.name, keys_of(store, slots, owed), sent))
+        feed.add_backfill(Backfill(store.name, owed, sent))
 
     def produce(self) -> None:
         self.source.drain()

@@ -1,4 +1,4 @@
-"""Record batches: the compiled core encodes and applies them exactly as Python does."""
+"""Record batches: they hold the state of the changed keys, and the compiled core applies them exactly as Python does."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ import pytest
 
 from hypercache.changes import apply
 from hypercache.changes.apply import DONE, FULL, REFUSED, RETRY_LATER, Applier
+from hypercache.changes.message_builder import deletion_of
 from hypercache.changes.outbox import Change
-from hypercache.changes.record_batches import apply_records, encode_batch_in_python, encode_keys_batch, encode_records_batch
+from hypercache.changes.record_batches import apply_records, encode_keys_batch, encode_records_batch
 from hypercache.changes.record_codec import EVICTED, RECORD, TOMBSTONE, entry
 from hypercache.changes.stamps import make_stamp
-from hypercache.core import COMPILED
 from hypercache.limits import DELTA_VALUE_MIN_BYTES, REPLICATION_RUN_BYTES
 from hypercache.store import Keyspace
 from hypercache.values import Encoded, encoded, type_of
@@ -23,8 +23,6 @@ from hypercache.wire.messages import ReplicateData, SlotRecords
 
 NOW_MS = 1_800_000_000_000
 WHOLE = Change(0, 1, 0)
-
-pytestmark = pytest.mark.skipif(not COMPILED, reason="there is no compiled core")
 
 
 def keyspace(origin: int) -> Keyspace:
@@ -50,6 +48,22 @@ def applied(target: Keyspace, told: bytes) -> Any:
     return Applier(target).apply(message, None, NOW_MS, member=True)
 
 
+def is_large(store: Any, key: bytes) -> bool:
+    record = store.record(key)
+    return record is not None and record.size >= DELTA_VALUE_MIN_BYTES
+
+
+def message_for(store: Any, changes: list[tuple[bytes, Change]]) -> SlotRecords:
+    """Return the deletions of some keys, and then their records."""
+    deletions, records = [], []
+    for key, change in changes:
+        if record := store.record(key):
+            records.append(entry(RECORD, key, record.stamp, record.deadline, record.value))
+        elif (deletion := deletion_of(store, key, change))[0]:
+            deletions.append(entry(EVICTED if deletion[1] else TOMBSTONE, key, deletion[0]))
+    return SlotRecords(store.name, (*deletions, *records))
+
+
 def contents(store: Any) -> dict[bytes, Any]:
     keys = [key for slot in range(16384) for key in store.slot_keys(slot)]
     return {
@@ -64,7 +78,7 @@ def contents(store: Any) -> dict[bytes, Any]:
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_both_implementations_encode_any_changes_identically(seed: int) -> None:
+def test_a_batch_holds_the_state_of_the_keys_that_need_no_request_of_their_own(seed: int) -> None:
     rng = random.Random(seed)
     source = keyspace(5)
     store = store_of(source)
@@ -91,14 +105,21 @@ def test_both_implementations_encode_any_changes_identically(seed: int) -> None:
     acknowledged = {("default", b"3"), ("default", b"4")}
     at = 0
     while at < len(keys):
-        told = encode_records_batch(store, keys, at, acknowledged)
-        assert told[0] == encode_batch_in_python(store, keys, at, acknowledged)[0]
-        assert told[1:] == encode_batch_in_python(store, keys, at, acknowledged)[1:]
-        at = told[3]
+        payload, batched, single, end = encode_records_batch(store, keys, at, acknowledged)
+        assert single == [
+            (key, change)
+            for key, change in keys[at:end]
+            if change.follows or ("default", key) in acknowledged or is_large(store, key)
+        ]
+        others = [each for each in keys[at:end] if each not in single]
+        expected = message_for(store, others)
+        assert (payload, batched) == (expected.encode_payload(), others if expected.records else [])
+        assert end == len(keys) or len(payload) >= REPLICATION_RUN_BYTES
+        at = end
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_both_implementations_encode_full_records_identically(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_batch_of_full_records_leaves_out_only_large_values(seed: int) -> None:
     rng = random.Random(seed)
     store = store_of(keyspace(5))
     keys = [b"%d" % number for number in range(300)]
@@ -109,9 +130,8 @@ def test_both_implementations_encode_full_records_identically(seed: int, monkeyp
     at = 0
     while at < len(keys):
         told = encode_keys_batch(store, keys, at, WHOLE)
-        with monkeypatch.context() as without:
-            without.setattr("hypercache.changes.record_batches.COMPILED", False)
-            assert encode_keys_batch(store, keys, at, WHOLE) == told
+        assert told[0] == message_for(store, [(key, WHOLE) for key in told[1]]).encode_payload()
+        assert told[2] == [key for key in keys[at : told[3]] if is_large(store, key)]
         assert sorted(told[1] + told[2]) == sorted(keys[at : told[3]])
         at = told[3]
 

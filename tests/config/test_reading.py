@@ -169,7 +169,6 @@ def test_the_environment_names_the_file(tmp_path: Path) -> None:
 def test_unknown_variables_are_reported_except_those_of_kubernetes() -> None:
     environment = {
         "HYPERCACHE_MEMORY_POLICE": "lru",
-        "HYPERCACHE_PURE": "1",
         "HYPERCACHE_NODE_NAME": "",
         "HYPERCACHE_SERVICE_HOST": "10.0.0.1",
         "HYPERCACHE_SERVICE_PORT_RESP": "6379",

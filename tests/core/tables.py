@@ -1,11 +1,11 @@
-"""Helpers for testing the Python and the compiled table."""
+"""Helpers for testing the record table."""
 
 from __future__ import annotations
 
 import random
 from typing import TYPE_CHECKING, Any
 
-from hypercache.store.table import Table
+from hypercache.core._compiled import Table
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -13,18 +13,17 @@ if TYPE_CHECKING:
 ORIGIN = 7
 NOW_MS = 1_800_000_000_000
 TAG = b"{x}"
+CLOCK_SHIFT = 16
+"""Converts milliseconds to a stamp's clock."""
+USES_FIRST = 5
+"""The LFU counter of a new key, as in Redis."""
 SPLIT_COUNT = 4000
-"""This many keys in one slot span several leaves of the compiled table (`LEAF_MAX_COUNT`)."""
+"""This many keys in one slot span several leaves of the table (`LEAF_MAX_COUNT`)."""
 
 
-def new_table(kind: str, memory: Any = None) -> Table:
+def new_table(memory: Any = None) -> Table:
     """Return an empty table; its time is `NOW_MS`."""
-    if kind == "compiled":
-        from hypercache.core import _compiled
-
-        table: Table = _compiled.Table(ORIGIN, random.Random(1), memory)
-    else:
-        table = Table(ORIGIN, random.Random(1), memory)
+    table = Table(ORIGIN, random.Random(1), memory)
     table.advance(NOW_MS)
     return table
 

@@ -32,8 +32,6 @@ KNOWN_CLASSES = (
 )
 OPERATORS = {"__call__", "__contains__", "__getitem__", "__iter__", "__len__", "__reversed__"}
 
-needs_core = pytest.mark.skipif(not core.COMPILED, reason=core.REASON)
-
 
 def members(scope: ast.Module | ast.ClassDef) -> dict[str, ast.stmt]:
     """Return the classes, functions and annotated variables of a module or class by name."""
@@ -54,7 +52,6 @@ def assert_same_parameters(declared: ast.FunctionDef, function) -> None:
     assert len(arguments.defaults) == sum(each.default is not each.empty for each in real), declared.name
 
 
-@needs_core
 def test_stub_declares_every_function_and_every_class_with_public_members():
     from hypercache.core import _compiled
 
@@ -63,7 +60,6 @@ def test_stub_declares_every_function_and_every_class_with_public_members():
     assert usable <= public(members(STUB)) <= set(own)
 
 
-@needs_core
 @pytest.mark.parametrize("name", sorted(public(members(STUB))))
 def test_stub_has_the_members_and_parameters_of_the_built_module(name):
     from hypercache.core import _compiled

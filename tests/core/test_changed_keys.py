@@ -1,23 +1,21 @@
-"""The recorders of outbound feeds, in both implementations of the table."""
+"""The recorders of outbound feeds."""
 
 from __future__ import annotations
 
 import pytest
 
+from hypercache.core._compiled import ChangedKeys
 from hypercache.limits import CHANGED_KEY_BYTES
 from hypercache.slots import SLOTS, slot_of
-from hypercache.store.changed_keys import ChangedKeys
 from tests.core.tables import NOW_MS, fill
 
 
 @pytest.fixture
-def new_recorder(kind, table):
+def new_recorder(table):
     """A function that adds a recorder to the table's feeds."""
 
     def new(limit=1 << 20):
-        if kind == "compiled":
-            from hypercache.core import _compiled
-        recorder = (_compiled.ChangedKeys if kind == "compiled" else ChangedKeys)([b""], limit)
+        recorder = ChangedKeys([b""], limit)
         table.feed_keys = (*(table.feed_keys or ()), recorder)
         return recorder
 

@@ -7,7 +7,6 @@ from typing import Any
 
 import pytest
 
-from hypercache.core import COMPILED, REASON
 from hypercache.errors import HyperCacheError
 from hypercache.wire import SCHEMA, Decoder, Extension, codegen, kinds
 from hypercache.wire.events import Extended
@@ -15,13 +14,11 @@ from hypercache.wire.header import frame
 from hypercache.wire.messages import AppendEntries, Heartbeat, LogEntry
 from hypercache.wire.schema import declare
 
-pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
-
 
 def in_python(cls: Any, monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
     declare(cls)
     with monkeypatch.context() as patch:
-        patch.setattr(codegen, "COMPILED", False)
+        patch.setattr(codegen, "compiled_layout", lambda *_, **__: None)
         return codegen.compile_codec(cls.__name__, cls.TYPE, cls.PARTS, cls)
 
 

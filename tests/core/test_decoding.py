@@ -1,4 +1,4 @@
-"""Large collections that a replica receives: both tables decode the same values, the compiled one without Python objects."""
+"""Large collections that a replica receives: the table decodes the same values as Python, without Python objects."""
 
 from __future__ import annotations
 
@@ -9,13 +9,12 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 import pytest
 
-from hypercache.core import COMPILED, REASON
 from hypercache.errors import MalformedMessageError
 from hypercache.values import Encoded, decoded, encoded
 from tests.core.tables import new_table
 
 if TYPE_CHECKING:
-    from hypercache.store.table import Table
+    from hypercache.core._compiled import Table
 
 LIST, SET, SORTED_SET, HASH = 1, 2, 3, 4
 MEMBERS = [b"", b"x" * 300, b"y" * 70_000, *(b"%d" % number for number in range(0x10000))]
@@ -45,10 +44,9 @@ def test_a_collection_of_any_size_is_stored_as_if_python_had_decoded_it(table: T
     assert (type(table.get(b"a")), encoded(table.get(b"a"))) == (type(table.get(b"b")), value)
 
 
-@pytest.mark.skipif(not COMPILED, reason=REASON)
 @pytest.mark.parametrize("code", ITEMS)
 def test_the_compiled_table_makes_no_object_per_member(code: int) -> None:
-    table, value = new_table("compiled"), value_of(code, ITEMS[code])
+    table, value = new_table(), value_of(code, ITEMS[code])
     tracemalloc.start()
     try:
         table.decode(value)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from hypercache.core import COMPILED, REASON
+from hypercache.core import _compiled
 from hypercache.slots import slot_of
 from hypercache.store.defragmenter import slab_usage
 from hypercache.store.tombstones import Tombstones
@@ -23,15 +23,11 @@ from hypercache.values.tags import Tagged, pack_tags
 from tests.core.tables import NOW_MS, TAG, fill, new_table, rows_of, take_all
 from tests.isolation import check_in_new_process
 
-if COMPILED:
-    from hypercache.core import _compiled
-
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from hypercache.store.table import Table
+    from hypercache.core._compiled import Table
 
-pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON)
 
 COUNT = 20_000
 COLLECTIONS = (Hash, Set, SortedSet, List)
@@ -66,7 +62,7 @@ def collection(kind: type, count: int) -> Any:
 
 def thinned(value_of: Callable[[int], Any], count: int = COUNT, *, deadline: int = 0, tag: bytes = b"") -> Table:
     """Return a table from which 90 % of the keys were deleted."""
-    table = new_table("compiled")
+    table = new_table()
     for number in range(count):
         table.put(b"%d%b" % (number, tag), value_of(number), deadline, table.next_stamp())
     for number in range(count):
@@ -81,7 +77,7 @@ def with_many_collections(kind: type) -> Table:
 
 
 def with_thinned_collection(kind: type, count: int = COUNT) -> Table:
-    table = new_table("compiled")
+    table = new_table()
     table.put(b"k", collection(kind, count), 0, 1)
     value = table.get(b"k")
     for number in range(count):
@@ -92,7 +88,7 @@ def with_thinned_collection(kind: type, count: int = COUNT) -> Table:
 
 
 def with_thinned_field_ttls() -> Table:
-    table = new_table("compiled")
+    table = new_table()
     value = ExpiringHash(
         [(member(number), b"") for number in range(COUNT)], {member(number): 1 + number for number in range(COUNT)}
     )
@@ -178,7 +174,7 @@ def test_the_tag_index_follows_moved_records() -> None:
 
 
 def test_tombstones_are_moved_too() -> None:
-    table = new_table("compiled")
+    table = new_table()
     table.tombstones = buried = Tombstones(COUNT, 1)
     keys = [b"%060d{%d}" % (number, number % 50) for number in range(COUNT)]
     for stamp, key in enumerate(keys, 1):
@@ -213,7 +209,7 @@ def test_chunks_that_a_copy_shares_are_not_moved() -> None:
 
 @pytest.mark.parametrize("kind", COLLECTIONS)
 def test_a_collection_may_change_between_steps(kind: type) -> None:
-    rng, table = random.Random(1), new_table("compiled")
+    rng, table = random.Random(1), new_table()
     model = collection(kind, 200)
     keys = fill(table, 10, model)
     value = table.get(keys[0])
@@ -263,7 +259,7 @@ def test_a_collection_may_be_replaced_between_steps(successor: Any) -> None:
 
 
 def test_blocks_of_every_size_keep_their_content() -> None:
-    table, value = new_table("compiled"), collection(Hash, 200)
+    table, value = new_table(), collection(Hash, 200)
     table.put(b"k", value, 0, 1)
     value = table.get(b"k")
     sizes = [(base << shift) + more for shift in range(15) for base in (16, 17, 31) for more in (-16, -15, 0)]

@@ -7,24 +7,21 @@ from typing import Any, Final
 
 import pytest
 
-from hypercache.core import COMPILED, REASON
 from hypercache.errors import LogDamagedError
-from hypercache.persistence.stores import records, recovery
 from hypercache.persistence.stores.records import Batch
 from hypercache.persistence.stores.segments import StoreSegments
 from hypercache.resp.replies import bulks
-from hypercache.store import Store, replica
+from hypercache.store import Store
 from hypercache.testing.sim.disk import SimulatedDisk
 from hypercache.values import encoded
 from hypercache.values.tags import Tagged, pack_tags
 from tests.changes.pipes import replay
+from tests.core.handing_over import read_log_in_python, replay_in_python, write_log_in_python
 from tests.filters.clients import TABLE
 from tests.persistence.stores.nodes import NODE, StoreNode, client_of, copied
 from tests.persistence.stores.test_log import told
 from tests.resp.exchange import EngineClient
 from tests.resp.execution.test_engine_parity import PythonClient, everything_of
-
-pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
 
 LOG: Final = ("mode=log", "fsync=everysec", "segment=256kb")
 NUMBERS: Final = " ".join(map(str, range(1000)))
@@ -111,8 +108,8 @@ def in_python(monkeypatch: pytest.MonkeyPatch) -> Any:
 
     def call(function: Any, *arguments: Any) -> Any:
         with monkeypatch.context() as patched:
-            for module in (records, recovery, replica):
-                patched.setattr(module, "COMPILED", False)
+            for hand_over in (write_log_in_python, read_log_in_python, replay_in_python):
+                hand_over(patched)
             return function(*arguments)
 
     return call

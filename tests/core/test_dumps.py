@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from twisted.internet.task import Clock
 
-from hypercache.core import COMPILED, REASON, dumps
+from hypercache.core import dumps
+from hypercache.core._compiled import rdb_decode, rdb_encode, rdb_stream_node
 from hypercache.errors import MalformedMessageError, TransferError
 from hypercache.resp.execution.blocking import WaitQueues
 from hypercache.resp.replies import bulk
@@ -27,10 +28,6 @@ from tests.resp.exchange import EngineClient
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-if COMPILED:
-    from hypercache.core._compiled import rdb_decode, rdb_encode, rdb_stream_node
-
-pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON)
 
 NUMBERS = [0, 12, *(number for bits in (7, 12, 15, 23, 31, 63) for number in (-(1 << bits), (1 << bits) - 1))]
 ELEMENTS: list[bytes | int] = [b"", b"a", b"b", b"c" * 64, *NUMBERS]
@@ -129,7 +126,7 @@ def payload(value: bytes) -> bytes:
 
 
 def stored(value: Any) -> Any:
-    table = new_table("compiled")
+    table = new_table()
     table.put(b"k", value, 0, table.next_stamp())
     return table.get(b"k")
 
@@ -258,5 +255,6 @@ def test_collections_of_a_file_do_not_depend_on_how_it_arrives(step: int) -> Non
 def test_damaged_file_gives_the_same_keys_or_error(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
     bodies = list(damaged(body_of({"k": SMALL[name]})))
     found = list(map(keys_in, bodies))
-    monkeypatch.setattr(rdb_file, "COMPILED", False)
+    monkeypatch.setattr(rdb_file, "rdb_commands", lambda _data, position, *_: (b"", position, 0, 0))
+    monkeypatch.setattr(rdb_file, "rdb_skip_elements", lambda _data, position, *_: (position, 0))
     assert found == list(map(keys_in, bodies))

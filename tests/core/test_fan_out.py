@@ -8,13 +8,9 @@ import time
 import pytest
 from twisted.internet.task import Clock
 
-from hypercache.core import COMPILED
-from hypercache.resp.glob import Glob, GlobSet, new_glob_set
+from hypercache.core._compiled import FanOut, GlobSet
+from hypercache.resp.glob import Glob
 from hypercache.resp.pubsub.channels import CHANNEL, PATTERN, SHARD, Channels
-
-if not COMPILED:
-    pytest.skip("there is no compiled core", allow_module_level=True)
-from hypercache.core._compiled import FanOut
 
 NAMES = [*((CHANNEL, each) for each in (b"a", b"ab", b"b")), *((PATTERN, each) for each in (b"a*", b"*", b"?")), (SHARD, b"a")]
 
@@ -140,15 +136,17 @@ def test_publish_waits_if_the_delivery_backlog_is_large() -> None:
 
 @pytest.mark.medium
 @pytest.mark.parametrize("seed", range(3))
-def test_compiled_glob_set_matches_the_same_patterns_in_the_same_order(seed: int) -> None:
-    rng, sets = random.Random(seed), (GlobSet(), new_glob_set())
+def test_a_glob_set_returns_the_patterns_that_match_singly_in_the_order_of_their_addition(seed: int) -> None:
+    rng, globs, model = random.Random(seed), GlobSet(), {}
     added = [b""]
     for _ in range(500):
         # The long prefix exceeds what the core matches itself.
         prefix = rng.choice([b"", b"", b"a" * 300])
         added.append(prefix + bytes(rng.choices(b"aab-]^**?[\\", k=rng.randrange(6))))
         text, removed = prefix + bytes(rng.choices(b"aab-*\\", k=rng.randrange(4))), rng.choice(added)
-        for each in sets:
-            each.add(Glob(added[-1]))
-            each.discard(removed)
-        assert (sets[0].matching(text), len(sets[0])) == (sets[1].matching(text), len(sets[1]))
+        model[added[-1]] = Glob(added[-1])
+        globs.add(model[added[-1]])
+        model.pop(removed, None)
+        globs.discard(removed)
+        matching = [pattern for pattern, glob in model.items() if glob.matches_all or glob.matches(text)]
+        assert (globs.matching(text), len(globs)) == (matching, len(model))

@@ -7,17 +7,13 @@ import sys
 
 import pytest
 
-from hypercache.core import COMPILED, REASON
+from hypercache.core._compiled import LargeExpiringHash, LargeHash
 from hypercache.values import decoded, encoded, measured, type_of
 from hypercache.values.expiring_hashes import ExpiringHash, deadline_of, expire_at, has_field_ttls, persist
 from hypercache.values.hashes import Hash
 from tests.raft_stores.test_raft_stores import Replicas, make_machine
 from tests.resp.exchange import NOW_MS, EngineClient
 from tests.resp.execution.test_engine_parity import PythonClient
-
-pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
-if COMPILED:
-    from hypercache.core._compiled import LargeExpiringHash, LargeHash
 
 FIELDS = [b"%d" % number for number in range(300)]
 PAIRS = [(field, b"v") for field in FIELDS]

@@ -8,7 +8,6 @@ import sys
 
 import pytest
 
-from hypercache.core import COMPILED
 from hypercache.store.defragmenter import slab_usage
 from tests.isolation import check_in_new_process
 from tests.resp.data_commands import COMMANDS
@@ -19,7 +18,7 @@ from tests.resp.sequences import CATCHING
 _LIBC = ctypes.CDLL(None)
 pytestmark = [
     pytest.mark.trial,
-    pytest.mark.skipif(not COMPILED or not hasattr(_LIBC, "mallinfo2"), reason="needs the compiled core and glibc 2.33"),
+    pytest.mark.skipif(not hasattr(_LIBC, "mallinfo2"), reason="needs glibc 2.33"),
 ]
 
 PASSES_MAX_COUNT = 12

@@ -2,11 +2,8 @@
 
 import pytest
 
-from hypercache.core import COMPILED, REASON
 from hypercache.values import Encoded
 from tests.core.test_deltas import logging_node
-
-pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""The eviction policy ``s3fifo``, in both tables."""
+"""The eviction policy ``s3fifo``."""
 
 from __future__ import annotations
 
@@ -11,22 +11,24 @@ import pytest
 
 from hypercache.slots import SLOTS, slot_of
 from hypercache.store.eviction import S3FIFO_CODE
-from hypercache.store.s3fifo import VICTIM_STEPS_COUNT
-from hypercache.store.table import TICK_MS, USES_FIRST
-from tests.core.tables import NOW_MS, SPLIT_COUNT, TAG, fill, new_table, rows_of, settle, take_all
+from hypercache.store.table import TICK_MS
+from tests.core.tables import NOW_MS, SPLIT_COUNT, TAG, USES_FIRST, fill, new_table, rows_of, settle, take_all
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
-    from hypercache.store.table import Table
+    from hypercache.core._compiled import Table
+
+VICTIM_STEPS_COUNT = 64
+"""The most records that the hand visits for one eviction."""
 
 LRU_CODE = 1
 EVEN_SLOTS = bytes(1 - slot % 2 for slot in range(SLOTS))
 
 
 @pytest.fixture
-def table(kind: str) -> Table:
-    table = new_table(kind)
+def table() -> Table:
+    table = new_table()
     table.policy = S3FIFO_CODE
     return table
 
@@ -190,9 +192,9 @@ def test_expired_keys_are_victims_despite_their_hits(table: Table) -> None:
 # Slots
 
 
-def test_replica_records_are_neither_queued_nor_evicted(table: Table, kind: str) -> None:
+def test_replica_records_are_neither_queued_nor_evicted(table: Table) -> None:
     table.owned = bytes(SLOTS)
-    other = new_table(kind)
+    other = new_table()
     keys = fill(table, 1000)
     fill(other, 1000)
     assert table.used_bytes == other.used_bytes
@@ -227,12 +229,12 @@ def test_eviction_for_a_full_replica_leaves_the_keys_of_other_slots_queued(table
 # Memory
 
 
-def test_queue_and_ghosts_count_as_used_memory_and_are_limited(table: Table, kind: str) -> None:
+def test_queue_and_ghosts_count_as_used_memory_and_are_limited(table: Table) -> None:
     read(table, names("scan", 10_000), 1000)
     used = table.used_bytes
     table.policy = LRU_CODE
     settle([table])
-    assert 0 < used - table.used_bytes < (6000 if kind == "compiled" else 100_000)
+    assert 0 < used - table.used_bytes < 6000
 
 
 def test_keys_that_are_deleted_at_once_do_not_grow_the_queue(table: Table) -> None:
@@ -268,9 +270,9 @@ def test_memory_is_freed_with_the_last_record(table: Table, remove: Callable[[Ta
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_random_operations_keep_records_snapshots_and_memory_right(table: Table, kind: str, seed: int) -> None:
+def test_random_operations_keep_records_snapshots_and_memory_right(table: Table, seed: int) -> None:
     rng = random.Random(seed)
-    other = new_table(kind)
+    other = new_table()
     empty = table.used_bytes
     snapshot, expected = table.freeze(), []
     for _ in range(30):
@@ -287,7 +289,7 @@ def test_random_operations_keep_records_snapshots_and_memory_right(table: Table,
                 table.exchange(other)
             case 1:
                 table.adopt(other)
-                other = new_table(kind)
+                other = new_table()
             case 2:
                 table.policy = rng.choice((LRU_CODE, S3FIFO_CODE, S3FIFO_CODE))
                 table.release(5)

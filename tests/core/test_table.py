@@ -1,4 +1,4 @@
-"""Table contract, for both implementations: records, time, stamps, slots, sampling and expiry."""
+"""Table contract: records, time, stamps, slots, sampling and expiry."""
 
 from __future__ import annotations
 
@@ -10,15 +10,15 @@ import pytest
 from xxhash import xxh64_intdigest
 
 from hypercache.slots import SLOTS, slot_of
-from hypercache.store.table import CLOCK_SHIFT, NEVER, ORIGIN_BITS, STAMP_STEP, TICK_MS, USES_FIRST
+from hypercache.store.table import NEVER, ORIGIN_BITS, STAMP_STEP, TICK_MS
 from hypercache.values.tags import Tagged, pack_tags
-from tests.core.tables import NOW_MS, ORIGIN, SPLIT_COUNT, TAG, fill, new_table, rows_of, settle
+from tests.core.tables import CLOCK_SHIFT, NOW_MS, ORIGIN, SPLIT_COUNT, TAG, USES_FIRST, fill, new_table, rows_of, settle
 from tests.store import counters
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from hypercache.store.table import Table
+    from hypercache.core._compiled import Table
 
 SLOT = slot_of(TAG)
 SIZES = [0, 1, 7, 8, 24, 25, 500, 4096, 131_050, 131_071, 131_072, 131_073, 135_151, 135_152, 135_153, 200_000]
@@ -172,10 +172,10 @@ def test_object_value_is_released_with_its_record(table: Table, end: Callable[[T
     assert sys.getrefcount(value) == before
 
 
-def test_destroyed_table_releases_its_objects(kind: str, table: Table) -> None:
+def test_destroyed_table_releases_its_objects(table: Table) -> None:
     value = counters.Counter(3)
     before = sys.getrefcount(value)
-    other = new_table(kind)
+    other = new_table()
     fill(other, 10, value)
     del other
     assert sys.getrefcount(value) == before
@@ -294,8 +294,8 @@ def test_digest_reports_its_validity_interval(table: Table) -> None:
     assert table.digest(SLOT, 0)[1:] == (0, NEVER)
 
 
-def test_slot_version_changes_with_its_content(kind: str, table: Table) -> None:
-    other = new_table(kind)
+def test_slot_version_changes_with_its_content(table: Table) -> None:
+    other = new_table()
     other.put(b"{x}", b"", 0, 10)
     changes: list[Callable[[], object]] = [
         lambda: table.put(b"{x}", b"", 0, 1),

@@ -14,7 +14,7 @@ from tests.core.tables import NOW_MS, ORIGIN, SPLIT_COUNT, TAG, fill, new_table,
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from hypercache.store.table import Table
+    from hypercache.core._compiled import Table
 
 SLOT = slot_of(TAG)
 
@@ -102,9 +102,9 @@ CHANGES = [
 ]
 
 
-def filled(kind: str) -> Table:
+def filled() -> Table:
     """Return a table with scattered keys and thousands in one slot; every third key has a deadline."""
-    table = new_table(kind)
+    table = new_table()
     for number, key in enumerate([*fill(table, SPLIT_COUNT, tag=TAG), *fill(table, 200)]):
         table.put(key, b"%d" % number, (NOW_MS + number) * (number % 3 == 0), table.next_stamp())
     return table
@@ -114,8 +114,8 @@ def filled(kind: str) -> Table:
     "taken", [0, 700, pytest.param(SPLIT_COUNT - 100, marks=pytest.mark.deterministic)], ids="{} taken before".format
 )
 @pytest.mark.parametrize("change", CHANGES)
-def test_snapshot_is_unaffected_by_changes(kind: str, change: Callable[[Table], None], taken: int) -> None:
-    table = filled(kind)
+def test_snapshot_is_unaffected_by_changes(change: Callable[[Table], None], taken: int) -> None:
+    table = filled()
     before = rows_of(table)
     frozen = table.freeze()
     assert frozen.count == len(before)
@@ -132,8 +132,8 @@ def test_snapshot_is_unaffected_by_changes(kind: str, change: Callable[[Table], 
 
 
 @pytest.mark.parametrize("change", CHANGES)
-def test_abandoned_snapshot_leaves_the_table_intact(kind: str, change: Callable[[Table], None]) -> None:
-    table = filled(kind)
+def test_abandoned_snapshot_leaves_the_table_intact(change: Callable[[Table], None]) -> None:
+    table = filled()
     frozen = table.freeze()
     frozen.take(SPLIT_COUNT // 2)
     change(table)
@@ -145,9 +145,9 @@ def test_abandoned_snapshot_leaves_the_table_intact(kind: str, change: Callable[
 
 
 @pytest.mark.parametrize("change", CHANGES)
-def test_used_bytes_returns_to_the_baseline_after_snapshot_and_data_are_gone(kind: str, change: Callable[[Table], None]) -> None:
-    empty_bytes = new_table(kind).used_bytes
-    table = filled(kind)
+def test_used_bytes_returns_to_the_baseline_after_snapshot_and_data_are_gone(change: Callable[[Table], None]) -> None:
+    empty_bytes = new_table().used_bytes
+    table = filled()
     frozen = table.freeze()
     frozen.take(SPLIT_COUNT // 2)
     change(table)
@@ -173,16 +173,16 @@ def test_snapshot_in_a_reference_cycle_is_collected(table: Table) -> None:
     assert kind is type(fresh.freeze())
 
 
-def test_snapshot_outlives_its_table(kind: str) -> None:
-    table = filled(kind)
+def test_snapshot_outlives_its_table() -> None:
+    table = filled()
     before = rows_of(table)
     frozen = table.freeze()
     del table
     assert sorted(frozen.records()) == [row[:3] for row in before]
 
 
-def test_sift_removes_only_records_at_or_below_the_floor(kind: str) -> None:
-    table = filled(kind)
+def test_sift_removes_only_records_at_or_below_the_floor() -> None:
+    table = filled()
     rows = rows_of(table)
     floor = sorted(row[3] for row in rows)[len(rows) // 2]
     table.sift(floor)
@@ -205,8 +205,8 @@ def test_each_sift_applies_only_to_records_present_at_the_time(table: Table) -> 
 
 
 @pytest.mark.parametrize("given_up", [False, True], ids=["", "after a copy that was given up"])
-def test_adopt_replaces_the_tables_content(kind: str, *, given_up: bool) -> None:
-    table, other = new_table(kind), filled(kind)
+def test_adopt_replaces_the_tables_content(*, given_up: bool) -> None:
+    table, other = new_table(), filled()
     empty_bytes = table.used_bytes
     fill(table, 100, b"old")
     if given_up:
@@ -225,8 +225,8 @@ def test_adopt_replaces_the_tables_content(kind: str, *, given_up: bool) -> None
     assert table.used_bytes == empty_bytes
 
 
-def test_snapshot_of_an_adopted_table_stays_valid(kind: str) -> None:
-    table, other = new_table(kind), filled(kind)
+def test_snapshot_of_an_adopted_table_stays_valid() -> None:
+    table, other = new_table(), filled()
     expected = rows_of(other)
     frozen = other.freeze()
     rows = frozen.take(700)
@@ -237,11 +237,11 @@ def test_snapshot_of_an_adopted_table_stays_valid(kind: str) -> None:
     del frozen
     table.empty()
     settle([table])
-    assert table.used_bytes == new_table(kind).used_bytes
+    assert table.used_bytes == new_table().used_bytes
 
 
-def test_snapshot_of_the_adopting_table_stays_valid(kind: str) -> None:
-    table, other = filled(kind), new_table(kind)
+def test_snapshot_of_the_adopting_table_stays_valid() -> None:
+    table, other = filled(), new_table()
     expected = rows_of(table)
     frozen = table.freeze()
     rows = frozen.take(700)

@@ -7,12 +7,7 @@ from collections import deque
 
 import pytest
 
-from hypercache.core import COMPILED, REASON
-
-if COMPILED:
-    from hypercache.core._compiled import KeyStamps, StampQueue
-
-pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON)
+from hypercache.core._compiled import KeyStamps, StampQueue
 
 KEYS = [b"", b"\0", b"k" * 238, b"k" * 239, b"k" * 5000, b"k" * 300_000, *(b"%d" % number for number in range(300))]
 STAMPS = [0, 1, 1 << 63, 1 << 64, (1 << 127) + 5, (1 << 128) - 1]

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from hypercache.core import _compiled
 from tests.conftest import program
 from tests.documentation.pages import pages
 from tests.packaging.checkouts import copy_sources
@@ -67,7 +68,8 @@ def test_the_readme_does_what_it_says(checkout: Path) -> None:
     (site_packages / "checkout.pth").write_text(f"{checkout}\n")
     for step in (".build-tools", ".installed"):
         (checkout / ".venv" / step).touch()
-    read(checkout, checkout / "README.md", CC="no-such-compiler")
+    shutil.copy(_compiled.__file__, checkout / "hypercache" / "core")
+    read(checkout, checkout / "README.md")
 
 
 @pytest.mark.ecosystem

@@ -8,7 +8,6 @@ from itertools import count
 
 import pytest
 
-from hypercache.core import COMPILED
 from hypercache.external_replicas.deltas import REPLAYED
 from hypercache.limits import DELTA_VALUE_MIN_BYTES
 from hypercache.resp.built_in import built_in_commands
@@ -241,7 +240,7 @@ def servers(tmp_path_factory):
             yield Following(port, replicas, listener)
 
 
-@pytest.fixture(params=["compiled", "python"] if COMPILED else ["python"])
+@pytest.fixture(params=["compiled", "python"])
 def following(request, servers):
     ask(servers.port, "FLUSHALL")
     ask(servers.port, "CONFIG", "SET", "slowlog-log-slower-than", 10_000 if request.param == "compiled" else 0)

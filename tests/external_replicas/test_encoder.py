@@ -5,9 +5,7 @@ from __future__ import annotations
 import random
 
 import hiredis
-import pytest
 
-from hypercache.core import COMPILED, REASON
 from hypercache.core.dumps import restore
 from hypercache.external_replicas import encoder
 from hypercache.limits import DELTA_VALUE_MIN_BYTES
@@ -16,8 +14,6 @@ from hypercache.values.rdb_modules import NO_CONVERTERS
 from tests.resp import sequences
 from tests.resp.exchange import EngineClient
 from tests.transfer.data import FAR
-
-pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON)
 
 
 def commands_for(store, keys):
@@ -50,6 +46,6 @@ def test_compiled_and_python_commands_are_equal(monkeypatch):
     assert all(name in commands for name in (b"SET", b"PXAT", b"RESTORE", b"UNLINK"))
     assert {b"fields", b"string%d" % DELTA_VALUE_MIN_BYTES} <= set(others)
     compiled = commands_for(store, keys)
-    monkeypatch.setattr(encoder, "COMPILED", False)
+    monkeypatch.setattr(_compiled, "state_commands", lambda _table, keys, _longest: (b"", keys))
     assert compiled.keys() == set(keys)
     assert compiled == commands_for(store, keys)

@@ -111,8 +111,8 @@ def pipelines() -> Callable[[bytes], None]:
 
 
 def tables() -> Callable[[bytes], None]:
-    """Compare both tables."""
-    from tests.core.test_table_parity import DEEDS, Pair
+    """Compare the table with a model."""
+    from tests.core.test_table_model import DEEDS, Pair
 
     def run(data: bytes) -> None:
         luck = Luck(data)

@@ -14,7 +14,6 @@ from pathlib import Path
 
 import pytest
 
-from hypercache.core import COMPILED, REASON
 from hypercache.wire import SCHEMA, Extension
 from hypercache.wire.extension import encode_extended
 from tests.conftest import program
@@ -34,7 +33,7 @@ TIMEOUT_SECONDS = 300
 """The timeout per input, with headroom for a loaded machine."""
 FLAGS = "-O1 -g1 -fsanitize=fuzzer-no-link,address"
 
-pytestmark = [pytest.mark.ecosystem, pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")]
+pytestmark = pytest.mark.ecosystem
 
 
 @pytest.fixture(scope="module")

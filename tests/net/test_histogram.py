@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from hypercache.net.histogram import BOUNDS_SECONDS, PERCENTILES, Latency, PyHistogram
+from hypercache.net.histogram import BOUNDS_SECONDS, PERCENTILES, Latency
 
 durations = st.floats(0, 200) | st.floats(0, 1e-3) | st.sampled_from(BOUNDS_SECONDS)
 runs = st.lists(st.tuples(durations, st.integers(1, 50)), min_size=1, max_size=100)
@@ -102,8 +102,13 @@ def test_negative_duration_counts_as_zero(count: int) -> None:
 
 
 @given(st.lists(st.tuples(durations | st.just(-1.0), st.integers(1, 50) | st.just(1 << 40)), max_size=50))
-def test_compiled_histogram_matches_python(each: list[tuple[float, int]]) -> None:
-    latency, plain = recorded(each), PyHistogram()
-    for seconds, count in each:
-        plain.record(seconds, count)
-    assert [getattr(latency, name) for name in plain.__slots__] == [getattr(plain, name) for name in plain.__slots__]
+def test_the_histogram_has_the_buckets_and_aggregates_of_its_samples(each: list[tuple[float, int]]) -> None:
+    latency = recorded(each)
+    counts, average, total = [0] * (len(BOUNDS_SECONDS) + 1), 0.0, 0.0
+    samples = [(max(seconds, 0.0), count) for seconds, count in each]
+    for seconds, count in samples:
+        counts[sum(bound < seconds for bound in BOUNDS_SECONDS)] += count
+        total += seconds * count
+        average = (average + seconds) / 2 if count == 1 else seconds + (average - seconds) * 0.5**count
+    assert (latency.counts, latency.average_seconds, latency.total_seconds) == (counts, average, total)
+    assert latency.slowest_seconds == max((seconds for seconds, _ in samples), default=0.0)

@@ -18,7 +18,7 @@ _FILES += (".python-version",)
 
 def copy_sources(to: Path) -> Path:
     """Copy the checkout, without the tests, into a new folder."""
-    left_out = shutil.ignore_patterns("__pycache__", "dropin.cache", "not_built.txt", "*.so")
+    left_out = shutil.ignore_patterns("__pycache__", "dropin.cache", "*.so")
     for name in _NAMES:
         shutil.copytree(ROOT / name, to / name, ignore=left_out)
     for name in _FILES:

@@ -51,8 +51,8 @@ def test_an_archive_holds_the_whole_package_and_neither_keys_nor_data(
     checkout: Path, tmp_path: Path, project: str, kind: str
 ) -> None:
     command = [sys.executable, "-m", "hatchling", "build", "-t", kind, "-d", str(tmp_path)]
-    # The build is faster without a compiler.
-    environment = {**os.environ, "CC": "no-such-compiler"}
+    # The build is faster without the core.
+    environment = {**os.environ, "HATCH_BUILD_NO_HOOKS": "true"}
     subprocess.run(command, cwd=checkout / project, env=environment, check=True, capture_output=True, timeout=BUILD_SECONDS)
     (archive,) = tmp_path.iterdir()
     held = contents(archive)

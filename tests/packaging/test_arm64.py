@@ -54,14 +54,13 @@ def build_core() -> Path:
     return next((ROOT / "core").glob("_compiled*.so"))
 
 
-@pytest.fixture(params=["compiled", "python"])
-def client(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[SocketClient]:
+@pytest.fixture
+def client(tmp_path: Path) -> Iterator[SocketClient]:
     source = tmp_path / "source"
     for package in ("hypercache", "twisted"):
         shutil.copytree(CHECKOUT / package, source / package, ignore=shutil.ignore_patterns("*.so", "dropin.cache"))
-    if request.param == "compiled":
-        shutil.copy(build_core(), source / "hypercache" / "core" / "_compiled.so")
-    variables = ("-E", f"PYTHONPATH={source}:{ROOT / 'packages'}", "-U", "HYPERCACHE_PURE", "-U", "PYTHONDONTWRITEBYTECODE")
+    shutil.copy(build_core(), source / "hypercache" / "core" / "_compiled.so")
+    variables = ("-E", f"PYTHONPATH={source}:{ROOT / 'packages'}", "-U", "PYTHONDONTWRITEBYTECODE")
 
     class EmulatedNode(NodeProcess):
         twistd = (*QEMU, *variables, PYTHON, str(ROOT / "packages" / "bin" / "twistd"))
@@ -70,7 +69,6 @@ def client(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[SocketCli
     try:
         client = SocketClient(node.wait_ready().resp_port)
         client.socket.settimeout(PATIENCE_SECONDS)
-        assert ("it was not built" in node.log.read_text()) == (request.param == "python")
         yield client
         client.close()
     finally:

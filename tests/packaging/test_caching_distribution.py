@@ -155,8 +155,8 @@ def test_either_distribution_can_be_removed_without_harm_to_the_other(checkout: 
         command = [environment.python, "-c", programs[name]]
         return not subprocess.run(command, cwd=tmp_path, env=VARIABLES, capture_output=True, check=False).returncode
 
-    # The build is faster without a compiler.
-    environment.install(sources["hypercache-server"], CC="no-such-compiler")
+    # The build is faster without the core.
+    environment.install(sources["hypercache-server"], HATCH_BUILD_NO_HOOKS="true")
     assert list(map(works, programs)) == [True, False]
     for name in reversed(programs):
         environment.install(sources["hypercache-caching"])

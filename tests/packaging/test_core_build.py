@@ -14,12 +14,14 @@ import pytest
 
 from tests.conftest import BUILD_SECONDS, program
 from tests.plugins.conftest import ROOT
-from tools.build_core import CACHE_MAX_BYTES
+from tools.build_core import CACHE_MAX_BYTES, CannotBuildError, find_compiler
 
 if TYPE_CHECKING:
     from pathlib import Path
 
 pytestmark = pytest.mark.ecosystem
+
+FAILED = "HyperCache cannot build its compiled core: "
 
 
 class Checkout:
@@ -31,6 +33,7 @@ class Checkout:
         self.core.mkdir(parents=True)
         (directory / "tools").mkdir()
         self.tool = shutil.copy(ROOT / "tools" / "build_core.py", directory / "tools")
+        shutil.copy(ROOT / "hypercache" / "core" / "sources.py", self.core)
         (self.core / "_compiled.pyx").write_text('include "number.pxi"\n')
         self.write_number("1")
 
@@ -57,10 +60,6 @@ class Checkout:
     @property
     def module(self) -> Path | None:
         return next(self.core.glob("*.so"), None)
-
-    @property
-    def note(self) -> str:
-        return (self.core / "not_built.txt").read_text()
 
 
 @pytest.fixture
@@ -101,33 +100,40 @@ def test_failed_build_removes_the_stale_module_and_says_why(checkout: Checkout) 
     failed = checkout.build()
     assert failed.returncode == 1
     assert checkout.module is None
-    assert re.fullmatch(r"Cython failed: \S*number\.pxi:\d+:\d+: Expected .*\n", checkout.note)
-    assert failed.stderr.endswith(f"its core was not built: {checkout.note}")
+    assert re.fullmatch(rf"{FAILED}Cython failed: \S*number\.pxi:\d+:\d+: Expected .*", failed.stderr.splitlines()[-1])
     checkout.write_number("3")
     assert checkout.build().returncode == 0
     assert checkout.number() == "3"
-    assert not (checkout.core / "not_built.txt").exists()
 
 
 @pytest.mark.parametrize(
     ("environment", "reason"),
     [
-        ({"PATH": "/nowhere"}, "there is no C compiler (Debian packages gcc and libc6-dev)"),
-        ({"CC": "no-such-compiler -m64"}, "CC names no-such-compiler, which is not there"),
+        ({"PATH": "/nowhere"}, "install a C compiler (Debian: apt install gcc libc6-dev)"),
+        ({"CFLAGS": "-nostdinc"}, "install the headers of the C library (Debian: apt install libc6-dev)"),
+        ({"CC": "no-such-compiler -m64"}, "install no-such-compiler, which CC names"),
         ({"CFLAGS": "'-O2"}, "CFLAGS cannot be read: No closing quotation"),
     ],
 )
-def test_a_machine_that_cannot_build_is_no_error(checkout: Checkout, environment: dict[str, str], reason: str) -> None:
+def test_a_machine_that_cannot_build_gets_one_line(checkout: Checkout, environment: dict[str, str], reason: str) -> None:
     done = checkout.build(**environment)
-    assert done.returncode == 0
-    assert done.stderr == f"HyperCache runs in Python alone, and slower: its core was not built: {reason}\n"
-    assert checkout.note == f"{reason}\n"
+    assert (done.returncode, done.stdout, done.stderr) == (1, "", f"{FAILED}{reason}\n")
+
+
+def test_all_that_is_missing_is_named_at_once(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.delenv("CC", raising=False)
+    monkeypatch.setattr(sysconfig, "get_path", lambda _: str(tmp_path))
+    packages = f"gcc libc6-dev python{sysconfig.get_python_version()}-dev"
+    with pytest.raises(CannotBuildError, match=rf"^install a C compiler and Python's headers \(Debian: apt install {packages}\)$"):
+        find_compiler()
 
 
 def test_user_include_paths_take_precedence_over_python_headers(checkout: Checkout, tmp_path: Path) -> None:
     (tmp_path / "Python.h").write_text("#error another processor's\n")
-    assert checkout.build(CPPFLAGS=f"-I{tmp_path}").returncode == 1
-    assert checkout.note.endswith("error: #error another processor's\n")
+    failed = checkout.build(CPPFLAGS=f"-I{tmp_path}")
+    assert failed.returncode == 1
+    assert failed.stderr.endswith("error: #error another processor's\n")
 
 
 def test_compiler_without_sanitizers_skips_their_tests(checkout: Checkout, tmp_path: Path) -> None:

@@ -40,16 +40,16 @@ class Environment:
         found = {sysconfig.get_path("purelib"), sysconfig.get_path("platlib")}
         (site_packages / "dependencies.pth").write_text("".join(f"{path}\n" for path in sorted(found)))
 
-    def install(self, package: Path | str, **environment: str) -> None:
+    def install(self, *arguments: Path | str, **environment: str) -> None:
         pip = [sys.executable, "-m", "pip", "--python", self.python, "--disable-pip-version-check", "install", "--quiet"]
-        command = [*pip, "--no-deps", "--no-index", "--no-build-isolation", "--force-reinstall", str(package)]
+        command = [*pip, "--no-deps", "--no-index", "--no-build-isolation", "--force-reinstall", *map(str, arguments)]
         # The build is faster without optimisation.
         variables = {**os.environ, "CFLAGS": "-O0", **environment}
         subprocess.run(command, env=variables, check=True, capture_output=True, timeout=BUILD_SECONDS)
 
     def core(self) -> str:
-        """Return the installed core's status."""
-        code = "from hypercache import core; print(core.COMPILED, core.REASON or core.__file__)"
+        """Import the installed core, and return the path of its package."""
+        code = "from hypercache import core; print(core.__file__)"
         variables = {name: value for name, value in os.environ.items() if not name.startswith(("PYTHON", "HYPERCACHE"))}
         command = [self.python, "-c", code]
         return subprocess.run(
@@ -70,7 +70,7 @@ def test_a_wheel_holds_the_core_for_this_python_and_machine(environment: Environ
     version = f"cp{sys.version_info[0]}{sys.version_info[1]}"
     assert f"-{version}-{version}-linux_" in wheel.name
     environment.install(wheel)
-    assert environment.core() == f"True {environment.directory}/lib/{Path(os.__file__).parent.name}/site-packages/{CORE}__init__.py"
+    assert environment.core() == f"{environment.directory}/lib/{Path(os.__file__).parent.name}/site-packages/{CORE}__init__.py"
 
 
 def test_a_source_archive_is_compiled_where_it_is_installed(environment: Environment, tmp_path: Path) -> None:
@@ -84,15 +84,20 @@ def test_a_source_archive_is_compiled_where_it_is_installed(environment: Environ
     with tarfile.open(archive) as opened:
         names = {name.partition("/")[2] for name in opened.getnames()}
     assert {f"{CORE}_compiled.pyx", f"{CORE}number.pxi", "hatch_build.py", "tools/build_core.py"} <= names
-    assert not [name for name in names if name.endswith((".so", "not_built.txt"))]
+    assert not [name for name in names if name.endswith(".so")]
     environment.install(archive)
-    assert environment.core().startswith(f"True {environment.directory}")
+    assert environment.core().startswith(str(environment.directory))
 
 
-def test_without_a_core_a_wheel_is_for_any_machine(tmp_path: Path) -> None:
-    wheel = build("wheel", tmp_path / "wheel", CC="no-such-compiler")
-    assert wheel.name.endswith("-py3-none-any.whl")
-    assert ZipFile(wheel).read(f"{CORE}not_built.txt") == b"CC names no-such-compiler, which is not there\n"
+@pytest.mark.parametrize("options", [(), ("--editable",)], ids=["wheel", "editable"])
+def test_an_installation_without_a_compiler_fails_and_names_what_to_install(
+    environment: Environment, tmp_path: Path, options: tuple[str, ...]
+) -> None:
+    with pytest.raises(subprocess.CalledProcessError) as failure:
+        environment.install(*options, copy_sources(tmp_path / "sources"), CC="no-such-compiler")
+    assert b"HyperCache cannot build its compiled core: install no-such-compiler, which CC names\n" in failure.value.stderr
+    assert b"Traceback" not in failure.value.stderr
+    assert not list(environment.directory.glob("lib/*/site-packages/*.dist-info"))
 
 
 def test_no_core_is_built_for_a_python_that_pip_will_refuse(tmp_path: Path) -> None:
@@ -100,4 +105,4 @@ def test_no_core_is_built_for_a_python_that_pip_will_refuse(tmp_path: Path) -> N
     project = sources / "pyproject.toml"
     project.write_text(project.read_text().replace('requires-python = ">=', 'requires-python = "<'))
     with ZipFile(build("wheel", tmp_path / "dist", sources)) as wheel:
-        assert [name for name in wheel.namelist() if name.startswith(CORE) and name.endswith((".so", ".txt"))] == []
+        assert [name for name in wheel.namelist() if name.startswith(CORE) and name.endswith(".so")] == []

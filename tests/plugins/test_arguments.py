@@ -16,7 +16,7 @@ from hypercache.errors import CommandError
 from hypercache.limits import RAFT_BLOB_MAX_BYTES
 from hypercache.plugin_loader.stores import RestrictedKeyspace
 from hypercache.resp.blobs import Blob, blob_changed
-from hypercache.resp.murmur import python_murmur64
+from hypercache.resp.murmur import murmur64
 from hypercache.resp.replies import simple
 from hypercache.resp.typed import changed
 from hypercache.storage_tier.records import StoredRecord, pack, unpack
@@ -169,9 +169,9 @@ def test_buffer_from_a_backend_is_a_string(kind: Any) -> None:
 
 
 @pytest.mark.parametrize("seed", [-1, 1 << 64])
-def test_hash_refuses_the_same_seeds_without_the_core(seed: int) -> None:
+def test_hash_refuses_a_seed_that_is_not_an_unsigned_64_bit_integer(seed: int) -> None:
     with pytest.raises(OverflowError):
-        python_murmur64(b"data", seed)
+        murmur64(b"data", seed)
 
 
 def test_line_break_does_not_end_a_simple_string() -> None:

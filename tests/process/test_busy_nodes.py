@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import redis
 
+from hypercache.core.dumps import crc64
 from hypercache.slots import slot_of
-from hypercache.values.crc64 import crc64
 from tests.conftest import PATIENCE_SECONDS, NodeProcess, wait_until
 from tests.harness.processes import ProcessCluster
 from tests.process.test_unsharded_stores import client_of, start_with_proxy
@@ -140,12 +140,7 @@ def test_a_script_of_9_seconds_succeeds_through_another_member(cluster: ProcessC
     assert run(member, ("EVAL", SLOW_SCRIPT, 1, through, 9), ("GET", through), store="1") == [b"done", b"v"]
 
 
-@pytest.mark.parametrize("pure", [False, True], ids=["compiled", "python"])
-def test_a_node_that_hangs_is_replaced_and_does_not_reply_ok(
-    tmp_path: Path, stack: ExitStack, monkeypatch: pytest.MonkeyPatch, pure: bool
-) -> None:
-    if pure:
-        monkeypatch.setenv("HYPERCACHE_PURE", "1")
+def test_a_node_that_hangs_is_replaced_and_does_not_reply_ok(tmp_path: Path, stack: ExitStack) -> None:
     cluster = start(tmp_path, stack, "cluster.busy_timeout=3", tls=False)
     primary = cluster.nodes[2]
     key = key_of(primary, "hang")

@@ -3,25 +3,15 @@
 from __future__ import annotations
 
 import ast
-import os
 import re
-import subprocess
-import sys
 
-import msgspec
 import pytest
 
-from hypercache.core import COMPILED
 from tests.documentation.pages import blocks_of, pages
-from tools.public_api import PAGE, ROOT, Entry, breaks, declarations, describe, load, missing
+from tools.public_api import PAGE, ROOT, breaks, declarations, describe, load, missing
 
 DECLARED = declarations(PAGE.read_text())
 IMPORT = re.compile(r"^[ >]*(from hypercache\b\S* import (?:\([^)]*\)|.*)|import hypercache\b.*)", re.MULTILINE)
-DESCRIBE = """
-import sys, msgspec
-from tools.public_api import PAGE, declarations, describe
-sys.stdout.buffer.write(msgspec.json.encode(describe(declarations(PAGE.read_text()))))
-"""
 
 
 def examples() -> dict[str, str]:
@@ -67,14 +57,6 @@ def test_every_declared_name_is_recorded() -> None:
     recorded = load()
     assert missing(DECLARED, recorded) == [], "run tools/public_api.py"
     assert [each.path for each in DECLARED if each.constructed and recorded[each.path].parameters is None] == []
-
-
-@pytest.mark.medium
-@pytest.mark.skipif(not COMPILED, reason="needs the compiled core")
-def test_the_api_is_the_same_without_the_compiled_core() -> None:
-    environment = os.environ | {"HYPERCACHE_PURE": "1"}
-    output = subprocess.run([sys.executable, "-c", DESCRIBE], cwd=ROOT, env=environment, stdout=subprocess.PIPE, check=True).stdout
-    assert msgspec.json.decode(output, type=dict[str, Entry]) == describe(DECLARED)
 
 
 def test_examples_import_only_declared_names() -> None:

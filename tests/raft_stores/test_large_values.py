@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from hypercache.cluster_state.entries import split_entry
-from hypercache.core import COMPILED
 from hypercache.raft_stores.batches import batch_entry, decode_batch, encode_unit
 from hypercache.raft_stores.read_sets import ReadSetCheck, log_mark
 from hypercache.resp.execution.batch import batch_request
@@ -161,9 +160,7 @@ def test_work_does_not_grow_with_the_value(kind: str) -> None:
         work()
         return peak_bytes(work)
 
-    # The pure Python table has no way to patch a string in place.
-    if kind != "string" or COMPILED:
-        assert cost(8000) < cost(1000) + 10_000
+    assert cost(8000) < cost(1000) + 10_000
 
 
 def with_large_hash(**options: int) -> RaftNode:

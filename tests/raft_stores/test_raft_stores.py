@@ -15,9 +15,7 @@ from hypothesis import strategies as st
 
 from hypercache.cluster_state.commands import CreateStore, DropStore, proposal
 from hypercache.cluster_state.entries import EntryKind, split_entry, with_blank_header, with_time_and_seed
-from hypercache.core import COMPILED, REASON
 from hypercache.errors import MalformedMessageError
-from hypercache.raft_stores import applier
 from hypercache.raft_stores._limits import RAFT_ANSWER_MAX_BYTES, RAFT_SNAPSHOT_PIECE_BYTES, RAFT_VALUE_MAX_BYTES
 from hypercache.raft_stores.batches import batch_entry, decode_answer, encode_unit
 from hypercache.raft_stores.machine import ClusterMachine
@@ -86,8 +84,9 @@ def test_batched_sets_equal_individual_sets(monkeypatch: pytest.MonkeyPatch, ttl
     ]
     commands = [rng.choice(others) if rng.random() < 0.05 else ("SET", f"k{rng.randrange(9)}", at) for at in range(500)]
     found = []
-    for compiled in (applier.COMPILED, False):
-        monkeypatch.setattr(applier, "COMPILED", compiled)
+    for compiled in (True, False):
+        if not compiled:
+            monkeypatch.setattr("hypercache.core._compiled.run_simple_sets", lambda _table, _requests, position: position)
         replicas = Replicas(1, ttl_ms=ttl_ms)
         replicas.store().invalidated = {} if is_tracked else None
         found.append((replicas.run(*commands), replicas.digests(), replicas.store().invalidated, replicas.store().used_bytes()))
@@ -489,7 +488,6 @@ LARGE_VALUES = {
 }
 
 
-@pytest.mark.skipif(not COMPILED, reason=REASON)
 @pytest.mark.parametrize("kind", LARGE_VALUES)
 def test_large_value_of_a_snapshot_is_decoded_in_steps(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
     writes, later = LARGE_VALUES[kind]

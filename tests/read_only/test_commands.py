@@ -6,7 +6,6 @@ import shlex
 
 import pytest
 
-from hypercache.core import COMPILED, REASON
 from hypercache.resp import built_in_commands
 from hypercache.resp.commands.server.debug import debug_command
 from hypercache.resp.execution.engine import Engine
@@ -267,7 +266,6 @@ def test_full_node_evicts_only_from_writable_stores(policy):
     assert node.state() == before
 
 
-@pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
 def test_reads_and_the_writes_of_other_stores_stay_compiled(monkeypatch):
     node = Node()
     node.freeze()

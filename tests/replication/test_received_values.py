@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from hypercache.core import COMPILED, REASON
 from hypercache.store import replica
 from hypercache.values._decoded_ahead import DecodedAhead
 from tests.harness.regions import LISTEN, regions
 from tests.harness.simulated import SimulatedCluster
 from tests.remote.pairs import ask, catch_up, remote
 
-pytestmark = [pytest.mark.medium, pytest.mark.skipif(not COMPILED, reason=REASON or "Python decodes a value in one step")]
+pytestmark = pytest.mark.medium
 
 ITEMS = [(b"%d" % number).rjust(1000) for number in range(700)]
 

@@ -4,12 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from hypercache.core import COMPILED, REASON
 from hypercache.limits import ANSWERS_DELAY_SECONDS, WAIT_RESPONSE_SECONDS
 from hypercache.wire.messages import Command
 from tests.harness.simulated import SimulatedCluster
-
-needs_core = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
 
 
 def steady_cluster():
@@ -62,7 +59,6 @@ def test_a_pipelined_wait_does_not_ask_a_node_again_that_has_confirmed_enough_co
     assert forwarded(cluster) == before
 
 
-@needs_core
 @pytest.mark.parametrize("is_transaction", [False, True])
 def test_a_pipelined_wait_travels_with_the_forwarded_write(cluster, is_transaction):
     client, write = cluster.client(1), [("SET", cluster.key_of(2), 1)]
@@ -182,7 +178,6 @@ def test_a_pipelined_wait_ends_at_its_timeout(cluster, timeout_ms):
     assert replies[1] in (0, 1)
 
 
-@needs_core
 @pytest.mark.parametrize("primary", [1, 2])
 def test_a_pipelined_wait_does_not_run_the_python_command(cluster, primary, monkeypatch):
     client, commands = cluster.client(1), [("SET", cluster.key_of(primary), 1), ("WAIT", 2, 0)]
@@ -191,7 +186,6 @@ def test_a_pipelined_wait_does_not_run_the_python_command(cluster, primary, monk
     assert ask_all(cluster, client, *commands) == [b"OK", 2]
 
 
-@needs_core
 @pytest.mark.parametrize(("tracks", "timeout_ms", "is_held"), [(False, 0, True), (False, 100, False), (True, 0, False)])
 def test_the_reply_before_a_wait_is_held_only_briefly_and_if_nothing_can_overtake_it(cluster, tracks, timeout_ms, is_held):
     client = cluster.client(1)

@@ -14,7 +14,6 @@ from twisted.internet.task import deferLater
 
 from hypercache import Node
 from hypercache.cluster.control.control_plane import ControlPlane
-from hypercache.core import COMPILED, REASON
 from hypercache.net.layers.built_in import built_in_layers
 from hypercache.net.layers.stack import FrameLayer
 from hypercache.net.peers.dispatcher import Dispatcher
@@ -26,8 +25,6 @@ from hypercache.wire.messages import SCHEMA
 from tests.harness.simulated import SimulatedCluster
 from tests.net.peers.secured.nodes import credential, hmac
 from tests.net.sockets import until
-
-pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
 
 COUNT = 40
 # The first request on a link, and a few during a sync, take the Python path.

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 import pytest
 from twisted.internet.task import Clock
 
-from hypercache.core import COMPILED, REASON
 from hypercache.roles._limits import MAINTENANCE_STEP_SECONDS
 from hypercache.roles.process._limits import HEAP_TRIM_WINDOW_SECONDS, MEMORY_CHECK_SECONDS
 from hypercache.roles.process.memory_reclaimer import MemoryReclaimer
@@ -16,8 +15,6 @@ from tests.store.stores import make_keyspace, store_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
-
-pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON)
 
 
 class Node:

@@ -10,14 +10,10 @@ from twisted.logger import capturedLogs, formatEvent
 from hypercache import Node
 from hypercache.admin.prometheus import Exposition
 from hypercache.cluster.control.control_plane import ControlPlane
-from hypercache.core import COMPILED, REASON
 from hypercache.net.tls import transport
-from hypercache.roles.wiring import compiled_paths
 from tests.certificates import CLUSTER, TestAuthority
 from tests.net.sockets import until
 from tests.roles.test_compiled_paths import FEW, FREQUENT, in_python, write_and_read  # noqa: F401 - a fixture
-
-pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
 
 ALL = "clients, commands, forwarding, links, replication"
 
@@ -145,11 +141,3 @@ async def test_default_ttl_leaves_all_paths_compiled(start):
     node, _ = await start({})
     await node.execute("HYPERCACHE.STORE", "CREATE", "sessions", "TTL", 60)
     assert await fallbacks(node) == {}
-
-
-@pytest_twisted.ensureDeferred
-async def test_without_the_core_all_paths_share_one_reason(start, monkeypatch):
-    monkeypatch.setattr(compiled_paths, "COMPILED", False)
-    monkeypatch.setattr(compiled_paths, "REASON", "it was not built")
-    _, line = await start({})
-    assert line == f"none; in Python: {ALL} (the compiled core is not in use: it was not built)"

@@ -32,7 +32,7 @@ def test_a_step_of_the_wall_clock_neither_stops_timers_nor_fires_them(
     reactor: EPollReactor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     clocks = {"wall": 1_800_000_000.0, "boot": 50.0}
-    monkeypatch.setattr(tuning, "COMPILED", False)
+    monkeypatch.setattr(tuning, "seconds_by", lambda clock, offset: offset + time.clock_gettime(clock))
     monkeypatch.setattr(time, "time", lambda: clocks["wall"])
     monkeypatch.setattr(time, "clock_gettime", lambda clock: clocks["boot"])
     monkeypatch.setattr(reactor, "seconds", time.time)

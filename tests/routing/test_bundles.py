@@ -12,7 +12,6 @@ from unittest.mock import Mock
 
 import pytest
 
-from hypercache.core import COMPILED, REASON
 from hypercache.limits import FORWARD_TIMEOUT_SECONDS, WORK_AT_ONCE_BYTES
 from hypercache.resp import RequestParser, Session, engine_for
 from hypercache.resp.execution.incremental import StepScheduler
@@ -23,7 +22,6 @@ from tests.routing.routes import LATENCY_SECONDS, RouterNet
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
 
 LONG = bytes(400_000)
 

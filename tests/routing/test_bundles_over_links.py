@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from hypercache._tasks import NEXT_ITERATION_SECONDS
-from hypercache.core import COMPILED, REASON
 from hypercache.limits import FORWARD_MAX_BYTES, FORWARD_TIMEOUT_SECONDS, FORWARDS_MAX_COUNT
 from hypercache.resp.replies import OK, bulk
 from hypercache.wire import Extension
@@ -19,8 +18,6 @@ from tests.routing.test_bundles import ServedNode
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
-
-pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
 
 
 class Linked(ServedNode):

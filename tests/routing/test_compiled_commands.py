@@ -8,7 +8,6 @@ from types import SimpleNamespace
 import pytest
 
 from hypercache.config import LoadingSettings, TracingSettings
-from hypercache.core import COMPILED, REASON
 from hypercache.net.tracing import Tracer
 from hypercache.resp.execution.engine import Engine
 from hypercache.resp.replies import NIL2, OK, bulk, integer
@@ -21,8 +20,6 @@ from tests.resp.exchange import request
 from tests.routing.routes import RouterNet
 from tests.routing.test_bundles import ServedNode
 from tests.storage_tier.loading.test_loading import Origin
-
-pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
 
 
 @pytest.fixture

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any
 import hiredis
 import pytest
 
-from hypercache.core import COMPILED
 from hypercache.levels import QUORUM
 from hypercache.resp.execution import fill_lease_issuer
 from hypercache.resp.execution.blocking import WaitQueues
@@ -297,7 +296,6 @@ def test_the_draft_of_a_script_in_a_raft_store_grants_no_lease(client: Client) -
     assert run(client, FETCH, "k", 1000) == "ERR fill leases require a store of level async"
 
 
-@pytest.mark.skipif(not COMPILED, reason="needs the compiled core")
 def test_other_keys_of_the_slot_stay_in_the_compiled_core(net: RouterNet, client: Client) -> None:
     client.run(FETCH, "k", 1000)
     for command in ("SET {k}2 v", "SET {k}2 1 XX", "INCR {k}2", "EXPIRE {k}2 5", "DEL {k}2", "GET k"):

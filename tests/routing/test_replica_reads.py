@@ -11,7 +11,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from hypercache.core import COMPILED, REASON
 from hypercache.levels import QUORUM
 from hypercache.replication.stream.inbound import InboundStream, InboundStreams
 from hypercache.resp import RequestParser, Session
@@ -24,8 +23,6 @@ from tests.routing.routes import RouterNet
 from tests.routing.test_bundles import ServedNode
 from tests.routing.test_compiled_commands import pipeline, with_loader
 from tests.routing.test_reply_barrier import Guard
-
-pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
 
 # ``@`` stands for a hash tag, and ``#`` for a node's id.
 DATA = (

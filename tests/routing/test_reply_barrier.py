@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from hypercache.core import COMPILED, REASON
 from hypercache.raft_stores.stores import dropped_log
 from hypercache.resp.execution._limits import REPLIES_PER_READ_MAX_BYTES
 from hypercache.resp.replies import OK, bulk, error, integer
@@ -16,8 +15,6 @@ from tests.routing.test_bundles import ServedNode
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
-
-pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
 
 
 class Guard:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from hypercache.core import COMPILED, REASON
 from hypercache.limits import FORWARD_BATCH_BYTES, FORWARD_TIMEOUT_SECONDS
 from hypercache.resp.array_reply import ArrayBuilder
 from hypercache.resp.commands.keys import keyspace
@@ -71,7 +70,6 @@ def test_commands_on_several_keys_are_split_and_joined(asked: int) -> None:
     assert client.run("UNLINK", *keys) == integer(2)
 
 
-@pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
 def test_single_slot_multi_key_commands_run_in_the_primarys_compiled_core(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

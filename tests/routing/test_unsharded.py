@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from hypercache.core import COMPILED, REASON
 from hypercache.resp.execution.blocking import WaitQueues
 from hypercache.resp.execution.engine import Engine
 from hypercache.resp.execution.failover import NO_PRIMARY
@@ -67,7 +66,6 @@ def test_replies_are_those_of_a_single_node_at_every_node_and_proxy(name: str) -
     assert not any(node.failures for node in net.nodes.values())
 
 
-@pytest.mark.skipif(not COMPILED, reason=REASON or "")
 @pytest.mark.parametrize("entry", ["node", "proxy"])
 @pytest.mark.parametrize(("primary", "other"), [(2, "b"), (0, "{a}b")], ids=["unsharded", "sharded"])
 def test_transactions_and_scripts_are_forwarded_in_one_message_and_without_python(

@@ -6,15 +6,12 @@ import hashlib
 
 import pytest
 
-from hypercache.core import COMPILED
 from hypercache.resp.lua._limits import SCRIPTS_EVALUATED_MAX_COUNT
 from hypercache.resp.replies import NIL2, OK, bulk, integer
 from tests.resp.cluster_state import AgreedLibraries
 from tests.resp.exchange import EngineClient, request
 from tests.routing.routes import RouterNet
 from tests.scripting.long_scripts import ENDLESS, LONG, busy_node, finish, make_busy, turn
-
-pytestmark = pytest.mark.skipif(not COMPILED, reason="there is no compiled core")
 
 COUNT = "return redis.call('incr', KEYS[1])"
 

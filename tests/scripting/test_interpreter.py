@@ -6,7 +6,6 @@ from random import Random
 
 import pytest
 
-from hypercache.core import COMPILED
 from hypercache.resp.replies import OK, integer
 from tests.resp.exchange import EngineClient
 from tests.scripting import random_calls
@@ -141,7 +140,6 @@ def test_table_iteration_order_depends_only_on_the_keys() -> None:
 
 
 @pytest.mark.medium
-@pytest.mark.skipif(not COMPILED, reason="compares the compiled core with the code that runs without it")
 def test_the_compiled_cjson_gives_the_same_results(monkeypatch: pytest.MonkeyPatch) -> None:
     rng, compiled, interpreted = Random(1), EngineClient(), EngineClient()
     calls = [f"cjson.encode, {random_calls.literal(random_calls.document(rng, 40))}" for _ in range(60)]
@@ -171,7 +169,6 @@ def test_long_strings_that_differ_in_few_bytes_do_not_collide() -> None:
     assert client.run("EVAL", script, 0) == integer(1)
 
 
-@pytest.mark.skipif(not COMPILED, reason="without the core, the start of a node says that it is slower")
 def test_a_lupa_that_the_core_cannot_use_is_reported_once(monkeypatch: pytest.MonkeyPatch) -> None:
     client, warnings = EngineClient(), []
     client.server.scripting.environment.warn = warnings.append

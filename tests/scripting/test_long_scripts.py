@@ -9,7 +9,6 @@ import pytest
 from twisted.internet.defer import ensureDeferred
 
 from hypercache.changes.dispatcher import Changes, Sink
-from hypercache.core import COMPILED
 from hypercache.resp.execution.internal_request import submit
 from hypercache.resp.replies import NIL2, OK, bulk, integer
 from hypercache.resp.reply_scanner import elements
@@ -182,7 +181,7 @@ def test_a_long_script_is_logged_and_counted_once_with_its_whole_duration(way: s
     turn(node, 2)
     assert node.server.scheduler.suspended
     # The core times the commands that it forwards by the real clock.
-    waited_us = (time.perf_counter_ns() - sent_ns) // 1000 if way == "forwarded" and COMPILED else 500_000
+    waited_us = (time.perf_counter_ns() - sent_ns) // 1000 if way == "forwarded" else 500_000
     net.clock.advance(0.5)
     finish(node, client)
     reader = node.client()

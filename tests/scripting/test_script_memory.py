@@ -7,7 +7,6 @@ import gc
 import psutil
 import pytest
 
-from hypercache.core import COMPILED
 from hypercache.limits import MIB
 from hypercache.resp.replies import OK, integer
 from hypercache.scripting.memory import limited_state
@@ -64,10 +63,8 @@ def test_script_garbage_is_collected(client: EngineClient) -> None:
         assert client.run("EVAL", "return #string.rep('x', 2e6)", 0) == integer(2_000_000)
 
 
-@pytest.mark.parametrize("compiled", sorted({False, COMPILED}))
-def test_memory_is_limited_where_malloc_does_not_suit_luajit(monkeypatch: pytest.MonkeyPatch, compiled: bool) -> None:
+def test_memory_is_limited_where_malloc_does_not_suit_luajit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("platform.machine", lambda: "aarch64")
-    monkeypatch.setattr("hypercache.scripting.memory.COMPILED", compiled)
     lua, used = limited_state(MEMORY)
     # lupa's own limit would take the memory from malloc.
     assert lua.get_max_memory() is None

@@ -8,7 +8,6 @@ from types import SimpleNamespace
 import pytest
 from twisted.internet.task import deferLater
 
-from hypercache.core import COMPILED
 from hypercache.replication.stream._limits import SCRIPT_SENDS_BURST_COUNT
 from hypercache.resp.session import internal_session
 from hypercache.serving import Event
@@ -224,7 +223,6 @@ def test_a_flood_of_short_scripts_shares_units():
     assert position.last - before < count // 2
 
 
-@pytest.mark.skipif(not COMPILED, reason="only the compiled core knows which scripts are short")
 @pytest.mark.parametrize("has_run", [False, True])
 def test_a_flood_of_short_scripts_does_not_keep_writes_behind_a_new_or_slow_one(has_run):
     cluster = scripted_cluster()

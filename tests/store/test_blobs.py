@@ -8,7 +8,7 @@ import struct
 import pytest
 
 from hypercache.errors import MalformedMessageError
-from hypercache.resp.murmur import murmur64, python_murmur64
+from hypercache.resp.murmur import murmur64
 from hypercache.values import Encoded, decoded, encoded
 from hypercache.values.blobs import Blob, patched
 
@@ -87,8 +87,6 @@ def test_blob_without_content_or_valid_name_is_rejected(data: bytes) -> None:
         decoded(Encoded(b"\x08" + data))
 
 
-def test_compiled_and_python_murmur_agree() -> None:
-    rng = random.Random(1)
-    for length in range(40):
-        data, seed = rng.randbytes(length), rng.getrandbits(64)
-        assert murmur64(data, seed) == python_murmur64(data, seed)
+def test_murmur64_passes_the_verification_of_smhasher() -> None:
+    hashes = b"".join([murmur64(bytes(range(length)), 256 - length).to_bytes(8, "little") for length in range(256)])
+    assert murmur64(hashes, 0) & 0xFFFFFFFF == 0x1F0D3804

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from hypercache.core import COMPILED
 from hypercache.slots import slot_of
 from hypercache.store import Store
 
@@ -53,7 +52,6 @@ def test_joint_digest_is_cached_while_the_store_is_unchanged(monkeypatch: pytest
     assert store.joint_digest(SLOTS, 100) == before
 
 
-@pytest.mark.skipif(not COMPILED, reason="only the compiled table flushes lazily")
 def test_there_is_no_joint_digest_while_the_survivors_of_a_flush_are_restored() -> None:
     store = filled()
     store.table.sift(store.table.stamp_of(b"a"))

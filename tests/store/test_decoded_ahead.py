@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from hypercache.core import COMPILED, REASON
+from hypercache.core import _compiled
 from hypercache.errors import MalformedMessageError
 from hypercache.values import Encoded, _decoded_ahead, blobs, encoded, measured
 from hypercache.values._decoded_ahead import DecodedAhead, is_slow_to_decode
@@ -14,10 +14,6 @@ from hypercache.values.tags import pack_tags, with_tags
 from tests.filters.clients import TABLE
 from tests.resp.exchange import EngineClient
 from tests.store.test_large_snapshots import KINDS, VALUES, content, create, write
-
-pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "Python decodes a value in one step")
-if COMPILED:
-    from hypercache.core import _compiled
 
 TAGS = pack_tags([b"tag"])
 

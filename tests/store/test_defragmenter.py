@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import psutil
 import pytest
 
-from hypercache.core import COMPILED, REASON
+from hypercache.core._compiled import KeyStamps
 from hypercache.limits import DEFRAG_CPU_MAX_PERCENT
 from hypercache.store._limits import DEFRAG_RETRY_SECONDS
 from hypercache.store.defragmenter import slab_usage
@@ -20,10 +20,6 @@ if TYPE_CHECKING:
 
     from hypercache.store import Keyspace
 
-if COMPILED:
-    from hypercache.core._compiled import KeyStamps
-
-pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON)
 
 COUNT = 20_000
 VALUE = bytes(1000)

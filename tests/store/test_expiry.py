@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import pytest
-
-from hypercache.core import COMPILED
 from tests.store.stores import NOW, after, make, make_keyspace, never, store_of
 
 
@@ -106,7 +103,6 @@ def test_active_expiry_does_no_work_while_nothing_is_due() -> None:
     assert len(store) == 0
 
 
-@pytest.mark.skipif(not COMPILED, reason="the table in Python knows at once which keys have expired")
 def test_active_expiry_stops_early_if_few_keys_expired_but_eventually_finds_all() -> None:
     store = make()
     for number in range(100_000):

@@ -8,7 +8,7 @@ import pytest
 
 from hypercache.values import Encoded, decoded, encoded
 from tests.harness.frozen import PIECE_BYTES, Encodings
-from tests.store.test_large_snapshots import IN_PLACE, VALUES, content, create, needs_core, write
+from tests.store.test_large_snapshots import IN_PLACE, VALUES, content, create, write
 
 KINDS = pytest.mark.parametrize("kind", [each for each in VALUES if each != "string"])
 
@@ -52,7 +52,6 @@ def test_a_value_stays_frozen_in_another_store(kind: str, move: tuple[object, ..
     assert store.table.copies == client.session.store.table.copies == 0
 
 
-@needs_core
 @pytest.mark.parametrize("kind", IN_PLACE)
 def test_a_writer_does_not_copy_a_frozen_collection(kind: str) -> None:
     client = create(kind)
@@ -82,7 +81,6 @@ def test_senders_share_the_encoding_of_one_version() -> None:
     assert store.freeze_record(b"k") is not frozen
 
 
-@needs_core
 def test_a_value_that_is_deleted_while_it_is_frozen_is_freed_in_steps() -> None:
     client = create("sorted set")
     client.run("ZADD", "k", *range(10_000))

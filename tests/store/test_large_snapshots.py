@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import struct
 import sys
 import threading
 import tracemalloc
@@ -11,15 +12,15 @@ from typing import Any, Final
 import hiredis
 import pytest
 
-from hypercache.core import COMPILED, REASON
-from hypercache.core.dumps import encode_items, encode_large
+from hypercache.core._compiled import rdb_items
+from hypercache.core.dumps import encode_large
 from hypercache.external_replicas.encoder import COMMANDS, FIELD_TTLS, RedisEncoder
 from hypercache.persistence.stores import records, snapshot
 from hypercache.slots import SLOTS
 from hypercache.store import Store
 from hypercache.testing.sim.disk import SimulatedDisk
 from hypercache.transfer.rdb_file import parse_entries
-from hypercache.values import Encoded, _pieces, _rdb_pieces, _versions, decoded, encoded, rdb, type_of
+from hypercache.values import Encoded, _pieces, _versions, decoded, encoded, rdb, type_of
 from hypercache.values._pieces import encoded_pieces, is_plain_string
 from hypercache.values._versions import LargeValue, large_value
 from hypercache.values.expiring_hashes import ExpiringHash
@@ -31,8 +32,6 @@ from tests.filters.clients import TABLE
 from tests.persistence.stores.nodes import StoreNode, client_of
 from tests.raft_stores.test_raft_stores import Replicas, make_machine
 from tests.resp.exchange import EngineClient, request
-
-needs_core = pytest.mark.skipif(not COMPILED, reason=REASON or "the pure table copies all values for a snapshot")
 
 PIECE_BYTES: Final = 1024
 SNAPSHOT: Final = ("mode=snapshot", "snapshot_after=")
@@ -128,9 +127,10 @@ def test_pieces_are_small_and_join_to_the_whole_encoding(kind: str, tags: bytes)
     assert data == b"".join(rdb.encode_value(value))
 
 
-def test_compiled_and_python_rdb_items_are_equal() -> None:
+def test_rdb_items_are_strings_scores_and_lengths() -> None:
     items = [b"", bytes(63), bytes(64), bytes(1 << 14), -0.0, float("inf"), 0, 63, 64, 1 << 14, (1 << 32) - 1, 1 << 32, 1 << 62]
-    assert encode_items(items) == _rdb_pieces.encode_items(items)
+    encoders = {bytes: rdb.encode_string, float: struct.Struct("<d").pack, int: rdb.encode_length}
+    assert rdb_items(items) == b"".join([encoders[type(item)](item) for item in items])
 
 
 @pytest.mark.parametrize("kind", VALUES)
@@ -261,7 +261,6 @@ def test_snapshot_on_another_thread_keeps_its_instant(kind: str) -> None:
     assert results == [expected]
 
 
-@needs_core
 @pytest.mark.parametrize("kind", IN_PLACE)
 def test_writers_and_deltas_change_a_large_value_in_place(kind: str) -> None:
     client, rng = create(kind), random.Random(8)
@@ -277,7 +276,6 @@ def test_writers_and_deltas_change_a_large_value_in_place(kind: str) -> None:
     assert not value.versions
 
 
-@needs_core
 @pytest.mark.parametrize("kind", IN_PLACE)
 def test_a_snapshot_that_reads_whole_values_makes_writers_copy(kind: str) -> None:
     client = create(kind)
@@ -289,7 +287,6 @@ def test_a_snapshot_that_reads_whole_values_makes_writers_copy(kind: str) -> Non
     assert encoded(rows[0][1]) == joined(only_value(other)) == expected
 
 
-@needs_core
 def test_expired_fields_stay_in_the_snapshot() -> None:
     client = create("field TTLs")
     store = client.session.store
@@ -299,7 +296,6 @@ def test_expired_fields_stay_in_the_snapshot() -> None:
     assert joined(only_value(frozen)) == expected
 
 
-@needs_core
 def test_fields_that_come_and_go_take_no_memory_in_a_version() -> None:
     client = create("ordered field TTLs")
     frozen = client.session.store.freeze(reads_versions=True)
@@ -310,7 +306,6 @@ def test_fields_that_come_and_go_take_no_memory_in_a_version() -> None:
     assert not (version._added or version._old_texts)
 
 
-@needs_core
 def test_a_writer_copies_only_the_stream_nodes_that_it_changes() -> None:
     client = create("stream")
     store = client.session.store
@@ -327,7 +322,6 @@ def test_a_writer_copies_only_the_stream_nodes_that_it_changes() -> None:
     assert encoded(before) == expected
 
 
-@needs_core
 @pytest.mark.parametrize("encode", [encoded_pieces, encode_large])
 def test_a_writer_saves_only_the_pending_entries_that_it_changes(encode: Any) -> None:
     client = create("stream")
@@ -357,7 +351,6 @@ def test_copies_of_a_list_are_independent(seed: int) -> None:
     assert all(list(copy) == elements for copy, elements in kept)
 
 
-@needs_core
 @pytest.mark.parametrize("is_read", [False, True])
 def test_a_value_that_only_a_snapshot_has_is_freed_in_steps(is_read: bool) -> None:
     client = EngineClient()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from hypercache.core import COMPILED, REASON
 from hypercache.store.store import Store
 from hypercache.values import free_step, type_of
 from hypercache.values.encoding_limits import Packing
@@ -26,7 +25,6 @@ def with_long_string() -> tuple[Store, int]:
     return store, id(store.peek(b"a"))
 
 
-@pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
 def test_patch_does_not_copy_the_string() -> None:
     store, place = with_long_string()
     before = store.stamp
@@ -48,7 +46,6 @@ def test_patch_leaves_shared_references_unchanged(holder: str) -> None:
     assert (held if isinstance(held, bytes) else next(iter(held.records()))[1]) == bytes(LONG)
 
 
-@pytest.mark.skipif(not COMPILED, reason="the pure table copies a string for each write")
 def test_only_the_first_patch_during_a_snapshot_copies_the_string() -> None:
     store, _ = with_long_string()
     frozen = store.freeze()
@@ -79,7 +76,6 @@ def test_patch_invalidates_the_cached_hash() -> None:
     assert hash(store.peek(b"a")) == hash(b"new" + bytes(LONG - 3))
 
 
-@pytest.mark.skipif(not COMPILED, reason="in Python memory comes back at once")
 @pytest.mark.parametrize("how", ["deleted", "replaced", "flushed", "expired"])
 def test_very_large_string_is_freed_incrementally(how: str) -> None:
     store = make()
@@ -139,7 +135,6 @@ def test_stream_is_freed_a_few_nodes_and_pending_entries_at_a_time() -> None:
     assert (left, len(shared.ids)) == ((0, 0), 100)
 
 
-@pytest.mark.skipif(not COMPILED, reason="in Python a flush takes all at once")
 def test_slot_queries_do_not_resurrect_flushed_keys() -> None:
     store = make()
     for number in range(5000):

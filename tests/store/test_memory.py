@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from hypercache.core import COMPILED
 from tests.store.stores import NOW, after, make, never
 
 MEASURE = """
@@ -50,11 +49,7 @@ def measured(body: str, count: int, policy: str = "none") -> tuple[float, float]
     return ratio, each
 
 
-accounted = pytest.mark.skipif(not COMPILED, reason="the table in Python has but an idea of what it takes")
-
-
 @pytest.mark.medium
-@accounted
 @pytest.mark.parametrize(
     ("count", "key", "value", "deadline", "policy"),
     [
@@ -71,7 +66,6 @@ def test_memory_is_accounted_within_ten_per_cent(count: int, key: int, value: in
 
 
 @pytest.mark.slow
-@accounted
 def test_a_million_small_keys_use_less_memory_than_redis() -> None:
     ratio, each = measured(FILL.format(count=1_000_000, key=16, value=100, deadline="0"), 1_000_000)
     assert 0.95 < ratio < 1.05
@@ -96,7 +90,6 @@ def test_deleted_keys_are_no_longer_accounted() -> None:
     assert store.used_bytes() == empty
 
 
-@accounted
 def test_flushed_memory_is_accounted_until_it_is_freed() -> None:
     store = make()
     empty = store.used_bytes()
@@ -122,7 +115,6 @@ def test_a_small_store_is_small() -> None:
 
 
 @pytest.mark.medium
-@accounted
 def test_hundreds_of_empty_stores_cost_little() -> None:
     _, each = measured("stores = [Store('s', origin=1, rng=random.Random(1)) for _ in range(256)]", 256)
     assert each < 150_000

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from hypercache.core import COMPILED
 from tests.store.stores import NOW, make, make_keyspace, never, store_of
 
 if TYPE_CHECKING:
@@ -127,7 +126,6 @@ def test_no_long_pause_while_writing_evicting_expiring_and_flushing_a_million_ke
     assert not too_long
 
 
-@pytest.mark.skipif(not COMPILED, reason="the table in Python is short, not light")
 def test_records_are_not_tracked_by_the_garbage_collector() -> None:
     store = make("lfu", replicating=True)
     gc.collect()
@@ -154,7 +152,6 @@ def short_records_freed() -> dict[str, float]:
 
 @pytest.mark.trial
 @pytest.mark.alone
-@pytest.mark.skipif(not COMPILED, reason="records of Python's are not the allocator's")
 def test_deferred_allocator_work_causes_no_long_pause() -> None:
     # The better of two runs counts, as above.
     assert not (short_records_freed() and short_records_freed())
@@ -182,7 +179,6 @@ def test_large_maxmemory_reduction_stalls_no_write() -> None:
     assert not (room_made_under_a_lowered_bound() and room_made_under_a_lowered_bound())
 
 
-@pytest.mark.skipif(not COMPILED, reason="in Python memory comes back at once")
 def test_flush_returns_immediately_and_frees_memory_incrementally() -> None:
     store = make()
     watch = Stopwatch()

@@ -8,7 +8,6 @@ from itertools import count
 import pytest
 from twisted.internet.task import Clock
 
-from hypercache.core import COMPILED
 from hypercache.errors import CommandError
 from hypercache.resp._limits import BACKUP_LEASE_SECONDS, BACKUPS_MAX_COUNT
 from hypercache.resp.snapshots import Pages, Snapshots
@@ -78,7 +77,7 @@ def test_only_other_snapshots_count_as_a_save():
     held = [store.open_snapshot(ALL, NOW), store.open_snapshot(ALL, NOW)]
     assert not store.is_being_saved()
     held.append(store.freeze())
-    assert store.is_being_saved() is COMPILED
+    assert store.is_being_saved()
 
 
 def test_only_the_latest_page_can_be_read_again():
@@ -133,7 +132,6 @@ def test_second_backup_is_refused_until_the_first_is_scanned_in_the_background()
         assert sum(page[0] for page in iter(partial(client.ask, "HYPERCACHE.SNAPSHOT", "READ"), None)) == count_
 
 
-@pytest.mark.skipif(not COMPILED, reason="the pure table copies all records for a snapshot")
 def test_swap_neither_reads_nor_copies_the_records_of_a_backup():
     store, other = filled(), make()
     expected = saved(store.open_snapshot(ALL, NOW))
@@ -174,7 +172,6 @@ def test_partly_read_snapshot_keeps_its_stamps_after_a_swap(has_tags):
     assert len(other.get(b"50")) == len(MEMBERS)
 
 
-@pytest.mark.skipif(not COMPILED, reason="the pure table copies all records for a snapshot")
 @pytest.mark.parametrize("is_backup", [False, True])
 def test_flushed_records_that_a_snapshot_reads_are_accounted_for_after_a_swap(is_backup):
     store, other = filled(), make()

@@ -7,8 +7,7 @@ import random
 import pytest
 from xxhash import xxh64_intdigest
 
-from hypercache.core import COMPILED
-from hypercache.replication.sync.diff import compare, compare_slots, keys_of, known_records, summary
+from hypercache.replication.sync.diff import compare_slots, keys_of, listed_records
 from hypercache.slots import slot_of
 from tests.store.stores import make_keyspace, store_of
 
@@ -61,7 +60,6 @@ def test_digests_follow_random_changes(seed):
             assert [store.slot_digest(slot) for slot in SLOTS] == [defined_digest(store, slot) for slot in SLOTS], step
 
 
-@pytest.mark.skipif(not COMPILED, reason="only the compiled table has running digests")
 def test_a_write_causes_no_slot_to_be_hashed_again():
     keyspace, store, _ = large_stores()
     slot = slot_of(b"other")
@@ -80,9 +78,11 @@ def test_the_comparison_of_slots_equals_that_of_their_summaries():
     rng, (keyspace, one, other) = random.Random(1), large_stores()
     for _ in range(500):
         change(rng, keyspace, rng.choice((one, other)))
-        told = known_records(other, SLOTS)
-        assert sorted((each.key_hash, each.hlc << 64 | each.origin) for each in told) == sorted(summary(other, SLOTS))
-        owed, wanted = compare(summary(one, SLOTS), told, one.floor)
+        ours, theirs = (dict(pair for slot in SLOTS for pair in store.slot_summary(slot)) for store in (one, other))
+        told = listed_records(other, SLOTS)
+        assert sorted((each.key_hash, each.hlc << 64 | each.origin) for each in told) == sorted(theirs.items())
+        owed = {key_hash for key_hash, stamp in ours.items() if stamp > max(one.floor, theirs.get(key_hash, 0))}
+        wanted = {key_hash for key_hash, stamp in theirs.items() if stamp > max(one.floor, ours.get(key_hash, 0))}
         keys, hashes, older = compare_slots(one, SLOTS, told)
         assert (sorted(keys), sorted(hashes)) == (sorted(keys_of(one, SLOTS, owed)), sorted(wanted))
         assert sorted(older) == sorted(keys_of(one, SLOTS, wanted))

@@ -11,7 +11,6 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from xxhash import xxh64_intdigest
 
-from hypercache.core import COMPILED
 from hypercache.slots import SLOTS, first_of, flags_of, from_numbered, numbered, slot_of, slots_in, to_numbered, without
 from hypercache.store import STAMP_STEP, Store
 from tests.store.stores import NOW, after, make, never, stamp_at, stamp_of
@@ -309,9 +308,9 @@ def test_dropped_slot_is_freed_incrementally() -> None:
     full = store.used_bytes()
     store.drop_slot(SLOT)
     assert len(store) == 1
-    assert store.used_bytes() >= full or not COMPILED
+    assert store.used_bytes() >= full
     store.maintain(after(5))
-    assert empty < store.used_bytes() < full * 0.95 or not COMPILED
+    assert empty < store.used_bytes() < full * 0.95
     store.maintain(never)
     assert store.used_bytes() == empty
 

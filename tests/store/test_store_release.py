@@ -7,13 +7,10 @@ import tracemalloc
 import pytest
 
 from hypercache.cluster_state.definitions import Level, StoreDefinition
-from hypercache.core import COMPILED
 from hypercache.raft_stores.command_replay import Replayer
 from hypercache.raft_stores.stores import RaftStores
 from tests.resp.exchange import request
 from tests.store.stores import make, make_keyspace, never
-
-pytestmark = pytest.mark.skipif(not COMPILED, reason="the Python table frees records at once")
 
 LARGE_BYTES = 5 << 20
 

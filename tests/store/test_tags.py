@@ -8,9 +8,8 @@ import pytest
 
 from hypercache.changes.merge import ConflictResolver
 from hypercache.changes.outbox import Change
-from hypercache.changes.record_batches import apply_records, encode_batch_in_python, encode_records_batch
+from hypercache.changes.record_batches import apply_records, encode_records_batch
 from hypercache.changes.version_vectors import Version
-from hypercache.core import COMPILED
 from hypercache.errors import MalformedMessageError
 from hypercache.raft_stores.command_replay import Replayer
 from hypercache.resp.replies import bulks
@@ -37,10 +36,10 @@ def test_a_replica_gets_the_tags(value: Any) -> None:
     primary.put(b"k", Tagged(value, TAGS), NOW + 5)
     record, keys = primary.record(b"k"), [(b"k", Change(0, primary.stamp, 0))]
     batch = encode_records_batch(primary, keys, 0, ())[0]
-    assert batch == encode_batch_in_python(primary, keys, 0, ())[0]
+    assert [each.value for each in SlotRecords.decode_payload(batch).records] == [record.value]
     assert replica.apply_put(b"k", record.value, record.deadline, record.stamp)
     assert (replica.record(b"k"), replica.tags(b"k"), replica.tag_stats()[:2]) == (record, TAGS, (3, 3))
-    assert not COMPILED or (apply_records(other, batch, NOW, None), other.record(b"k")) == (-1, record)
+    assert (apply_records(other, batch, NOW, None), other.record(b"k")) == (-1, record)
 
 
 @pytest.mark.parametrize(

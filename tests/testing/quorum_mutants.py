@@ -10,7 +10,6 @@ from twisted.internet.defer import succeed
 
 from hypercache.cluster.control.control_plane import ControlPlane
 from hypercache.cluster_state import ring_actions
-from hypercache.core import COMPILED
 from hypercache.replication.quorum import plans
 from hypercache.replication.quorum import store as quorum_store
 from hypercache.replication.quorum.group_writer import GroupWriter
@@ -147,16 +146,15 @@ def counts_a_failed_group_as_stored() -> list[Any]:
     return [patch.object(GroupWriter, "_on_response", lambda self, group, node_id, _is_stored: real(self, group, node_id, True))]
 
 
-if COMPILED:
+@mutant("unreplicated_write" + NO_SYNC)
+def core_counts_a_failed_group_as_stored() -> list[Any]:
+    return [patch.object(GroupWriter, "on_failure", lambda self, group, *_: self.on_majority(group))]
 
-    @mutant("unreplicated_write" + NO_SYNC)
-    def core_counts_a_failed_group_as_stored() -> list[Any]:
-        return [patch.object(GroupWriter, "on_failure", lambda self, group, *_: self.on_majority(group))]
 
-    @mutant("minority_write" + NO_SYNC)
-    def core_needs_one_ack() -> list[Any]:
-        real = plans._compiled.ReplicaSet
-        return [patch.object(plans._compiled, "ReplicaSet", lambda senders, _needed: real(senders, 1))]
+@mutant("minority_write" + NO_SYNC)
+def core_needs_one_ack() -> list[Any]:
+    real = plans._compiled.ReplicaSet
+    return [patch.object(plans._compiled, "ReplicaSet", lambda senders, _needed: real(senders, 1))]
 
 
 # Rule 2: ring versions and synced epochs

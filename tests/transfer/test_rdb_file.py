@@ -7,12 +7,11 @@ import random
 
 import pytest
 
-from hypercache.core import COMPILED
+from hypercache.core.dumps import crc64
 from hypercache.errors import TransferError
 from hypercache.transfer.connection import CommandParser
 from hypercache.transfer.rdb_file import RDB_HEADER, Key, KeyCommands, RdbReader, RdbWriter, Unsupported, verify
 from hypercache.values import rdb
-from hypercache.values.crc64 import crc64
 from tests.conftest import program, redis_server
 from tests.transfer.data import connect, fill
 
@@ -61,7 +60,6 @@ def test_entries_do_not_depend_on_how_the_data_arrives(saved, step):
     assert strings_in(entries(saved, step, now_ms=NOW, shift_ms=5), 5) == strings_in(entries(saved), 5)
 
 
-@pytest.mark.skipif(not COMPILED, reason="needs the compiled core")
 def test_core_converts_all_strings_and_drops_expired_ones(saved):
     assert not [each for each in entries(saved, now_ms=NOW) if isinstance(each, Key) and not each.value[0]]
     body = b"".join(rdb.file_entry(b"k", deadline, rdb.encode_value(b"v")) for deadline in (NOW, NOW + 1))

@@ -16,9 +16,10 @@ from hypercache.cluster.clients._deliveries import Deliveries, write_gathered
 from hypercache.cluster.clients._limits import WAIVED_CHANGES_MAX_COUNT, WAIVED_CHANGES_SECONDS
 from hypercache.cluster.clients.barrier import serves_clients
 from hypercache.cluster.clients.waivers import WAIVER, GrantedWaivers, HeldWaivers, Step
+from hypercache.core._compiled import GlobSet
 from hypercache.core.handlers import PublishFastPath
 from hypercache.net.peers.handlers import OneWayHandler
-from hypercache.resp.glob import Glob, GlobSet, new_glob_set
+from hypercache.resp.glob import Glob
 from hypercache.resp.pubsub.channels import (
     AWAITED,
     CHANNEL,
@@ -165,7 +166,7 @@ class ClusterPubSub:
                 names.pop(name, None)
             if existed != bool(each.listeners):
                 if each.kind == PATTERN and each.listeners:
-                    self._patterns.setdefault(link, new_glob_set()).add(Glob(each.name))
+                    self._patterns.setdefault(link, GlobSet()).add(Glob(each.name))
                 elif each.kind == PATTERN:
                     self._patterns[link].discard(each.name)
                 self._channels.forget(name)

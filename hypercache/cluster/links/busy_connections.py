@@ -25,10 +25,10 @@ from zope.interface import implementer
 
 from hypercache.cluster._limits import BUSY_KEEPALIVE_SECONDS
 from hypercache.cluster.nodes.members import announcement_of
+from hypercache.core._compiled import BusySender
 from hypercache.interfaces import IMessageHandler
 from hypercache.limits import BUSY_INTERVAL_SECONDS, BUSY_RECENT_SECONDS, EXPIRY_TICK_SECONDS, REST_TICK_SECONDS, STALL_SECONDS
 from hypercache.listeners import Listeners
-from hypercache.net.peers.busy_sender import busy_sender
 from hypercache.net.reactor._loop_monitor import loop_monitor_of
 from hypercache.net.reactor.direct_send import socket_under
 from hypercache.net.reactor.idle import idle_detector_of
@@ -104,7 +104,7 @@ class BusyConnections:
         self._dialer = dialer
         self._reports = reports and bool(self._timeout)
         if self._reports and dialer is not None:
-            self._sender = busy_sender(self._interval)
+            self._sender = BusySender(self._interval)
             self._thread = threading.Thread(target=self._sender.run, name="hypercache-busy", daemon=True)
             self._thread.start()
             if (monitor := loop_monitor_of(self._clock)) is not None:

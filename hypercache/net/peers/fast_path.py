@@ -14,7 +14,7 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from hypercache.core import COMPILED
+from hypercache.core._compiled import PeerConnection
 from hypercache.limits import HEADER_BYTES, PENDING_ANSWERS_MAX_COUNT
 from hypercache.net.peers.lifecycle import LinkState
 from hypercache.net.peers.pending_requests import RequestBatch, report_sink
@@ -49,8 +49,6 @@ class FastPath:
     sink_failed = staticmethod(report_sink)
 
     def __init__(self, link: PeerLink, responder: Responder) -> None:
-        from hypercache.core._compiled import PeerConnection
-
         self.peer = link
         self._factory = link.factory
         self._decoder = link.decoder
@@ -99,8 +97,3 @@ class FastPath:
         self.responder.reply_later(answer, message_type, extension, None)
         if self.responder.pending >= PENDING_ANSWERS_MAX_COUNT:
             self.peer.update_reading()
-
-
-def fast_path_for(link: PeerLink, responder: Responder) -> FastPath | None:
-    """Return the fast path for a link, or None without the compiled core."""
-    return FastPath(link, responder) if COMPILED else None

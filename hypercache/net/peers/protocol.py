@@ -1,8 +1,8 @@
 """`PeerLink`, the Twisted protocol of a node-to-node connection.
 
 Received bytes pass through the seal check, the frame decoder (which resynchronises after garbage from a base peer), the frame
-layers and the dispatcher, which calls the message handlers. The responses to one read are sent in one write. With the compiled
-core, common frames take `hypercache.net.peers.fast_path` instead.
+layers and the dispatcher, which calls the message handlers. The responses to one read are sent in one write. Common frames
+take `hypercache.net.peers.fast_path` instead.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from hypercache.net.layers.pipeline import LayerPipeline
 from hypercache.net.peers._declarations import PeerDeclarations
 from hypercache.net.peers._limits import LINK_LINGER_SECONDS, RENEWAL_SECONDS, TRANSFER_MIN_BYTES
 from hypercache.net.peers.dispatcher import Dispatcher
-from hypercache.net.peers.fast_path import FastPath, fast_path_for
+from hypercache.net.peers.fast_path import FastPath
 from hypercache.net.peers.handshake import Negotiation
 from hypercache.net.peers.lifecycle import LinkState, life_cycle
 from hypercache.net.peers.receive_budget import PartialFrame
@@ -142,7 +142,7 @@ class PeerLink(SendingLink):
         self.reassembler = Reassembler(self)
         self.declarations = PeerDeclarations(self)
         self._dispatcher = Dispatcher(self)
-        # The compiled receive path, which sees frames first; None without the compiled core.
+        # The compiled receive path, which sees frames first; None until the handshake has ended.
         self._fast_path: FastPath | None = None
         self.sealer: Sealer | None = None
         self.unsealer: Unsealer | None = None
@@ -274,8 +274,8 @@ class PeerLink(SendingLink):
         self.factory.introduced(self)
 
     def _enable_fast_path(self) -> None:
-        self._fast_path = fast_path_for(self, self.responder)
-        if self._fast_path is not None and self.extended:
+        self._fast_path = FastPath(self, self.responder)
+        if self.extended:
             self.conn = self._fast_path.conn
 
     # Life cycle

@@ -60,7 +60,7 @@ class SendingLink(Protocol):
         lanes: the order and flow control of custom messages.
         departures: fragments and sends the messages that exceed one frame and have no lane.
         kept: large forwarded commands that both ends retain.
-        conn: the compiled sender (`hypercache/core/peers/sender.pxi`). None without the compiled core and for a base peer.
+        conn: the compiled sender (`hypercache/core/peers/sender.pxi`). None during the handshake and for a base peer.
     """
 
     transport: Any

@@ -21,7 +21,7 @@ from twisted.internet.interfaces import IPushProducer
 from twisted.logger import Logger
 from zope.interface import implementer
 
-from hypercache.core import COMPILED
+from hypercache.core._compiled import join_frames
 from hypercache.core.checksum import crc32
 from hypercache.limits import (
     ANSWERS_DELAY_SECONDS,
@@ -42,8 +42,6 @@ if TYPE_CHECKING:
     from hypercache.net.peers._lanes import Lanes
     from hypercache.net.streams.multiplexer import Streams
 
-if COMPILED:
-    from hypercache.core._compiled import join_frames
 
 _log = Logger()
 _pack = HEADER.pack
@@ -66,7 +64,7 @@ class BatchLimits(msgspec.Struct, frozen=True):
 
 def encode_frames(frames: list[Any]) -> bytes:
     """Concatenate frames. Bytes are copied unchanged, and (type, payload) tuples are encoded as version 0x02."""
-    if COMPILED and (joined := join_frames(frames)) is not None:
+    if (joined := join_frames(frames)) is not None:
         return joined
     chunks: list[bytes] = []
     add = chunks.append

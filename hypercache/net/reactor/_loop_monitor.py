@@ -15,10 +15,10 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 from twisted.logger import Logger
 
+from hypercache.core._compiled import CycleClock
 from hypercache.listeners import Listeners
 from hypercache.net._limits import LOOP_PAUSE_KEPT_SECONDS, LOOP_PAUSE_SECONDS
 from hypercache.net.reactor._blocked_thread import BlockedThread
-from hypercache.net.reactor._cycle_clock import cycle_clock
 from hypercache.net.reactor._gc_marker import mark_collection
 from hypercache.net.reactor._work_names import SUSPENDED, UNNAMED, work_of_thread
 from hypercache.resp.stats.histogram import Durations
@@ -60,7 +60,7 @@ class LoopMonitor:
     def __init__(self) -> None:
         self.paused: Listeners[[Pause]] = Listeners()
         self.blocked: Listeners[[]] = Listeners()
-        self.clock = cycle_clock(int(LOOP_PAUSE_SECONDS * 1e9), self._on_pause)
+        self.clock = CycleClock(int(LOOP_PAUSE_SECONDS * 1e9), self._on_pause)
         self._totals: dict[str, _Totals] = {}
         # The pauses that no later one has exceeded, so the first is the longest.
         self._recent: deque[Pause] = deque()

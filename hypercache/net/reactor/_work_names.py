@@ -20,7 +20,7 @@ WORK: Final = {
     "script": "resp.lua scripting",
     "client-io": "net.resp_server",
     "expire-cycle": "store.maintenance store.field_expiry raft_stores.maintenance",
-    "eviction-cycle": "store.eviction store.s3fifo raft_stores.evictions replication.remote_eviction",
+    "eviction-cycle": "store.eviction raft_stores.evictions replication.remote_eviction",
     "active-defrag-cycle": "store.defragmenter",
     "lazy-free": "values.lazy_free roles.process.memory_reclaimer",
     "garbage-collection": "net.reactor._gc_marker roles.process._gc_pacer",

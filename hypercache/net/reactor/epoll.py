@@ -31,7 +31,7 @@ from twisted.python.failure import Failure
 from zope.interface import directlyProvides, implementer, providedBy
 
 from hypercache._tasks import TaskScheduler
-from hypercache.core import COMPILED
+from hypercache.core._compiled import EventLoop
 from hypercache.listeners import Listeners
 from hypercache.net._limits import LOOP_FAILURES_MAX_COUNT
 from hypercache.net.reactor._connection_pace import paced
@@ -49,8 +49,6 @@ if TYPE_CHECKING:
 
     from hypercache.net.reactor.interfaces import IReactor
 
-EVENTS_PER_ITERATION: Final = 512
-"""The maximum number of socket events handled before timers and other readers run."""
 NESTED_CALLS_MAX_COUNT: Final = 4
 """The maximum depth of nested zero-delay calls in one iteration. Deeper calls run in the next one."""
 NESTED_CALLS_SECONDS: Final = 0.003
@@ -123,7 +121,7 @@ class EpollReactor:
         alone: see the argument.
         began: the reactor time of construction.
         rest: the idle detector. Any read may end the idle state.
-        event_loop: the compiled event loop, which serves the connections registered with it; None without the compiled core.
+        event_loop: the compiled event loop, which serves the connections registered with it.
         loop_monitor: times the cycles. They include the wrapped reactor's timers only if the process runs nothing but this role.
         task_scheduler: runs the slices of background work.
         on_failure: called if the loop fails permanently, before it closes all its sockets.
@@ -143,11 +141,11 @@ class EpollReactor:
         # The wrapped reactor's internal readers; None if the loop must never keep the thread for long.
         self._internal = internal_readers(reactor) if alone else None
         self._is_shared = self._internal is None
-        self.event_loop = compiled_event_loop(self._epoll.fileno(), alone=not self._is_shared)
+        fd = self._epoll.fileno()
+        self.event_loop = EventLoop(fd) if self._is_shared else EventLoop(fd, FREQUENT_REQUESTS_SECONDS, LONG_ITERATION_SECONDS)
         self.loop_monitor = LoopMonitor()
         self._cycles = self.loop_monitor.clock
-        if self.event_loop is not None:
-            self.event_loop.cycles = self._cycles
+        self.event_loop.cycles = self._cycles
         self.task_scheduler = TaskScheduler(cast("IReactor", self), time.perf_counter)
         self.on_failure: Listeners[[]] = Listeners()
         # Consecutive iterations that ended with an exception.
@@ -247,7 +245,7 @@ class EpollReactor:
 
     def callLater(self, delay: float, callable: Callable[..., Any], *args: object, **kw: object) -> IDelayedCall:  # noqa: A002
         """Schedule a call. During an iteration, a zero-delay call runs at the end of that iteration."""
-        if self._serving and delay < LONG_ITERATION_SECONDS and self.event_loop is not None:
+        if self._serving and delay < LONG_ITERATION_SECONDS:
             self.event_loop.end_within(delay)
         if delay or not self._serving:
             later: IDelayedCall = self._reactor.callLater(delay, callable, *args, **kw)
@@ -259,7 +257,7 @@ class EpollReactor:
 
     def call_after_round(self, function: Callable[[], object]) -> None:
         """Like a zero-delay call, but it runs when each ready socket has been read once, and the compiled loop then goes on."""
-        if self.event_loop is None or not self.event_loop.call_after_round(function):
+        if not self.event_loop.call_after_round(function):
             self.callLater(0, function)
 
     def call_while_busy(self, delay: float, function: Callable[[], None]) -> None:
@@ -268,8 +266,7 @@ class EpollReactor:
         Unlike a timer, this neither wakes an idle process nor shortens the waits of a busy one.
         """
         self._busy_call, self._busy_call_at = function, self.seconds() + delay
-        if self.event_loop is not None:
-            self.event_loop.yield_ns = int(delay * 1e9)
+        self.event_loop.yield_ns = int(delay * 1e9)
 
     def _run_busy_call(self) -> None:
         if self.seconds() >= self._busy_call_at:
@@ -371,8 +368,7 @@ class EpollReactor:
             if self._failures >= LOOP_FAILURES_MAX_COUNT:
                 raise
             _log.failure("an iteration of the event loop failed; continuing")
-            if self.event_loop is not None:
-                self.event_loop.recover(error)
+            self.event_loop.recover(error)
             self._has_failed = False
         else:
             self._failures = 0
@@ -402,7 +398,7 @@ class EpollReactor:
         """Run one iteration, and more while requests keep coming and the wrapped reactor has no work."""
         event_loop = self.event_loop
         self._run_iteration()
-        if event_loop is None or self._internal is None:
+        if self._internal is None:
             return
         while event_loop.is_busy and not self._epoll.closed:
             self._is_shared = not self._is_only_reader()
@@ -459,10 +455,7 @@ class EpollReactor:
 
     def _serve(self, seconds: float) -> None:
         self._closed.clear()
-        if self.event_loop is None:
-            self._cycles.begin()
-            events = self._epoll.poll(0, EVENTS_PER_ITERATION)
-        elif seconds:
+        if seconds:
             events = self.event_loop.serve(seconds, waits=True)
         else:
             events = self.event_loop.serve(SHARED_ITERATION_SECONDS) if self._is_shared else self.event_loop.serve()
@@ -478,7 +471,7 @@ class EpollReactor:
             if selectable is None or (closed and fd in closed):
                 if fd == self._waker:
                     self._run_thread_calls()
-                elif selectable is None and self.event_loop is not None:
+                elif selectable is None:
                     # This may be the wrapped reactor's waker, so return control to it.
                     self.event_loop.is_busy = False
                 continue
@@ -560,7 +553,7 @@ class EpollReactor:
         fd = self._fds.get(selectable)
         if fd is None:
             return
-        if self.event_loop is not None and bit & select.EPOLLIN:
+        if bit & select.EPOLLIN:
             # First, because flushing its buffered replies may register the socket for writing.
             self.event_loop.close(fd)
         mask = self._masks[fd] & ~bit
@@ -584,15 +577,6 @@ def _events_of(mask: int) -> int:
 def _with_direct_transports(port: Any) -> Any:
     port.transport = DirectUnixServer if isinstance(port, unix.Port) else DirectServer
     return port
-
-
-def compiled_event_loop(epoll: int, *, alone: bool) -> Any:
-    """Create the compiled event loop; None without the compiled core."""
-    if not COMPILED:
-        return None
-    from hypercache.core._compiled import EventLoop
-
-    return EventLoop(epoll, FREQUENT_REQUESTS_SECONDS, LONG_ITERATION_SECONDS) if alone else EventLoop(epoll)
 
 
 def _nothing(call: DelayedCall) -> None:

@@ -18,7 +18,6 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.hashes import SHA256
 from OpenSSL import SSL
 
-from hypercache.core import COMPILED, REASON
 from hypercache.net.reactor.twisted_internals import missing_tls_internals
 
 if TYPE_CHECKING:
@@ -78,8 +77,6 @@ def raise_read_error(connection: Any, result: int) -> None:
 @cache
 def load_binding() -> tuple[Binding | None, str]:
     """Return the binding and an empty string, or None and the reason why TLS must stay in Python."""
-    if not COMPILED:
-        return None, f"the compiled core is not in use: {REASON}"
     missing = missing_tls_internals()
     if missing:
         return None, f"Twisted lacks {', '.join(missing)}"

@@ -21,7 +21,7 @@ from hypercache.changes._relocation_codec import move_message, swap_message
 from hypercache.changes.message_builder import FLUSH_COMMAND
 from hypercache.changes.record_codec import set_message
 from hypercache.changes.stamps import halves, ttl_of
-from hypercache.core import COMPILED
+from hypercache.core._compiled import frames_of_copy, frames_of_journals, frames_of_keys
 from hypercache.core.checksum import crc32, crc32_of_all
 from hypercache.errors import MalformedMessageError
 from hypercache.limits import HEADER_BYTES, PERSIST_PART_BYTES
@@ -52,8 +52,6 @@ if TYPE_CHECKING:
     from hypercache.store.table import Frozen, Row
     from hypercache.values._pieces import Piece
 
-if COMPILED:
-    from hypercache.core._compiled import frames_of_copy, frames_of_journals, frames_of_keys
 
 FORMAT: Final = 1
 SEGMENT: Final = 1
@@ -189,8 +187,6 @@ class Batch:
 
         Returns the records that the caller must add individually, or None at the end.
         """
-        if not COMPILED:
-            return copy.take(limit) or None
         # Ask for at least one byte, because an empty result means the end.
         frames, count, rows = frames_of_copy(copy, store, self.count, max(1, PERSIST_BATCH_BYTES - self.size), limit)
         self._add_frames(frames, count)
@@ -204,7 +200,7 @@ class Batch:
         ``logged`` has the versions of large values on which deltas can build. Returns the first key that the caller must handle
         itself, with its change, or None.
         """
-        if not COMPILED or store.has_vectors:
+        if store.has_vectors:
             return next(changes, None)
         frames, count, left = frames_of_keys(store, name, self.count, PERSIST_BATCH_BYTES, changes, logged)
         self._add_frames(frames, count)
@@ -303,7 +299,7 @@ class Batch:
 
 def batch_of_journals(store: Store, logged: AcknowledgedStamps) -> bytes | None:
     """Return the batch for the keys in a store's journals, or None if it takes a `Batch`. ``logged`` is as for `put_changed`."""
-    return frames_of_journals(store, store.name.encode(), logged) if COMPILED and not store.has_vectors else None
+    return None if store.has_vectors else frames_of_journals(store, store.name.encode(), logged)
 
 
 def begun_in(value: bytes) -> int | None:

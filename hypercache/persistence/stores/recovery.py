@@ -14,7 +14,7 @@ from hypercache.changes._relocation_codec import MOVE, SWAP, other_store_in
 from hypercache.changes.message_builder import FLUSH_COMMAND
 from hypercache.changes.record_codec import SETS, value_set
 from hypercache.changes.stamps import deadline_of
-from hypercache.core import COMPILED
+from hypercache.core._compiled import load_records, whole_batches
 from hypercache.errors import ConfigurationError, DiskFullError, LogDamagedError, MalformedMessageError
 from hypercache.limits import DELTA_VALUE_MIN_BYTES
 from hypercache.persistence.disk import SECTOR_BYTES
@@ -55,8 +55,6 @@ if TYPE_CHECKING:
     from hypercache.wire.events import Extended
     from hypercache.wire.extension import More, Part
 
-if COMPILED:
-    from hypercache.core._compiled import load_records, whole_batches
 
 _STEP_COUNT: Final = 1024
 _COMPILED_STEP_COUNT: Final = 8192
@@ -405,7 +403,7 @@ class StoreRecovery:
         ``base`` is the total size of the preceding files. ``durable`` and the return value are the durable offset according to the
         last batch.
         """
-        while COMPILED:
+        while True:
             stop, durable = whole_batches(reader.data, reader.at, reader.offset - reader.at, durable)
             if stop == reader.at:
                 if len(reader.data) - reader.at < PERSIST_WHOLE_BYTES and reader.read_on(PERSIST_WHOLE_BYTES):

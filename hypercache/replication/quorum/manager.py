@@ -12,7 +12,7 @@ from hypercache._tasks import WorkQueue, scheduler_of
 from hypercache.changes._encoding_steps import encoding_steps
 from hypercache.changes.dispatcher import Sink
 from hypercache.cluster_state.state import Level
-from hypercache.core import COMPILED
+from hypercache.core import _compiled
 from hypercache.errors import HyperCacheError, RequestError
 from hypercache.levels import QUORUM
 from hypercache.limits import (
@@ -64,8 +64,6 @@ if TYPE_CHECKING:
     from hypercache.store.replica import Replay
     from hypercache.wire import Message
 
-if COMPILED:
-    from hypercache.core import _compiled
 
 _log = Logger()
 _TIMEOUT_FRACTION: Final = 0.8
@@ -513,8 +511,7 @@ class QuorumStores(Sink):
         """Give the compiled core a plan for each store that has none and is served. Python serves those that wait for the disk."""
         for store in self.stores.values():
             primary = store.primary
-            table: Any = store.store.table
-            if primary.groups.plan is not None or not COMPILED or type(table) is not _compiled.Table:
+            if primary.groups.plan is not None:
                 continue
             if self.seconds() >= store.plan_at and self.registered and not self.persistence.waits and 1 not in primary.unserved:
                 store.plan_at = self.seconds() + QUORUM_PLAN_SECONDS

@@ -9,7 +9,7 @@ from __future__ import annotations
 from functools import cache
 from typing import TYPE_CHECKING
 
-from hypercache.core import COMPILED
+from hypercache.core import _compiled
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -17,9 +17,6 @@ if TYPE_CHECKING:
     from hypercache.core._compiled import PeerConnection, QuorumSender, ReplicaSet
     from hypercache.replication.quorum.model.takeover import Epoch
     from hypercache.replication.quorum.primary import QuorumPrimary
-
-if COMPILED:
-    from hypercache.core import _compiled
 
 
 def replica_sets(primary: QuorumPrimary, connection_to: Callable[[int], PeerConnection | None]) -> dict[Epoch, ReplicaSet]:

@@ -9,7 +9,7 @@ from xxhash import xxh64_intdigest
 
 from hypercache.changes.record_codec import DELTA, NOTHING, RECORD, RECORD_BYTES, TOMBSTONE, TYPED, entry, stamp_in, value_in
 from hypercache.changes.stamps import halves, joined
-from hypercache.core import COMPILED
+from hypercache.core import _compiled
 from hypercache.limits import DELTA_VALUE_MIN_BYTES, QUORUM_BATCH_BYTES
 from hypercache.replication.quorum._limits import QUORUM_PULL_BYTES
 from hypercache.slots import SLOTS, slot_of
@@ -27,8 +27,6 @@ if TYPE_CHECKING:
     from hypercache.store.replica import Replay
     from hypercache.wire.messages import LevelSlot, QuorumPull
 
-if COMPILED:
-    from hypercache.core import _compiled
 
 SYNC_PULL: Final = 0
 """QuorumPull kinds: by a replica; by a primary that wants later records; by a primary that wants all differences."""
@@ -62,7 +60,7 @@ class PackedWrite(Message, frozen=True, gc=False):
 
     def latest_ms(self) -> int:
         """Return the latest stamp time, in Unix milliseconds; -1 unless the compiled core can apply the records."""
-        return _compiled.latest_time_in(self.slot_records(), DELTA_VALUE_MIN_BYTES) if COMPILED else -1
+        return _compiled.latest_time_in(self.slot_records(), DELTA_VALUE_MIN_BYTES)
 
     def unpacked(self) -> QuorumWrite:
         """Decode the records."""
@@ -71,13 +69,7 @@ class PackedWrite(Message, frozen=True, gc=False):
 
 def packed_write(view: int, store: Store, keys: list[bytes]) -> PackedWrite | None:
     """Return one message with the current state of changed keys, or None if a value is large or the message would be."""
-    payload = None
-    if COMPILED:
-        payload = _compiled.pack_changes(store, keys, _PACKED_MAX_BYTES, DELTA_VALUE_MIN_BYTES, deletion_of)
-    elif not any(map(store.is_large, keys)) and sum(map(store.table.size_of, keys)) < _PACKED_MAX_BYTES:
-        for key in keys:
-            stamp_of_change(store, key)
-        payload = SlotRecords("", tuple([current_record(store, key) for key in keys])).encode_payload()
+    payload = _compiled.pack_changes(store, keys, _PACKED_MAX_BYTES, DELTA_VALUE_MIN_BYTES, deletion_of)
     return None if payload is None else PackedWrite(view, len(keys), store.name, payload[_BATCH_HEAD_BYTES:])
 
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from hypercache.changes.record_batches import apply_newer_records
 from hypercache.changes.record_codec import DELTA, TOMBSTONE, latest_stamp_in, stamp_in
 from hypercache.changes.stamps import halves, is_too_far_ahead, milliseconds_of
-from hypercache.core import COMPILED
+from hypercache.core import _compiled
 from hypercache.limits import CLOCK_SKEW_MAX_SECONDS
 from hypercache.replication.quorum._limits import QUORUM_PULL_KEYS_COUNT, QUORUM_PULL_SLOTS_COUNT, QUORUM_PULLS_COUNT
 from hypercache.replication.quorum.records import (
@@ -50,8 +50,6 @@ if TYPE_CHECKING:
     from hypercache.store import Keyspace, Store
     from hypercache.wire import Message
 
-if COMPILED:
-    from hypercache.core import _compiled
 
 _SKEW_MAX_MS = int(CLOCK_SKEW_MAX_SECONDS * 1000)
 

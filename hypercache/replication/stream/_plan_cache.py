@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from hypercache.core import COMPILED
+from hypercache.core import _compiled
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Mapping
@@ -14,9 +14,6 @@ if TYPE_CHECKING:
     from hypercache.replication.stream.replicator import Ring
     from hypercache.store import Store
     from hypercache.waiters import Waiters
-
-if COMPILED:
-    from hypercache.core import _compiled
 
 
 class PlanCache:

@@ -24,7 +24,7 @@ from hypercache.changes.outbox import Change, KeyBatch, Outbox
 from hypercache.changes.position import StreamPosition
 from hypercache.changes.stamps import ORIGIN_BITS, is_too_far_ahead, origin_of
 from hypercache.changes.traced_keys import TracedKeys
-from hypercache.core import COMPILED
+from hypercache.core import _compiled
 from hypercache.interfaces import IReplicator
 from hypercache.levels import ASYNC, QUORUM
 from hypercache.limits import CLOCK_SKEW_MAX_SECONDS, REPLICAS_COUNT, REPLICATION_RETRY_MAX_MS
@@ -71,8 +71,6 @@ if TYPE_CHECKING:
     _Collected = tuple[Store, Mapping[bytes, Change], Mapping[bytes, Change]]
     """The arguments of one `Sink.changed` call."""
 
-if COMPILED:
-    from hypercache.core import _compiled
 
 _log = Logger()
 _SETTLE_PERIOD: Final = 8
@@ -202,10 +200,8 @@ class RingReplicator(Sink):
         self._swap_floor = 0  # of the last local swap. It does not have the id of this node
         self._plans = PlanCache(ring, changes, self._peers, self.progress, self.replicas_of)
         self._operations = StoreOperations(ring, self._peers, self._peer_of, self.replicas_of)
-        self._sender: Any = None
-        if COMPILED:
-            self._sender = _compiled.ChangeSender(keyspace.stores, changes, self, self.traced, deletion_of, Change, KeyBatch, Sent)
-            changes.on_changes = self._attach_sender
+        self._sender: Any = _compiled.ChangeSender(keyspace.stores, changes, self, self.traced, deletion_of, Change, KeyBatch, Sent)
+        changes.on_changes = self._attach_sender
 
     @property
     def peers(self) -> Mapping[int, PeerFeed]:
@@ -408,10 +404,9 @@ class RingReplicator(Sink):
 
     def _send_journals(self, *, requests_acks: bool) -> None:
         """Send the changes that need only the compiled core."""
-        for store in self._keyspace.stores.values() if self._sender is not None else ():
-            table: Any = store.table
-            if store.dirty and type(table) is _compiled.Table:
-                self._sender.send_journal(table, requests_acks)
+        for store in self._keyspace.stores.values():
+            if store.dirty:
+                self._sender.send_journal(store.table, requests_acks)
 
     # Anti-entropy
 
@@ -522,9 +517,8 @@ class RingReplicator(Sink):
 
     def _attach_sender(self, store: Store) -> None:
         """Let the event loop flush a store's next changes itself."""
-        table: Any = store.table
-        if type(table) is _compiled.Table and store.level != QUORUM:
-            table.change_sender = self._sender
+        if store.level != QUORUM:
+            store.table.change_sender = self._sender
 
     def route_for(self, table: Any) -> tuple[Store, list[Sink], bool] | None:
         """Return a table's store, the other sinks to which the event loop may report its changes, and whether they are replicated.
@@ -562,10 +556,8 @@ class RingReplicator(Sink):
     def _send_collected(self, *, requests_acks: bool = False) -> None:
         """Send the collected keys through the compiled core if they are all of one store, or else queue them."""
         store = self._collected[0][0]
-        table: Any = store.table
         plan, is_complete = None, False
-        is_compiled = self._sender is not None and type(table) is _compiled.Table
-        if is_compiled and not self.changes.script_suspended() and all(each[0] is store for each in self._collected):
+        if not self.changes.script_suspended() and all(each[0] is store for each in self._collected):
             plan, is_complete = self._plans.plan_of(store)
         if plan is None or not self._sender.send(plan, *_joined(self._collected), requests_acks):
             self._queue_collected()

@@ -13,7 +13,6 @@ from twisted.internet.defer import Deferred
 
 from hypercache.changes.apply import REFUSED, RETRY_LATER
 from hypercache.changes.record_batches import count_in_batch
-from hypercache.core import COMPILED
 from hypercache.errors import MalformedMessageError
 from hypercache.levels import QUORUM
 from hypercache.listeners import Listeners
@@ -351,7 +350,7 @@ class AntiEntropy:
             except MalformedMessageError:
                 response = REFUSED
             result.callback(response)
-            return count // COMPILED_RECORDS_PER_COST if COMPILED else count
+            return count // COMPILED_RECORDS_PER_COST
 
         self.slices.add(apply)
         return result

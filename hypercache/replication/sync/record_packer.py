@@ -10,7 +10,7 @@ from hypercache.changes.message_builder import deletion_of
 from hypercache.changes.outbox import COPIED
 from hypercache.changes.record_batches import PROMPT
 from hypercache.changes.record_codec import EVICTED, RECORD, RECORD_BYTES, TOMBSTONE, entry
-from hypercache.core import COMPILED
+from hypercache.core import _compiled
 from hypercache.limits import DELTA_VALUE_MIN_BYTES
 from hypercache.wire import Message
 from hypercache.wire.kinds import length, rest, text, u32
@@ -23,8 +23,6 @@ if TYPE_CHECKING:
     from hypercache.changes.message_builder import RecordLike
     from hypercache.wire.messages import QuorumRecord
 
-if COMPILED:
-    from hypercache.core import _compiled
 
 _KIND_OFFSET: Final = 8
 """A record's kind follows the lengths of its key and its value."""
@@ -127,7 +125,7 @@ def pack_in_core(store: Any, keys: deque[bytes], max_count: int, longest: int) -
     result: tuple[bytes, list[bytes], list[bytes], int] = PROMPT, [], some, len(some)
     # The core stops after the record that exceeds its limit.
     most = longest - DELTA_VALUE_MIN_BYTES - RECORD_BYTES
-    if COMPILED and type(store.table) is _compiled.Table and store.conflict_resolver is None and most > DELTA_VALUE_MIN_BYTES:
+    if store.conflict_resolver is None and most > DELTA_VALUE_MIN_BYTES:
         encoded = _compiled.encode_keys_batch(store, some, 0, most, DELTA_VALUE_MIN_BYTES, COPIED, deletion_of)
         if len(encoded[0]) <= longest:
             result = encoded

@@ -7,10 +7,11 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from hypercache.core._compiled import GlobSet
 from hypercache.resp.acl.catalogue import Catalogue, concerns_all_stores
 from hypercache.resp.acl.rules import ALL, EVERYTHING, READ, WRITE, Selector, User
 from hypercache.resp.arguments import is_integer
-from hypercache.resp.glob import Glob, GlobSet, new_glob_set
+from hypercache.resp.glob import Glob
 from hypercache.resp.metadata.traits import READS_STORE, SELECTS_STORE
 from hypercache.resp.placement import key_positions
 
@@ -115,7 +116,7 @@ class Grants:
 
 
 def _glob_set(patterns: Iterable[bytes]) -> GlobSet:
-    found = new_glob_set()
+    found = GlobSet()
     for pattern in patterns:
         found.add(Glob(pattern))
     return found

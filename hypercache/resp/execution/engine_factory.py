@@ -1,11 +1,11 @@
-"""Creates a connection's engine: the compiled engine with a Python fallback, or the Python engine alone."""
+"""Creates a connection's engine: the compiled engine, which hands the commands that it does not run to the Python engine."""
 
 from __future__ import annotations
 
 from functools import cache
 from typing import TYPE_CHECKING, Any
 
-from hypercache.core import COMPILED
+from hypercache.core import _compiled
 from hypercache.resp.acl._audit import is_audited
 from hypercache.resp.built_in import built_in_commands
 from hypercache.resp.execution._limits import FORWARD_REPLIES_SLICE_BYTES, REPLIES_PER_READ_MAX_BYTES
@@ -32,16 +32,12 @@ def engine_for(
     """Return the engine for a connection. It has the interface of `Engine`, which documents the parameters."""
     engine = Engine(session, table, parser, on_ready)
     engine.shares_memory = shares_memory
-    if not COMPILED:
-        return engine
-    from hypercache.core._compiled import Engine as CompiledEngine
-
     server = session.server
     if server.core is None:
         server.core = _core_for(server)
         server.choose_engine()
     replies_max = FORWARD_REPLIES_SLICE_BYTES if session.forwarded else REPLIES_PER_READ_MAX_BYTES
-    compiled = CompiledEngine(server.core, session, engine, parser, replies_max)
+    compiled = _compiled.Engine(server.core, session, engine, parser, replies_max)
     compiled.shares_memory = shares_memory
     return compiled
 
@@ -54,13 +50,11 @@ def _built_in_functions() -> dict[str, CommandFunction]:
 
 def _core_for(server: ServerContext) -> Any:
     """Create the state shared by a node's compiled engines. They accelerate only unmodified built-in commands."""
-    from hypercache.core._compiled import SharedState
-
     built_in = _built_in_functions()
     served = {name: entry for name, entry in server.table.commands.items() if entry.function is built_in.get(name)}
     if server.local.fill_leases is None:
         served.pop("hypercache.fetch", None)
-    core = SharedState(server, server.keyspace, getattr(server.keyspace, "memory", None), explain)
+    core = _compiled.SharedState(server, server.keyspace, getattr(server.keyspace, "memory", None), explain)
     entries = [each for entry in server.table.commands.values() for each in (entry, *entry.subcommands.values())]
     # Only the Python engine reports commands to the audit log.
     audited = {each.name for each in entries if is_audited(each)} if server.users.audit.on_event else set()

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
+from hypercache.core._compiled import GlobSet
 from hypercache.listeners import Listeners
-from hypercache.resp.glob import Glob, literal_prefix, new_glob_set
+from hypercache.resp.glob import Glob, literal_prefix
 from hypercache.resp.pubsub.remote import NoRemoteChannels, RemoteChannels
 from hypercache.resp.replies import bulk
 from hypercache.resp.sentinel_events import is_event
@@ -57,7 +58,7 @@ class Channels:
         self.clock = clock  # the reactor; if None, messages are sent immediately
         self.fan_out: Any = None  # batches the messages of one reactor iteration (`hypercache.core`); optional
         self.subscribers: dict[Name, dict[Session, None]] = {}
-        self.patterns = new_glob_set()
+        self.patterns = GlobSet()
         # The names with subscribers on any node that may match the channel of a keyspace event.
         self.key_event_names: set[Name] = set()
         self._counts = [0, 0, 0]  # number of subscribed names per kind

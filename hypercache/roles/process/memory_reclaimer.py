@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 from twisted.application.service import Service
 
 from hypercache._tasks import Task, scheduler_of
-from hypercache.core import COMPILED
 from hypercache.limits import DEFRAG_CPU_MAX_PERCENT, STEP_SECONDS
 from hypercache.roles.process._limits import (
     HEAP_TRIM_INTERVAL_SECONDS,
@@ -71,7 +70,7 @@ class MemoryReclaimer(Service):
 
     def tick(self) -> None:
         """Start or resume the work that is due. The node's maintenance calls this, so an idle node needs no further timer."""
-        if not COMPILED or not self.running or self._task.is_scheduled:
+        if not self.running or self._task.is_scheduled:
             return
         if self._steps is None:
             if self._clock.seconds() < self._check_at:
@@ -82,7 +81,7 @@ class MemoryReclaimer(Service):
     def hurry(self, seconds: float, min_bytes: int) -> None:
         """Defragment for some time without a pause, if that can free ``min_bytes``. Then return the free slabs."""
         defragmenter = self._keyspace.defragmenter
-        if not COMPILED or not self.running or self._is_suspended():
+        if not self.running or self._is_suspended():
             return
         if not defragmenter.cpu_percent and defragmenter.may_hurry(min_bytes, self._clock.seconds()):
             self._abandon()

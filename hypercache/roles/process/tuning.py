@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from twisted.logger import Logger, LogLevel
 
-from hypercache.core import COMPILED
+from hypercache.core._compiled import seconds_by
 from hypercache.errors import BackendError, ConfigurationError, PluginError, StorageError
 from hypercache.roles.process._limits import FAILED_STOP_SECONDS, GC_FULL_AFTER_COUNT
 
@@ -62,15 +62,9 @@ def keep_free_memory() -> None:
 def use_monotonic_clock(reactor: IReactor) -> None:
     """Make a reactor's timers follow a monotonic clock. It includes suspended time, so that a lease ends during sleep."""
     clock = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-    read = time.clock_gettime
     # Existing timers were scheduled by the wall clock, so continue from its current value.
-    offset = reactor.seconds() - read(clock)
-    if COMPILED:
-        from hypercache.core._compiled import seconds_by
-
-        reactor.seconds = partial(seconds_by, clock, offset)  # type: ignore[method-assign]
-    else:
-        reactor.seconds = lambda: offset + read(clock)  # type: ignore[method-assign]
+    offset = reactor.seconds() - time.clock_gettime(clock)
+    reactor.seconds = partial(seconds_by, clock, offset)  # type: ignore[method-assign]
 
 
 def stop_once(reactor: IReactor) -> None:

@@ -24,7 +24,6 @@ from hypercache.admin.http import AdminResource
 from hypercache.admin.inspection import Inspector
 from hypercache.admin.prometheus import Exposition
 from hypercache.admin.traffic import Traffic, TrafficHistory, summarize
-from hypercache.core import COMPILED
 from hypercache.net.exposure import is_protected, unprotected_ports
 from hypercache.resp.commands.cluster.continuity import has_importer
 from hypercache.resp.execution.import_source import importer_count
@@ -208,7 +207,7 @@ class AdminWiring:
         clients: Any = server and server.clients
         return {
             "version": stats["node"]["version"],
-            "compiled": COMPILED,
+            "compiled": True,
             "host": platform.node(),
             "pid": os.getpid(),
             "uptime_seconds": int(self._context.reactor.seconds() - self._started),

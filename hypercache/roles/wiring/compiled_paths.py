@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any
 from twisted.logger import Logger
 from twisted.protocols.policies import WrappingFactory
 
-from hypercache.core import COMPILED, REASON
 from hypercache.net.reactor.direct_send import DirectSend, event_loop_of
 from hypercache.net.tls.transport import TLSFactory, direct_socket
 from hypercache.roles.wiring.ports import CLUSTER_CLIENTS
@@ -56,8 +55,6 @@ class CompiledPaths:
 
     def reasons(self) -> dict[str, str]:
         """Return for each path the first reason why it runs in Python; empty if it is compiled."""
-        if not COMPILED:
-            return dict.fromkeys(self._checks, f"the compiled core is not in use: {REASON}")
         # INFO's format has no escapes, and clients take a value with "=" for a list of fields.
         return {path: " ".join(next(check(), "").replace("=", " ").split()) for path, check in self._checks.items()}
 

@@ -9,8 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from hypercache.core import COMPILED
-from hypercache.net.peers.busy_sender import BusySender, busy_sender
+from hypercache.core._compiled import BusySender
 from tests.conftest import PATIENCE_SECONDS
 
 if TYPE_CHECKING:
@@ -20,9 +19,9 @@ NEVER = 3600.0
 FRAMES = [b"frame%d" % number for number in range(5)]
 
 
-@pytest.fixture(params=[BusySender, busy_sender], ids=["python", "default"])
-def sender(request: pytest.FixtureRequest) -> Iterator[Any]:
-    sender = request.param(0.001)
+@pytest.fixture
+def sender() -> Iterator[Any]:
+    sender = BusySender(0.001)
     thread = threading.Thread(target=sender.run)
     thread.start()
     yield sender
@@ -71,21 +70,18 @@ def test_a_removed_or_broken_socket_does_not_affect_the_others(sender: Any, pair
         silent.recv(100)
 
 
-if COMPILED:
-
-    @pytest.mark.parametrize("sender", [busy_sender], indirect=True)
-    def test_the_compiled_sender_does_not_need_the_gil(sender: Any, pairs: list[Any]) -> None:
-        near, far = pairs[0]
-        # Frames that have arrived show that the thread has started.
-        fill(sender, near)
-        sender.arm(0)
-        assert [far.recv(100) for _ in FRAMES] == FRAMES
-        sender.arm(NEVER)
-        fill(sender, near)
-        # The functions of a PyDLL keep the GIL. This one blocks until a frame arrives.
-        far.setblocking(True)
-        receive, buffer = ctypes.PyDLL(None).recv, ctypes.create_string_buffer(100)
-        sender.arm(0.05)
-        for frame in FRAMES:
-            assert receive(far.fileno(), buffer, 100, 0) == len(frame)
-            assert buffer.value == frame
+def test_the_compiled_sender_does_not_need_the_gil(sender: Any, pairs: list[Any]) -> None:
+    near, far = pairs[0]
+    # Frames that have arrived show that the thread has started.
+    fill(sender, near)
+    sender.arm(0)
+    assert [far.recv(100) for _ in FRAMES] == FRAMES
+    sender.arm(NEVER)
+    fill(sender, near)
+    # The functions of a PyDLL keep the GIL. This one blocks until a frame arrives.
+    far.setblocking(True)
+    receive, buffer = ctypes.PyDLL(None).recv, ctypes.create_string_buffer(100)
+    sender.arm(0.05)
+    for frame in FRAMES:
+        assert receive(far.fileno(), buffer, 100, 0) == len(frame)
+        assert buffer.value == frame

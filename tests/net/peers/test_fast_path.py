@@ -9,16 +9,15 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from twisted.logger import capturedLogs
 
-from hypercache.core import COMPILED, REASON
 from hypercache.errors import DeadlineError, LinkLostError, MalformedMessageError
 from hypercache.limits import LARGE_REPLY_BYTES
 from hypercache.net.layers.stack import FrameLayer
-from hypercache.net.peers import fast_path
 from hypercache.resp.replies import OK, bulk
 from hypercache.wire import Capability, Extension, More, events
 from hypercache.wire.codes import CommandFlag
 from hypercache.wire.extension import Trace, encode_extended
 from hypercache.wire.messages import Command, CommandReply, GenericError, Heartbeat, KeepAlive, ReplicateData
+from tests.core.handing_over import receive_frames_in_python
 from tests.net.peers.stubs import extend, linked, peer_factory
 from tests.resp.exchange import request
 from tests.routing.routes import RouterNet
@@ -36,9 +35,8 @@ if TYPE_CHECKING:
 def kind(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
     """Select the Python or the compiled frame path, the latter also with a frame layer."""
     name: str = request.param
-    if name != "python" and not COMPILED:
-        pytest.skip(REASON)
-    monkeypatch.setattr(fast_path, "COMPILED", name != "python")
+    if name == "python":
+        receive_frames_in_python(monkeypatch)
     if name == "layered":
         layer = SimpleNamespace(name="pass", order=50, capability=0, base_peers=True, layer=lambda link: FrameLayer())
         monkeypatch.setattr(Served, "layers", [layer])

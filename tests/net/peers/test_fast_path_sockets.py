@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import pytest_twisted
 
-from hypercache.core import COMPILED, REASON
 from hypercache.net.tls.transport import direct_socket
 from hypercache.resp.replies import bulk
 from hypercache.routing.reply_budget import ReplyBudget
@@ -29,7 +28,6 @@ from tests.routing.routes import RouterNet
 if TYPE_CHECKING:
     from hypercache.net.reactor.epoll import EpollReactor
 
-pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
 
 KEYS = b"k" * 32, b"K" * 32
 

@@ -9,12 +9,11 @@ from twisted.internet.task import Clock
 
 from hypercache.cluster.clients.barrier import ClusterBarrier
 from hypercache.cluster.clients.pubsub import ClusterPubSub
-from hypercache.core import COMPILED, REASON
-from hypercache.net.peers import fast_path
 from hypercache.resp.pubsub.channels import CHANNEL, Channels
 from hypercache.wire import Capability, Extension
 from hypercache.wire.extension import encode_extended
 from hypercache.wire.messages import Barrier, BarrierPassed, Interest, Interests, Publish
+from tests.core.handing_over import receive_frames_in_python
 from tests.net.peers.stubs import extend, hello, linked, peer_factory
 
 if TYPE_CHECKING:
@@ -50,9 +49,8 @@ class Member:
 
 @pytest.fixture(params=["python", "compiled"])
 def member(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Member:
-    if request.param == "compiled" and not COMPILED:
-        pytest.skip(REASON)
-    monkeypatch.setattr(fast_path, "COMPILED", request.param == "compiled")
+    if request.param == "python":
+        receive_frames_in_python(monkeypatch)
     return Member()
 
 

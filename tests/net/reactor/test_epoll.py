@@ -252,17 +252,18 @@ async def test_timers_run_while_a_connection_is_always_ready(sockets: Sockets, e
 
 
 class Epoll:
-    """Fake epoll that returns scripted events."""
+    """Fake epoll and event loop that returns scripted events."""
 
-    closed = False
+    closed = is_busy = False
 
     def __init__(self, *events: tuple[int, int]) -> None:
         self.events = list(events)
-        self.asked: list[tuple[float, int]] = []
 
-    def poll(self, timeout: float, most: int) -> list[tuple[int, int]]:
-        self.asked.append((timeout, most))
+    def serve(self, seconds: float = 0) -> list[tuple[int, int]]:
         return self.events
+
+    def close(self, number: int) -> None:
+        """No connection is served."""
 
     def register(self, number: int, mask: int) -> None:
         """Nothing is watched."""
@@ -297,22 +298,15 @@ class Descriptor:
 
 @pytest.fixture
 def scripted(monkeypatch: pytest.MonkeyPatch, epoll_loop: EpollReactor) -> Callable[..., Epoll]:
-    epoll_loop.event_loop = None
-
     def script(*events: tuple[int, int]) -> Epoll:
         epoll = Epoll(*events)
         monkeypatch.setattr(epoll_loop, "_epoll", epoll)
+        monkeypatch.setattr(epoll_loop, "event_loop", epoll)
         return epoll
 
     real: Any = reactor
     real.removeReader(epoll_loop)
     return script
-
-
-def test_poll_is_non_blocking_and_limits_its_events(epoll_loop: EpollReactor, scripted: Callable[..., Epoll]) -> None:
-    epoll = scripted()
-    epoll_loop.doRead()
-    assert epoll.asked == [(0, epoll_module.EVENTS_PER_ITERATION)]
 
 
 def test_reused_descriptor_does_not_get_the_old_connections_hangup(
@@ -478,8 +472,9 @@ async def test_an_overdue_socket_is_read_before_a_crowd_of_slow_ones(
         remotes = [stack.enter_context(socket.create_connection(("127.0.0.1", port.getHost().port))) for _ in range(4)]
         await until(lambda: len(made) == len(remotes))
         monkeypatch.setattr(epoll_loop, "seconds", lambda: now[0])
-        monkeypatch.setattr(epoll_loop, "event_loop", None)
-        monkeypatch.setattr(epoll_module, "EVENTS_PER_ITERATION", 1)
+        one_at_a_time = Epoll()
+        monkeypatch.setattr(one_at_a_time, "serve", lambda *_: epoll_loop._epoll.poll(0, 1))
+        monkeypatch.setattr(epoll_loop, "event_loop", one_at_a_time)
         epoll_loop.read_urgently(made[-1].transport, lambda: is_overdue)
         for remote, data in zip(remotes, (b"1", b"2", b"3", b"member"), strict=True):
             remote.sendall(data)

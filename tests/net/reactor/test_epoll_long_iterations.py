@@ -14,7 +14,6 @@ import pytest
 from twisted.internet.asyncioreactor import AsyncioSelectorReactor
 from twisted.internet.epollreactor import EPollReactor
 
-from hypercache.core import COMPILED, REASON
 from hypercache.net.reactor import epoll as epoll_module
 from hypercache.net.reactor.epoll import SHARED_ITERATION_SECONDS, EpollReactor
 from tests.net.reactor.test_event_loop import ACT, Served
@@ -23,7 +22,6 @@ from tests.resp.exchange import request
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
-pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
 
 LONG_SECONDS = 60.0
 """Length of an uninterrupted iteration. One that takes less than half of this was interrupted."""

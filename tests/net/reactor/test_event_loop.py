@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from hypercache.core import COMPILED, REASON
 from hypercache.resp import RequestParser, Session, engine_for
 from hypercache.resp.pubsub.channels import CHANNEL
 from tests.resp.exchange import EngineClient, request
@@ -17,7 +16,6 @@ from tests.resp.exchange import EngineClient, request
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
 
 BUSY_COUNT = 12
 REQUESTS = request("incr", "n") * 1000

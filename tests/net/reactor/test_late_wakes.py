@@ -7,17 +7,14 @@ import pytest
 from twisted.internet.epollreactor import EPollReactor
 from twisted.internet.protocol import Factory, Protocol
 
-from hypercache.net.reactor import _cycle_clock, epoll
 from hypercache.net.reactor.epoll import EpollReactor
 from tests.conftest import wait_until
 
 SUSPENDED_SECONDS = 0.05
 
 
-@pytest.fixture(params=sorted({False, epoll.COMPILED}), ids=lambda is_compiled: "compiled" if is_compiled else "python")
-def loop(request, monkeypatch):
-    for module in (_cycle_clock, epoll):
-        monkeypatch.setattr(module, "COMPILED", request.param)
+@pytest.fixture
+def loop():
     wrapped = EPollReactor()
     found = EpollReactor(wrapped, alone=True)
     found.loop_monitor.start()

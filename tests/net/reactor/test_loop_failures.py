@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import pytest_twisted
 
-from hypercache.core import COMPILED
 from hypercache.net._limits import LOOP_FAILURES_MAX_COUNT
 from tests.net.client_port import client_factory
 from tests.net.sockets import Sockets, until
@@ -24,7 +23,6 @@ SECONDS = 20.0
 pytestmark = pytest.mark.usefixtures("logged")
 
 
-@pytest.mark.skipif(not COMPILED, reason="only the compiled loop reports changes after the replies")
 @pytest.mark.parametrize("error", [MemoryError, asyncio.CancelledError])
 @pytest_twisted.ensureDeferred
 async def test_loop_continues_and_reports_the_change_again(

@@ -12,8 +12,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from hypercache.core import COMPILED
-from hypercache.net.reactor import _blocked_thread, _cycle_clock, _loop_monitor
+from hypercache.net.reactor import _blocked_thread, _loop_monitor
 from hypercache.net.reactor._loop_monitor import LoopMonitor
 from hypercache.net.reactor._work_names import WORK, work_name, work_of_thread
 from tests.conftest import PATIENCE_SECONDS, wait_until
@@ -21,9 +20,8 @@ from tests.conftest import PATIENCE_SECONDS, wait_until
 GUIDE = Path(__file__).parents[3] / "docs/guide/latency.md"
 
 
-@pytest.fixture(params=sorted({False, COMPILED}), ids=lambda is_compiled: "compiled" if is_compiled else "python")
-def monitor(request, monkeypatch):
-    monkeypatch.setattr(_cycle_clock, "COMPILED", request.param)
+@pytest.fixture
+def monitor():
     found = LoopMonitor()
     gc.callbacks.append(other_callback := lambda *_: None)
     found.start({"greeter"})

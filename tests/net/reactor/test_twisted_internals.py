@@ -12,12 +12,11 @@ import pytest_twisted
 from twisted.internet import reactor
 from twisted.internet.task import Clock
 
-from hypercache.core import COMPILED
 from hypercache.net.reactor import twisted_internals
 from hypercache.net.reactor.epoll import DirectServer, EpollReactor
 from hypercache.net.tls._limits import TLS_HANDSHAKE_SECONDS
 from hypercache.net.tls.port import PortTLS
-from hypercache.net.tls.transport import BasicTLSTransport, CompiledTLSTransport, TLSTransport
+from hypercache.net.tls.transport import BasicTLSTransport, CompiledTLSTransport
 from tests.certificates import TestAuthority
 from tests.net.client_port import bulk, client_factory
 from tests.net.sockets import Sockets, until
@@ -63,7 +62,7 @@ async def test_tls_falls_back_to_the_public_interface_and_still_limits_handshake
 ) -> None:
     clock, files = Clock(), TestAuthority(tmp_path).node(1)
     tls = PortTLS(files.settings(clients="none"), "resp_tls", clock=clock)
-    assert tls.server(Nears()).protocol is (CompiledTLSTransport if COMPILED else TLSTransport)
+    assert tls.server(Nears()).protocol is CompiledTLSTransport
     monkeypatch.setattr(twisted_internals, "_TLS_ATTRIBUTES", ("_renamed",))
     epoll_loop = EpollReactor(reactor)
     assert [event["names"] for event in logged if "names" in event] == ["TLSMemoryBIOProtocol._renamed"]

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from twisted.internet.task import Clock
 
-from hypercache.core import COMPILED, REASON
 from hypercache.limits import KIB, MIB
 from hypercache.roles.process.resources import resident_bytes
 from tests.net.client_port import bulk, client_factory, request
@@ -207,7 +206,6 @@ def test_a_paused_client_may_send_only_as_much_as_its_share() -> None:
     assert wire.producerState == "paused"
 
 
-@pytest.mark.skipif(not COMPILED, reason=REASON)
 @pytest.mark.parametrize(
     "command", [(b"LRANGE", b"list", b"0", b"-1"), (b"MGET", *(b"%d" % each for each in range(60))), (b"MGET", *[b"k"] * 60)]
 )

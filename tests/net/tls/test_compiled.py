@@ -16,7 +16,6 @@ import pytest_twisted
 from OpenSSL import SSL
 from twisted.internet.task import Clock
 
-from hypercache.core import COMPILED, REASON
 from hypercache.net.tls import binding, transport
 from hypercache.net.tls.port import PortTLS
 from hypercache.net.tls.transport import TLSTransport
@@ -34,7 +33,6 @@ if TYPE_CHECKING:
 
     Connect = Callable[[], Awaitable["Client"]]
 
-pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
 
 PING, PONG = request(b"PING"), b"+PONG\r\n"
 WAIT_SECONDS = 30.0

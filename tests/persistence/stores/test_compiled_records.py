@@ -11,11 +11,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from hypercache.changes.outbox import COPIED, Change
-from hypercache.core import COMPILED
 from hypercache.errors import ConfigurationError, LogDamagedError
 from hypercache.limits import HEADER_BYTES, PERSIST_PART_BYTES
 from hypercache.persistence.segments import segment_name
-from hypercache.persistence.stores import recovery as store_recovery
 from hypercache.persistence.stores._limits import PERSIST_BATCH_BYTES, PERSIST_WHOLE_BYTES
 from hypercache.persistence.stores.records import Batch
 from hypercache.persistence.stores.segments import StoreSegments
@@ -25,12 +23,12 @@ from hypercache.testing.sim.disk import SimulatedDisk
 from hypercache.wire import Operation
 from hypercache.wire.header import frame
 from hypercache.wire.messages import LogBatch
+from tests.core.handing_over import read_log_in_python
 from tests.persistence.stores.nodes import EPOCH_MS, NODE, StoreNode, copied, held_by, log_files
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-pytestmark = pytest.mark.skipif(not COMPILED, reason="the core is not compiled")
 
 LOG = ("mode=log", "fsync=everysec", "segment=16384")
 STAMPS = st.integers(1, (1 << 128) - 1)
@@ -158,7 +156,7 @@ def in_python(monkeypatch: pytest.MonkeyPatch) -> Callable[[SimulatedDisk], Any]
 
     def found(disk: SimulatedDisk) -> Any:
         with monkeypatch.context() as patched:
-            patched.setattr(store_recovery, "COMPILED", False)
+            read_log_in_python(patched)
             return found_on(disk)
 
     return found

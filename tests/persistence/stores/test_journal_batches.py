@@ -7,9 +7,7 @@ from typing import Any, Final
 
 import pytest
 
-from hypercache.core import COMPILED, REASON
 from hypercache.errors import LogDamagedError
-from hypercache.persistence.stores import recovery
 from hypercache.persistence.stores.log import StoreLog
 from hypercache.persistence.stores.records import Batch
 from hypercache.persistence.stores.segments import StoreSegments
@@ -17,11 +15,10 @@ from hypercache.store import Store
 from hypercache.testing.sim.disk import SimulatedDisk
 from hypercache.values import Encoded
 from hypercache.wire import Operation
+from tests.core.handing_over import read_log_in_python
 from tests.core.test_deltas import DEADLINES, LOG, VALUES, drawn, logging_node, pass_on, replica_of, written_since
 from tests.persistence.stores.nodes import NODE, StoreNode, client_of, copied
 from tests.persistence.stores.test_log import told
-
-pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
 
 SMALL: Final = (
     "SET a #|DEL a|EXPIRE a 1#|HSET h # #|PEXPIRE h 100#|HSETEX t EX 1# FIELDS 1 % #|XADD x MAXLEN 9 * f #|EXPIRE x 1#|DEL x"
@@ -119,9 +116,11 @@ def test_the_core_loads_a_packed_hash_with_field_ttls_as_python_does(monkeypatch
         for key, each in ((b"first", b""), (b"k", Encoded(value))):
             batch.put(b"default", key, each, 0, 1 << 80)
             segments.append_unsynced(batch.take())
-        monkeypatch.setattr(recovery, "COMPILED", is_compiled)
         try:
-            restarted = StoreNode(disk, *LOG, boot=2)
+            with monkeypatch.context() as patched:
+                if not is_compiled:
+                    read_log_in_python(patched)
+                restarted = StoreNode(disk, *LOG, boot=2)
         except LogDamagedError:
             return None
         return restarted.held(), restarted.store.unchanged_until(b"k"), restarted.store._due.deadline(b"k")

@@ -12,6 +12,7 @@ from hypercache.limits import MIB
 from hypercache.persistence.disk import DirectoryDisk
 from hypercache.persistence.stores import log, records
 from hypercache.testing.sim.disk import SimulatedDisk
+from tests.core.handing_over import read_log_in_python
 from tests.persistence.stores.nodes import StoreNode, copied
 
 if TYPE_CHECKING:
@@ -27,7 +28,7 @@ def small_parts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(log, "batch_of_journals", lambda *_: None)
     for module in (records, log):
         monkeypatch.setattr(module, "PERSIST_BATCH_BYTES", 2000)
-    monkeypatch.setattr("hypercache.persistence.stores.recovery.COMPILED", False)
+    read_log_in_python(monkeypatch)
 
 
 @pytest.mark.medium

@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from hypercache.changes._large_values import LargeValues
-from hypercache.core import COMPILED, REASON
 from hypercache.persistence.stores import log, records
 from hypercache.resp.replies import bulks
 from hypercache.store import replica
@@ -14,8 +13,6 @@ from hypercache.values import encoded
 from hypercache.values.lists import List
 from tests.changes.pipes import replay
 from tests.persistence.stores.nodes import StoreNode, copied
-
-pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "Python decodes a value in one step")
 
 DATA = bytes(encoded(List([b"%1000d" % number for number in range(300)])))
 

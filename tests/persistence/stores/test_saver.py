@@ -7,7 +7,6 @@ from unittest.mock import patch
 
 import pytest
 
-from hypercache.core import COMPILED
 from hypercache.errors import ConfigurationError
 from hypercache.persistence.stores._limits import PERSIST_REST_SECONDS
 from hypercache.persistence.stores.saver import SavePoint, save_points
@@ -351,11 +350,11 @@ def test_a_cancelled_snapshot_frees_the_old_records_and_keeps_the_log() -> None:
         node.turn()
     for number in range(100):
         node.store.put(b"%d" % number, b"new")
-    assert node.kept.saver.held_bytes >= 100_000 * COMPILED
+    assert node.kept.saver.held_bytes >= 100_000
     node.kept.saver.cancel("no memory")
     assert node.kept.saver.held_bytes == 0
     node.settle()
     assert node.kept.saver.last_error == "no memory"
-    assert node.kept.saver.lacked_bytes >= 100_000 * COMPILED
+    assert node.kept.saver.lacked_bytes >= 100_000
     assert (node.save(), node.kept.saver.lacked_bytes) == (None, 0)
     assert node.again(*LOG).held() == node.held()

@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from hypercache.core import COMPILED
 from hypercache.limits import QUORUM_WINDOW_COUNT
 from hypercache.replication.quorum.primary import QuorumPrimary
 from hypercache.replication.quorum.records import PackedWrite, current_record, packed_write
@@ -47,8 +46,7 @@ def withhold(primary: QuorumNode, *replicas: QuorumNode) -> list[Any]:
 
 def test_plain_writes_are_neither_tracked_nor_decoded_singly(cluster: QuorumGroup, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delattr(QuorumPrimary, "track_singly")
-    if COMPILED:
-        monkeypatch.delattr(QuorumReplica, "write")
+    monkeypatch.delattr(QuorumReplica, "write")
     client = cluster.primary_of(b"k").client()
     for line in ("mset k 1 {k}2 2", "hset {k}h f v", "expire k 99", "del {k}2"):
         assert not client.run(*line.split()).startswith(b"-")

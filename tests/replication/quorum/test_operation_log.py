@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from hypercache.core import COMPILED
 from hypercache.limits import MIB
 from hypercache.replication.quorum.feed import QuorumFeed
 from hypercache.replication.quorum.replica import QuorumReplica
@@ -102,8 +101,7 @@ def test_a_small_change_encodes_and_copies_no_large_value(cluster: QuorumGroup, 
         requests = f"{lines}|{MORE_CHANGES[kind]}".split("|")
         # The first round may convert a value once.
         rounds = [[cost(line.replace("99 x", f"99 {number}")) for line in requests] for number in range(2)]
-        if COMPILED or kind != "string":
-            costly += [(line, size) for line, size in zip(requests, rounds[1], strict=True) if size > 20_000]
+        costly += [(line, size) for line, size in zip(requests, rounds[1], strict=True) if size > 20_000]
     assert not costly
 
 

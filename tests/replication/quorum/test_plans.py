@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 import pytest
 from twisted.internet.defer import Deferred
 
-from hypercache import core
 from hypercache.limits import QUORUM_WINDOW_COUNT
 from hypercache.replication.quorum._limits import QUORUM_TICK_SECONDS
 from hypercache.replication.quorum.group_writer import GroupWriter
@@ -24,7 +23,6 @@ from tests.resp.exchange import request
 if TYPE_CHECKING:
     from tests.cluster.network import Network, Transport
 
-pytestmark = pytest.mark.skipif(not core.COMPILED, reason=core.REASON)
 
 BRIEFLY = QUORUM_TICK_SECONDS / 2
 

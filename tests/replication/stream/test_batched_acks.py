@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from hypercache.core import COMPILED
 from hypercache.limits import JOINT_ANSWERS_COUNT
 from hypercache.replication.stream.batched_acks import handle_batched_acks
 from hypercache.wire import Capability
@@ -66,8 +65,8 @@ def test_flush_gets_its_acks_immediately(pair: ReplicaRing, monkeypatch: pytest.
     done: list[Any] = []
     writer.replicator.flush().addCallback(done.append)
     pair.net.until(lambda: done, 1.0)
-    # The compiled core acknowledges the request for acks in the same message. Python responds to it separately.
-    assert answers(reader) - before == (1 if COMPILED else 2)
+    # The compiled core acknowledges the request for acks in the same message.
+    assert answers(reader) - before == 1
 
 
 def test_ack_batch_size_is_limited(pair: ReplicaRing) -> None:

@@ -13,8 +13,6 @@ from hypercache.changes.apply import Applier
 from hypercache.changes.record_batches import PROMPT
 from hypercache.changes.record_codec import EVICTED, RECORD, TOMBSTONE, entry
 from hypercache.changes.stamps import make_stamp
-from hypercache.core import COMPILED, REASON
-from hypercache.net.peers import fast_path
 from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.replication.stream._limits import JOINT_ANSWERS_SECONDS
 from hypercache.replication.stream.batched_acks import BatchedAcks, handle_batched_acks
@@ -23,6 +21,7 @@ from hypercache.store import Keyspace
 from hypercache.wire import Capability, Extension, Operation, Status
 from hypercache.wire.extension import encode_extended
 from hypercache.wire.messages import RecordsTaken, ReplicateData, ReplicateResponse, SlotRecords
+from tests.core.handing_over import receive_frames_in_python
 from tests.net.peers.stubs import extend, linked, peer_factory
 
 TOGETHER = "taken with others"
@@ -32,9 +31,8 @@ NOW_MS = 1_800_000_000_000
 @pytest.fixture(params=["python", "compiled"])
 def replica(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Replica:
     """Member that receives frames on the Python path or the compiled path."""
-    if request.param == "compiled" and not COMPILED:
-        pytest.skip(REASON)
-    monkeypatch.setattr(fast_path, "COMPILED", request.param == "compiled")
+    if request.param == "python":
+        receive_frames_in_python(monkeypatch)
     return Replica()
 
 

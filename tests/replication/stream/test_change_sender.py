@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from hypercache.changes.dispatcher import Sink
-from hypercache.core import COMPILED, REASON
+from hypercache.core import _compiled
 from hypercache.limits import DELTA_VALUE_MIN_BYTES, KEPT_VALUE_MIN_BYTES, REPLICATION_RUN_BYTES
 from hypercache.store import Store
 from hypercache.wire.extension import Trace
@@ -20,11 +20,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from tests.cluster.network import Network
-
-if COMPILED:
-    from hypercache.core import _compiled
-
-pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
 
 
 class Steady(ReplicaRing):

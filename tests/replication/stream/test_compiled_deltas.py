@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any, Final
 import pytest
 
 from hypercache.changes.dispatcher import Sink
-from hypercache.core import COMPILED, REASON
 from hypercache.raft_stores.applier import Applier
 from hypercache.raft_stores.command_replay import Replayer
 from hypercache.values.streams import Stream
@@ -20,7 +19,6 @@ if TYPE_CHECKING:
 
     from tests.cluster.network import Network
 
-pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
 
 NUMBERS: Final = " ".join(map(str, range(3000)))
 # By key: the command that makes it large, and commands that the replica's core runs. `#` is a random number.

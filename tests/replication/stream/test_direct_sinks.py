@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from hypercache.core import COMPILED, REASON
 from tests.harness.simulated import SimulatedCluster
 from tests.net.reactor.test_event_loop import Served
 from tests.replication.stream.test_change_sender import Steady
@@ -16,8 +15,6 @@ from tests.resp.exchange import request
 
 if TYPE_CHECKING:
     from tests.cluster.network import Network
-
-pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
 
 
 class Direct(Recorder):

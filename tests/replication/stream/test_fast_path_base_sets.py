@@ -9,16 +9,13 @@ import pytest
 from twisted.internet.task import Clock
 
 from hypercache.changes.apply import Applier
-from hypercache.core import COMPILED, REASON
 from hypercache.limits import ERRORS_MAX_COUNT
-from hypercache.net.peers import fast_path
 from hypercache.replication.stream.handler import ReplicateHandler
 from hypercache.store import Keyspace
 from hypercache.wire.header import frame
 from hypercache.wire.messages import Heartbeat, KeepAlive, ReplicateData
+from tests.core.handing_over import receive_frames_in_python
 from tests.net.peers.stubs import linked, peer_factory
-
-pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
 
 NOW_MS = 1_800_000_000_000
 
@@ -37,7 +34,8 @@ class Target:
     """Node with a link from a base peer."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, *, compiled: bool, maxmemory: int = 0) -> None:
-        monkeypatch.setattr(fast_path, "COMPILED", compiled)
+        if not compiled:
+            receive_frames_in_python(monkeypatch)
         self.clock = Clock()
         self.keyspace = Keyspace(origin=1, rng=random.Random(1), maxmemory=maxmemory)
         self.keyspace.start_journals(lambda _: None)

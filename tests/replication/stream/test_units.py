@@ -10,13 +10,13 @@ from twisted.internet.defer import ensureDeferred
 
 from hypercache.cluster.nodes.members import CAPABILITIES
 from hypercache.limits import DELTA_VALUE_MIN_BYTES, DRAIN_SECONDS
-from hypercache.net.peers import fast_path
 from hypercache.raft_stores.command_replay import Replayer
 from hypercache.replication._limits import HANDOVER_MAX_SECONDS
 from hypercache.replication.stream.inbound import InboundStream, InboundStreams
 from hypercache.replication.wait import ReplicaAcks
 from hypercache.roles.process.step_down import deliver_bulk
 from hypercache.wire import Capability
+from tests.core.handing_over import receive_frames_in_python
 from tests.replication.test_ring import ReplicaRing
 
 if TYPE_CHECKING:
@@ -89,7 +89,8 @@ def pair_with_a_delta_base(net: Network) -> Pair:
 def test_a_replica_shows_only_states_that_the_primary_had(
     net: Network, options: dict[str, Any], compiled: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(fast_path, "COMPILED", compiled and fast_path.COMPILED)
+    if not compiled:
+        receive_frames_in_python(monkeypatch)
     pair, rng = Pair(net, **options), random.Random(1)
     for number in range(60):
         for _ in range(3):

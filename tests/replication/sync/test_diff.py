@@ -11,11 +11,11 @@ from xxhash import xxh64_intdigest
 
 from hypercache.replication.stream.backfill import Backfill
 from hypercache.replication.sync._limits import ANTI_ENTROPY_WANTED_MAX_COUNT
-from hypercache.replication.sync.diff import compare, keys_of, known_records, summary, wanted_records
+from hypercache.replication.sync.diff import compare_slots, keys_of, listed_records, wanted_records
 from hypercache.replication.sync.rate_limit import RateLimit
 from hypercache.slots import slot_of
 from hypercache.store import Keyspace, Store
-from hypercache.wire.messages import KnownRecord, SlotPull
+from hypercache.wire.messages import KnownRecord
 
 NOW_MS = 1_800_000_000_000
 KEYS = [b"{tag}%d" % number for number in range(6)]
@@ -31,29 +31,32 @@ def make(origin: int) -> Store:
     return store
 
 
-def known(stamps: dict[int, int]) -> list[KnownRecord]:
-    return [KnownRecord(key_hash, stamp >> 64, stamp & (1 << 64) - 1) for key_hash, stamp in stamps.items()]
+def known(stamps: dict[bytes, int]) -> list[KnownRecord]:
+    return [KnownRecord(xxh64_intdigest(key), stamp >> 64, stamp & (1 << 64) - 1) for key, stamp in stamps.items()]
 
 
-STAMPS = st.dictionaries(st.integers(0, 5), st.integers(1, 3).map(lambda n: n << 64 | 7))
+STAMPS = st.dictionaries(st.sampled_from(KEYS), st.integers(1, 3).map(lambda n: n << 64 | 7))
 
 
 @pytest.mark.medium
 @given(STAMPS, STAMPS, st.sampled_from([0, 1 << 64 | 7, 2 << 64 | 7]))
 def test_compare_selects_exactly_the_missing_or_older_records_above_the_floor(
-    held: dict[int, int], told: dict[int, int], floor: int
+    held: dict[bytes, int], told: dict[bytes, int], floor: int
 ) -> None:
-    owed, wanted = compare(held.items(), known(told), floor)
-    assert owed == {key for key, stamp in held.items() if stamp > floor and stamp > told.get(key, 0)}
-    assert set(wanted) == {key for key, stamp in told.items() if stamp > floor and stamp > held.get(key, 0)}
+    store = make(5)
+    for key, stamp in held.items():
+        store.apply_put(key, b"v", 0, stamp)
+    store.apply_flush(floor)
+    owed, wanted, _ = compare_slots(store, [SLOT], known(told))
+    assert set(owed) == {key for key, stamp in held.items() if stamp > floor and stamp > told.get(key, 0)}
+    assert set(wanted) == {xxh64_intdigest(key) for key, stamp in told.items() if stamp > floor and stamp > held.get(key, 0)}
     assert len(wanted) == len(set(wanted))
 
 
 def level(one: Store, other: Store) -> int:
     """Bring two stores in sync in a slot; return how many records were sent."""
-    pull = SlotPull("default", (), known_records(one, [SLOT]))
-    owed, wanted = compare(summary(other, [SLOT]), pull.records, other.floor)
-    moves = [(other, one, keys_of(other, [SLOT], owed)), (one, other, keys_of(one, [SLOT], set(wanted)))]
+    owed, wanted, _ = compare_slots(other, [SLOT], listed_records(one, [SLOT]))
+    moves = [(other, one, owed), (one, other, keys_of(one, [SLOT], set(wanted)))]
     for source, target, keys in moves:
         for key in keys:
             record = source.record(key)

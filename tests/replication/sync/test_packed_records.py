@@ -4,7 +4,6 @@ import pytest
 
 from hypercache.changes.apply import REFUSED
 from hypercache.changes.record_codec import RECORD, TOMBSTONE, entry
-from hypercache.core import COMPILED, REASON
 from hypercache.replication.sync._packed_pull import KnownRecords, PackedPull
 from hypercache.replication.sync.diff import slot_pull
 from hypercache.replication.sync.record_packer import PackedRecords
@@ -30,7 +29,6 @@ def test_has_only_tombstones(kinds):
     assert packed(*kinds)[1].has_only_tombstones() == (RECORD not in kinds)
 
 
-@pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
 def test_new_node_decodes_no_record(net, monkeypatch):
     ring = GivenRing(2)
     old = net.replica(1, ring=ring)

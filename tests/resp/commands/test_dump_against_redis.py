@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from hypercache.core import COMPILED, dumps
+from hypercache.core import dumps
+from hypercache.core.dumps import crc64
 from hypercache.store.eviction import LeastFrequentlyUsed
-from hypercache.values.crc64 import crc64
 from hypercache.values.listpack import listpack, read_listpack
 from hypercache.values.rdb import encode_string, is_valid_dump, restore, with_footer
 from tests.resp.commands.types.test_strings_against_redis import Pair
@@ -220,13 +220,13 @@ def test_restore_sets_idletime_and_freq(pair: Pair) -> None:
         pair.redis.run("config", "set", "maxmemory-policy", "noeviction")
 
 
-@pytest.mark.skipif(not COMPILED, reason="there is but one checksum")
-def test_both_checksums_are_the_same() -> None:
-    from hypercache.core._compiled import crc64 as compiled
-
-    for size in (*range(20), 1000):
-        data = bytes(number * 7 & 255 for number in range(size))
-        assert compiled(data) == crc64(data)
+def test_the_checksum_is_crc64_jones() -> None:
+    data, expected = bytes(number * 7 & 255 for number in range(1000)), 0
+    for size, byte in enumerate(data):
+        assert crc64(data[:size]) == expected
+        expected ^= byte
+        for _ in range(8):
+            expected = expected >> 1 ^ 0x95AC9329AC4BC9B5 * (expected & 1)
     assert crc64(b"123456789") == 0xE9C6D914C4B8D9CA
 
 

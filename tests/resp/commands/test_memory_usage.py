@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from hypercache.core import COMPILED, REASON
 from hypercache.store.defragmenter import slab_usage
 from tests.filters import clients as filters
 from tests.isolation import check_in_new_process
@@ -18,7 +17,6 @@ from tests.resp.exchange import EngineClient
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON)
 
 TABLE = documents.TABLE.extended(filters.COMMANDS)
 KEYS_COUNT = 20

@@ -8,7 +8,6 @@ import struct
 import pytest
 from sortedcontainers import SortedList
 
-from hypercache.core import COMPILED, REASON
 from hypercache.resp.replies import double
 from hypercache.values import decoded, encoded
 from hypercache.values.streams import Stream
@@ -17,8 +16,6 @@ from tests.conftest import seeds
 from tests.resp.commands.types import test_large_collections as large
 from tests.resp.exchange import NOW_MS, EngineClient
 from tests.resp.execution.test_engine_parity import PythonClient, everything_of
-
-pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
 
 COMMANDS_COUNT = 300
 

@@ -7,12 +7,9 @@ import random
 import pytest
 from twisted.internet.task import Clock
 
-from hypercache.core import COMPILED, REASON
 from hypercache.resp.execution.fill_lease_issuer import FillLeaseIssuer
 from tests.resp.exchange import EngineClient
 from tests.resp.execution.test_engine_parity import PythonClient, everything_of
-
-pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
 
 
 def with_leases(kind):

@@ -4,11 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from hypercache.core import COMPILED, REASON
 from hypercache.store import Store
 from tests.resp.exchange import EngineClient
-
-pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
 
 MANY = " ".join(map(str, range(2000)))
 

@@ -10,7 +10,6 @@ import pytest
 from twisted.internet.task import Clock
 
 from hypercache.changes.dispatcher import Changes
-from hypercache.core import COMPILED, REASON
 from hypercache.replication.tracking import TrackingSink
 from hypercache.resp import Session
 from hypercache.resp.pubsub.channels import CHANNEL, PATTERN
@@ -24,7 +23,6 @@ from tests.resp.execution.test_engine_parity import PythonClient, everything_of,
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
 
 FORMS: Final = {
     "strings": None,

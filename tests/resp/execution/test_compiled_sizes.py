@@ -4,11 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from hypercache.core import COMPILED, REASON
 from tests.resp.exchange import EngineClient
 from tests.resp.execution.test_compiled_settings import python_commands
-
-pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
 
 
 @pytest.mark.parametrize("count", [3, 300])

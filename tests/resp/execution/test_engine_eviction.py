@@ -7,7 +7,6 @@ from typing import Any
 
 import pytest
 
-from hypercache.core import COMPILED
 from hypercache.slots import SLOTS, slot_of
 from hypercache.store.eviction import EvictionPolicy, built_in_policies
 from tests.resp.exchange import EngineClient
@@ -67,7 +66,6 @@ def noting(client: EngineClient, journal: str) -> None:
     client.keyspace.alone = journal != "for others"
 
 
-@pytest.mark.skipif(not COMPILED, reason="in Python a millisecond of the clock bounds that")
 @pytest.mark.parametrize("journal", ["none", "for the disk", "for others"])
 @pytest.mark.parametrize("policy", ["s3fifo", "lru"])
 def test_lowered_maxmemory_is_reached_gradually_without_stalling_writes(journal: str, policy: str) -> None:
@@ -178,7 +176,6 @@ def forgotten_that_stay(tag: str) -> int:
 
 
 @pytest.mark.medium
-@pytest.mark.skipif(not COMPILED, reason="in Python each sample is drawn anew")
 @pytest.mark.parametrize("tag", ["", "{tag}"])
 def test_every_key_is_sampled_before_any_is_sampled_again(tag: str) -> None:
     # A cold key survives if it is sampled with another or skipped as others are removed: 2 on average, versus 7 with random

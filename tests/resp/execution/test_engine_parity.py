@@ -7,12 +7,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 import pytest
 
-from hypercache.core import COMPILED, REASON
+from hypercache.core.dumps import crc64
 from hypercache.resp import RequestParser, Session, engine_for
 from hypercache.resp.commands.server.transactions import Transaction
 from hypercache.resp.execution.engine import Engine
 from hypercache.resp.pubsub.channels import CHANNEL
-from hypercache.values.crc64 import crc64
 from hypercache.values.hashes import Hash
 from hypercache.values.rdb import dump
 from hypercache.values.sets import Set
@@ -24,7 +23,6 @@ from tests.store.counters import Counter
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
 
 PIPELINES_COUNT: Final = 12
 

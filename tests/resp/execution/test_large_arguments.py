@@ -6,7 +6,6 @@ import random
 
 import pytest
 
-from hypercache.core import COMPILED
 from tests.resp.exchange import EngineClient, request
 from tests.resp.execution.test_engine_parity import PythonClient
 
@@ -81,8 +80,7 @@ def test_large_argument_is_stored_and_returned_without_copying() -> None:
     assert held == value
     client.engine.returns_chunks = True
     replies = client.run("get", "a")
-    if COMPILED:
-        assert replies[1] is held
+    assert replies[1] is held
 
 
 @pytest.mark.parametrize("kind", [EngineClient, PythonClient])

@@ -5,7 +5,6 @@ from __future__ import annotations
 from itertools import compress
 from typing import TYPE_CHECKING, Final
 
-from hypercache.core import COMPILED
 from hypercache.resp.acl import permissions
 from hypercache.resp.commands.server.replication import remote_fields, replica_fields
 from hypercache.resp.commands.server.role import is_standalone, role_fields
@@ -45,7 +44,7 @@ def _server(server: ServerContext) -> Mapping[str, str | int | float]:
         "redis_git_sha1": "00000000",
         "redis_git_dirty": 0,
         "hypercache_version": server.process.version,
-        "hypercache_core": "compiled" if COMPILED else "python",
+        "hypercache_core": "compiled",
         "redis_mode": "standalone",
         "run_id": server.process.run_id,
         "tcp_port": next((port for name in ("port", "tls-port") if (port := _setting(server, name)) not in ("", "0")), 0),

@@ -5,10 +5,10 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from hypercache.core._compiled import combined, count_ones, first_mismatch
 from hypercache.errors import CommandError
 from hypercache.limits import WORK_AT_ONCE_BYTES
 from hypercache.resp.arguments import SYNTAX_ERROR, parse_int, slice_bounds
-from hypercache.resp.commands.types.bit_kernels import OPERATIONS, combined, count_ones, first_mismatch
 from hypercache.resp.commands.types.strings import check_padding, missing_string
 from hypercache.resp.execution.incremental import run_incrementally, run_to_completion
 from hypercache.resp.metadata.traits import USES_STRING_RANGE
@@ -25,6 +25,7 @@ _GROUP: Final = "bitmap"
 _KEY: Final = (1, 1, 1)
 _BAD_OFFSET: Final = "bit offset is not an integer or out of range"
 _TRIES_COUNT: Final = 3
+_OPERATIONS: Final = (b"AND", b"OR", b"XOR", b"NOT")
 _COMPOUND_OPERATIONS: Final = {b"DIFF": 2, b"DIFF1": 2, b"ANDOR": 2, b"ONE": 1}
 """The BITOP operations that are built from AND, OR and XOR, each with its minimum number of source keys."""
 
@@ -213,7 +214,7 @@ def _find(value: bytes, bit: int, low: int, high: int, not_found: int) -> Walk:
 def bitop(session: Session, args: list[bytes]) -> bytes | None:
     """Combine strings and reply with the result's length: ``BITOP operation destination key …``."""
     operation = args[1].upper()
-    if operation not in OPERATIONS and operation not in _COMPOUND_OPERATIONS:
+    if operation not in _OPERATIONS and operation not in _COMPOUND_OPERATIONS:
         raise CommandError(SYNTAX_ERROR)
     if operation == b"NOT" and len(args) != 4:
         raise CommandError("ERR BITOP NOT must be called with a single source key.")
@@ -229,7 +230,7 @@ def _values(get: Callable[[bytes], bytes | None], keys: list[bytes]) -> list[byt
 
 def _result_of(operation: bytes, values: list[bytes]) -> bytes:
     """Apply a BITOP operation."""
-    if operation in OPERATIONS:
+    if operation in _OPERATIONS:
         return combined(operation, values)
     first, *rest = values
     if operation == b"ONE":

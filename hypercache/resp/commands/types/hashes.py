@@ -5,7 +5,6 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from hypercache.core import COMPILED
 from hypercache.errors import CommandError
 from hypercache.resp.arguments import INT64_MAX, INT64_MIN, SYNTAX_ERROR, add_floats, parse_float, parse_int
 from hypercache.resp.commands.types.scan import scan
@@ -24,12 +23,11 @@ if TYPE_CHECKING:
 
 _command = partial(command, group="hash", keys=(1, 1, 1), since="2.0.0")
 
-_ALL_FIELDS: Final = () if COMPILED else None
-"""The ``named`` of `look_up` for a command that needs all live fields. Python would visit the expired ones for each command, so it
-removes them instead."""
+_ALL_FIELDS: Final = ()
+"""The ``named`` of `look_up` for a command that needs all live fields. The core hides the expired ones."""
 
 
-def _fields(session: Session, key: bytes, named: Sequence[bytes] | None = _ALL_FIELDS) -> Mapping[bytes, bytes]:
+def _fields(session: Session, key: bytes, named: Sequence[bytes] = _ALL_FIELDS) -> Mapping[bytes, bytes]:
     """Return a hash for reading. A missing key yields an empty mapping."""
     return look_up(session, key, Hash, named) or _EMPTY
 

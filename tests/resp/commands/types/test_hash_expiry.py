@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from hypercache.core import COMPILED
 from hypercache.store import field_expiry
 from tests.resp.exchange import EngineClient
 from tests.resp.pubsub.test_keyspace_events import Listener
@@ -301,7 +300,7 @@ def with_many_expired_fields(monkeypatch: pytest.MonkeyPatch) -> EngineClient:
     [
         *((each, 0) for each in ("hget h 7", "hmget h a 7", "hlen h", "hexists h 7", "hstrlen h 7", "httl h fields 3 a b 7")),
         *((each, 0) for each in ("hscan h 0 count 500", "hset h x y", "hdel h a b c")),
-        *((each, 0 if COMPILED else 200) for each in ("hrandfield h 3 withvalues", "hgetall h", "hkeys h", "hvals h")),
+        *((each, 0) for each in ("hrandfield h 3 withvalues", "hgetall h", "hkeys h", "hvals h")),
         *((each, 1) for each in ("hset h 7 x", "hsetnx h 7 x", "hdel h 7 7 a", "hincrby h 7 -1", "hincrbyfloat h 7 0.5")),
         *((each, 2) for each in ("hexpire h 900 fields 2 7 a", "hpersist h fields 2 7 b", "hgetdel h fields 2 7 a")),
         *((each, 2) for each in ("hgetex h persist fields 2 7 b", "hsetex h fnx keepttl fields 1 7 x")),

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Final
 
 import pytest
 
-from hypercache.core import COMPILED, REASON
 from hypercache.values import decoded
 from tests.conftest import seeds
 from tests.resp.exchange import EngineClient, SocketClient, request
@@ -16,7 +15,6 @@ from tests.resp.execution.test_engine_parity import PythonClient, everything_of
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
 
 COMMANDS_COUNT: Final = 500
 
