@@ -1,8 +1,7 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False, infer_types=False
 """The compiled core: the record table, the log format, the most common commands, and the client and peer fast paths.
 
-`hypercache.store.table`, `hypercache.persistence` and `hypercache.resp` are the reference implementation in Python. The same tests
-run against both.
+It hands errors and rare cases to the Python code in `hypercache.resp`, `hypercache.persistence` and `hypercache.net`.
 """
 
 cimport cython

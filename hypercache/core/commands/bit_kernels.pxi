@@ -1,5 +1,4 @@
 # Bit operations on large strings. They release the GIL, so running them in a thread does not block the reactor.
-# `hypercache.resp.commands.types.bit_kernels` is the Python equivalent.
 
 cdef extern from *:
     """

@@ -48,7 +48,7 @@ cdef extern from *:
 
 
 def murmur64(bytes data not None, uint64_t seed, /):
-    """Return MurmurHash64A."""
+    """Return the hash of ``data`` for an unsigned 64-bit seed. It is the same on every platform and in every release."""
     return hc_murmur(<const uint8_t*>PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data), seed)
 
 

@@ -120,7 +120,7 @@ def rdb_encode(value):
 
 
 def rdb_items(list items not None):
-    """Encode strings, scores and unsigned numbers, as `hypercache.values._rdb_pieces.encode_items` does."""
+    """Encode the strings, scores and unsigned numbers of a collection."""
     cdef OutputBuffer out
     cdef Argument string
     cdef double score

@@ -1,4 +1,4 @@
-# Times the cycles of the event loop. `hypercache.net.reactor._cycle_clock` is the reference implementation.
+# Times the cycles of the event loop. A *cycle* is the work between two polls of the sockets, so a new request waits for it.
 #
 # The sampling thread sleeps on a timerfd that `begin` keeps postponing, so it wakes only in a long cycle, or once after the last.
 
@@ -24,7 +24,9 @@ cdef inline int64_t thread_cpu_ns() noexcept nogil:
 cdef class CycleClock:
     """Counts cycles by duration, and calls `on_pause` with the wall time and the CPU time of each that takes `pause_ns`."""
 
-    cdef public object on_pause, on_wake
+    cdef public object on_pause
+    # Called at the beginning of a cycle with the time since the previous one, if that is `pause_ns` or more. May be None.
+    cdef public object on_wake
     cdef readonly int64_t total_ns
     # When the running cycle began; 0 between cycles.
     cdef readonly int64_t began_ns

@@ -1,4 +1,4 @@
-# A set of glob patterns that is matched against a string at once. `hypercache.resp.glob.GlobSet` is the reference implementation.
+# A set of glob patterns that is matched against a string at once.
 
 cdef struct ListedGlob:
     Argument pattern

@@ -1,5 +1,5 @@
-# Sends prepared frames from a thread that never needs the GIL, while the reactor is late. `hypercache.net.peers.busy_sender` is the
-# reference implementation. The thread sleeps on a timerfd that the reactor keeps postponing, so it does not wake up otherwise.
+# Sends prepared frames from a thread that never needs the GIL, while the reactor is late. The sockets must not block.
+# The thread sleeps on a timerfd that the reactor keeps postponing, so it does not wake up otherwise.
 
 from cpython.pythread cimport (
     WAIT_LOCK, PyThread_acquire_lock, PyThread_allocate_lock, PyThread_free_lock, PyThread_release_lock, PyThread_type_lock

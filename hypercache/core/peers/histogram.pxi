@@ -1,4 +1,4 @@
-# Latency histogram. `hypercache.net.histogram` is the Python equivalent.
+# Latency histogram. `hypercache.net.histogram` adds the percentiles.
 
 from libc.math cimport ldexp
 
@@ -11,7 +11,7 @@ cdef double[BOUNDS_COUNT] BOUNDS = LATENCY_BOUNDS_SECONDS
 
 
 cdef class Durations:
-    """Histogram of durations in seconds, with their moving average, maximum and sum."""
+    """Histogram of durations in seconds, with their exponential moving average (weight 0.5), maximum and sum."""
 
     cdef readonly double average_seconds, slowest_seconds, total_seconds
     cdef int64_t[BOUNDS_COUNT + 1] buckets
@@ -24,7 +24,7 @@ cdef class Durations:
         return self.buckets
 
     def record(self, double seconds, int64_t count=1):
-        """Record ``count`` durations of ``seconds`` each."""
+        """Record ``count`` durations of ``seconds`` each. A negative duration, caused by a clock step, counts as 0."""
         self.note(seconds, count)
 
     @cython.final

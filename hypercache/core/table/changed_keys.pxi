@@ -1,5 +1,5 @@
-# The keys of a table that have changed, for plug-ins and outbound feeds. `hypercache.store.changed_keys` is the reference
-# implementation.
+# The keys of a table that have changed, for plug-ins and outbound feeds. The table records them where it stores and removes
+# records, so it makes no difference what caused a change.
 
 cdef extern from "Python.h":
     int PyGC_Disable()
@@ -10,7 +10,16 @@ cdef Py_ssize_t _CHANGED_KEY_BYTES = CHANGED_KEY_BYTES
 
 @cython.final
 cdef class ChangedKeys:
-    """Records the changed keys that have one of ``prefixes``, which are sorted and do not start with one another."""
+    """Records the changed keys that have one of ``prefixes``, which are sorted and do not start with one another.
+
+    Beyond ``limit`` bytes, it records only that any key may have changed.
+
+    Attributes:
+        watched: by key, a function to call when it may have changed. It runs during the change, so it must not use the table.
+        on_added: called in the same way with each newly recorded key and the size of its record in bytes; None for no call.
+        on_first: called in the same way at the first change after `take`; None for no call.
+        ignores_floors: whether the removal of the records at or below a floor counts as no change.
+    """
 
     cdef readonly list prefixes
     cdef public dict watched

@@ -97,7 +97,7 @@ cdef extern from *:
         return h ^ h >> 32;
     }
 
-    /* The CRC-64 of Redis DUMP payloads (`hypercache.values.crc64`), slicing-by-8. */
+    /* The CRC-64 of Redis DUMP payloads (Jones, reflected, initial value 0), slicing-by-8. */
     static uint64_t hc_crc64_table[8][256];
 
     static void hc_crc64_make(void) {
@@ -157,7 +157,7 @@ hc_crc64_make()
 
 
 def crc64(bytes data not None, uint64_t crc=0):
-    """Return the checksum of a Redis DUMP payload (`hypercache.values.crc64`)."""
+    """Return the checksum of a Redis DUMP payload. ``crc`` is the checksum of the preceding data."""
     return hc_crc64(crc, <const uint8_t*>PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data))
 
 

@@ -1,5 +1,4 @@
-# Operation log: the recent commands on large values. `hypercache.store.operation_log` is the reference implementation and documents
-# each operation.
+# Operation log: the recent commands on large values. `hypercache.store.operation_log` decodes them.
 #
 # A key's commands are contiguous and already in RESP, so the delta from any logged version is one range of bytes:
 #
@@ -116,7 +115,10 @@ cdef class Chain:
 
 
 cdef class OperationLog:
-    """For each key, the chain of steps that led to its current record."""
+    """For each key, the *chain* of steps that led to its current record. At the size limits the oldest steps are dropped.
+
+    Overwriting a key needs no notification: the chain then simply no longer ends at the key's stamp.
+    """
 
     # An OrderedDict with the most recently changed key last, and that key's chain or None.
     cdef object chains
@@ -134,7 +136,11 @@ cdef class OperationLog:
         return self.used_bytes
 
     def note(self, bytes key not None, follows, stamp, command):
-        """Append a change."""
+        """Append a change.
+
+        ``follows`` is the key's previous stamp. ``command`` reproduces the change on any replica; it is empty if only the deadline
+        changed.
+        """
         self.add_command(key, unboxed_stamp(follows), unboxed_stamp(stamp), command)
 
     def note_encoded(self, bytes key not None, follows, stamp, bytes commands not None):
@@ -142,7 +148,7 @@ cdef class OperationLog:
         self.add_encoded(key, unboxed_stamp(follows), unboxed_stamp(stamp), Argument(<const char*>commands, len(commands)))
 
     def note_snapshot(self, stamp):
-        """Record that a snapshot was taken."""
+        """Record that a snapshot was taken, whose records have at most the clock of this stamp."""
         self.snapshot_clock = stamp >> 64
 
     def leads_to(self, bytes key not None, stamp):
@@ -170,7 +176,10 @@ cdef class OperationLog:
         return bytes_of(&commands)
 
     def deltas(self, bytes key not None, follows, stamp, *, bint merged):
-        """Return the steps between two stamps of a key, or None if some are no longer logged."""
+        """Return the steps between two stamps of a key, or None if some are no longer logged.
+
+        With ``merged``, consecutive steps become one, unless a snapshot may have the value as it was between them.
+        """
         cdef Chain chain = self.chain_to(key, unboxed_stamp(stamp))
         cdef Py_ssize_t index = -1 if chain is None else chain.index_of(unboxed_stamp(follows))
         cdef size_t end

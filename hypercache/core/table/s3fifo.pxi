@@ -1,4 +1,20 @@
-# The eviction policy `s3fifo`. `hypercache.store.s3fifo` is the reference implementation and describes the algorithm.
+# The eviction policy `s3fifo`: S3-FIFO (Yang et al., SOSP 2023) with an adaptive small queue.
+#
+#   new key ---> small queue ---- hit ----> main part <--- new key that is a ghost
+#                    | no hit                   | no hits left
+#                    v                          v
+#                  ghost                      ghost
+#
+# - The small queue is a FIFO queue. It evicts while it has more than its share of the primary records or of their memory.
+# - Otherwise a clock hand visits the main part. It lowers each record's hit counter (0 to 3) and evicts a record that has none.
+# - A ghost is the fingerprint of an evicted key. If the key returns, the part that evicted it was too small and grows, as in ARC
+#   (Megiddo and Modha, FAST 2003). With a fixed share, a moving working set has up to twice the misses of LRU.
+# - Hits right after the insertion often belong to the same task and predict little. So the queue is divided into phases, and only a
+#   hit in a later phase than the insertion lets a key survive the first visit of the hand.
+#
+# Replica records are in the main part, so a new primary starts with an empty queue. Nothing here is persisted.
+#
+# The data structures:
 #
 # - The small queue is a list of blocks, so it grows and shrinks without copying. An entry names a record by its slot and hash,
 #   because records move and are freed without notice. An entry whose record is gone is skipped.
@@ -24,8 +40,8 @@ cdef enum:
     AWAITS_READER = 3
 
     PHASES_PER_QUEUE_COUNT = 3
-    ADAPTATION_KEYS_COUNT = 4
-    VICTIM_STEPS_COUNT = 64
+    ADAPTATION_KEYS_COUNT = 4  # keys by which a returning ghost moves the queue's share
+    VICTIM_STEPS_COUNT = 64  # limit of the queue entries, and of the records at the hand, that one eviction visits
     OVERFLOW_STEPS_COUNT = 2
     RECOUNT_MIN_COUNT = 1024
     BLOCK_ENTRIES_COUNT = 84  # a block takes 1 KiB
@@ -36,6 +52,7 @@ cdef enum:
 
 cdef double SMALL_MIN_SHARE = 0.1
 cdef double SMALL_MAX_SHARE = 0.8
+# If nothing is evicted, the queue exceeds its share by this much. Then its oldest keys move to the main part.
 cdef double OVERFLOW_SHARE = 0.1
 
 

@@ -1,4 +1,4 @@
-# Record table: the keyspace of one store. `hypercache.store.table` is the reference implementation and documents each operation.
+# Record table: the keyspace of one store. Policy (eviction rights, tombstones, conflicts) is in `hypercache.store.store`.
 #
 # - Lookup by key, and counts, digests and removal by slot.
 # - A hybrid logical clock for stamps, LRU and LFU data, and memory accounting.
@@ -20,7 +20,7 @@ cdef enum:
     COUNTED = 0x80000000  # `Record.used` has the LFU or the S3-FIFO layout
     TICK_MASK = 0x7FFFFFFF
     MINUTE_MASK = 0x3FFFFF
-    USES_FIRST = 5
+    USES_FIRST = 5  # the initial LFU counter. As in Redis, it keeps a new key from being evicted at once
     USES_MAX = 255
     USES_FACTOR = 10
     SLOTS_COUNT = 16384
@@ -99,7 +99,8 @@ cdef class Table:
     # Cached from the tombstones: calling Python for their count took 10% of an insert.
     cdef dict deleted_by_slot
     cdef list removals
-    cdef public bint forgets_volatile, forgets_any  # see `hypercache.store.table.Table`
+    # Whether a removed key with a deadline, or any removed key, leaves no tombstone (`Store.is_full_cache`).
+    cdef public bint forgets_volatile, forgets_any
     # The store's `MissingKeys` and its byte for each slot; None until a missing key is watched.
     cdef object missing
     cdef bytearray missing_slots
@@ -107,7 +108,9 @@ cdef class Table:
     cdef object leases
     cdef bytearray leased_slots
     cdef public bint alone, direct, guarded, logged, readable, notifies, backed, importing, counts_uses
-    cdef public bint keeps_field_order  # see `hypercache.store.table.Table`
+    # Whether removing a field of a hash with field TTLs must keep the order of the others, which `LargeExpiringHash` does not.
+    # A Raft store requires it: the order determines the digests in its log, which must be equal in all releases.
+    cdef public bint keeps_field_order
     cdef public int source_needs, event_classes
     cdef public object origin
     cdef public int64_t refresh_window_ms, ttl_ms
@@ -280,7 +283,10 @@ cdef class Table:
         return 0 if record == NULL else record_memory(record) + BUCKET_SHARE_BYTES
 
     def put(self, bytes key not None, value not None, int64_t deadline, stamp, bint modifies=False):
-        """Set a record; return whether the key is new."""
+        """Set a record; return whether the key is new.
+
+        A `Tagged` value sets the tags. Any other value removes them, unless the write ``modifies`` the previous value.
+        """
         cdef const char* at
         cdef Argument tag_list
         cdef Argument* tags = NULL
@@ -383,7 +389,7 @@ cdef class Table:
         return 0 if record == NULL else self.idle(record)
 
     def frequency(self, bytes key not None):
-        """Return a key's logarithmic LFU counter, 0 to 255."""
+        """Return a key's logarithmic LFU counter, 0 to 255. It decays by one per idle minute."""
         cdef Record* record = self.find(key)
         return 0 if record == NULL else self.uses(record)
 
@@ -404,7 +410,10 @@ cdef class Table:
             record.used |= AWAITS_READER
 
     def victim(self, slots):
-        """Return the key that `s3fifo` evicts next from the flagged slots (None: all), or None if they have no records."""
+        """Return the key that `s3fifo` evicts next from the flagged slots (None: all), or None if they have no records.
+
+        The caller deletes the key. If it does not, the key stays in the main part.
+        """
         cdef Victim found
         if take_from_queue(self, slots, &found) or turn_hand(self, slots, &found, 1):
             return key_of(record_in(found.entry))

@@ -1,7 +1,10 @@
-# Tag index: the records of each tag. `hypercache.store.tag_index` is the reference implementation and documents each operation.
+# Tag index: the records of each tag.
 #
 # Each tag has a dense array of its records, and each record knows its position in the arrays of its tags. An entry is therefore
-# added or removed in constant time, and a tag's memory shrinks with its entries.
+# added or removed in constant time, and a tag's memory shrinks with its entries. A removal moves the last entry into the gap.
+#
+# A scan goes from the end of the array to its start, so its cursor is just a position. It returns each key that has the tag
+# throughout the scan. It may return a key twice if others are removed meanwhile.
 #
 #   Dict           tag ---> TagEntries: [ entry | entry | ... ]
 #                                           |         ^
@@ -51,7 +54,13 @@ cdef int tag_number(Record* record, Argument* wanted) noexcept nogil:
 
 @cython.final
 cdef class TagIndex:
-    """The records of each tag."""
+    """The records of each tag.
+
+    Attributes:
+        epoch: a random number that identifies this index. Positions and sequence numbers are valid only within one index.
+        sequence: the sequence number of the latest tagged value. A value keeps its number when it is modified.
+        entry_count: number of pairs of a tag and a key.
+    """
 
     # Allocated only while some record has a tag.
     cdef Dict tags

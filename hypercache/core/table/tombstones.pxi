@@ -1,4 +1,4 @@
-# The containers of `hypercache.store.tombstones`, which uses a dict and a deque without the core.
+# The containers of `hypercache.store.tombstones`.
 #
 # A mass deletion leaves up to a million tombstones for a minute. As Python objects they take twice the memory, and Python's
 # allocator keeps most of it afterwards.
