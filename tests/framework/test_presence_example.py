@@ -18,7 +18,8 @@ from twisted.internet.defer import ensureDeferred, gatherResults
 from twisted.internet.threads import deferToThread
 
 from hypercache import connect
-from hypercache.errors import HyperCacheError, LinkLostError
+from hypercache.errors import HyperCacheError, LinkLostError, RefusedError
+from hypercache.wire.messages import ReplicateData
 from tests.conftest import wait_until
 from tests.framework.custom_links import declared
 from tests.harness.processes import ProcessCluster
@@ -186,3 +187,13 @@ def test_the_client_goes_on_after_a_restart(hypercache_node, tmp_path):
 def test_the_test_of_the_example_passes(pytester, monkeypatch):
     monkeypatch.setenv("PYTHONPATH", str(EXAMPLE / "src"), prepend=":")
     pytester.runpytest_subprocess("-p", "no:cacheprovider", EXAMPLE).assert_outcomes(passed=1)
+
+
+@pytest.mark.parametrize("tls", [pytest.param(each, marks=pytest.mark.hypercache_node(tls=each)) for each in (False, True)])
+@pytest.mark.hypercache_node(settings={"resp.password": "secret"}, plugins=EXAMPLE / "src")
+@pytest_twisted.ensureDeferred
+async def test_the_fixture_connects_as_a_program_despite_a_password(hypercache_node, tls):
+    link = await hypercache_node.connect(MESSAGES)
+    assert await link.request(Join("ada")) == Joined(1)
+    with pytest.raises(RefusedError, match="requires a member's"):
+        await link.request(ReplicateData(1, 0, "", b"k", b"v"))

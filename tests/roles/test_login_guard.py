@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 import socket
 from typing import TYPE_CHECKING
 
@@ -10,10 +11,10 @@ from click.testing import CliRunner
 
 from hypercache.cli.main import main
 from hypercache.errors import ConfigurationError
-from hypercache.wire import Decoder
-from hypercache.wire.messages import GenericError, ReplicateData, ReplicateResponse
+from hypercache.wire import Decoder, ErrorCode
+from hypercache.wire.messages import GenericError, RemoteRequest, ReplicateData, ReplicateResponse
 from tests.certificates import TestAuthority
-from tests.conftest import PATIENCE_SECONDS, wait_until
+from tests.conftest import PATIENCE_SECONDS, free_port, wait_until
 from tests.harness.processes import Member, ProcessCluster
 from tests.harness.simulated import SimulatedCluster
 
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
 
 GUARDED = "security.insecure=false"
 FIX = "run hypercache keygen FILE"
+REMOTE_REQUEST = RemoteRequest(0, b"")
 LOGINS = [
     "CONFIG SET requirepass secret",
     "ACL SETUSER default off",
@@ -126,6 +128,41 @@ def test_a_cluster_with_only_a_password_starts_again_with_a_key(tmp_path: Path) 
         wait_until(lambda: all(node.is_ready() for node in nodes))
         with nodes[1].client(password="secret") as client:
             assert client.get("k") == b"kept"
+
+
+@pytest.mark.slow
+def test_a_reload_adds_no_login_while_members_have_no_credential(tmp_path: Path) -> None:
+    config, users = tmp_path / "node.toml", tmp_path / "users"
+    config.write_text("")
+    users.write_text("user ann on >secret\n")
+    with ProcessCluster(tmp_path) as cluster:
+        other = cluster.add()
+        options = (f"--config={config}", f"--set=resp.users_file={users}", f"--join=127.0.0.1:{other.cluster_at}")
+        node = Member(tmp_path / "second", 2, *options)
+        try:
+            node.wait_ready()
+            config.write_text('resp.password = "secret"\n')
+            node.process.send_signal(signal.SIGHUP)
+            users.write_text("user default off\n")
+            wait_until(lambda: node.log.read_text().count(FIX) >= 2)
+            assert "closing the links" not in node.log.read_text()
+            with node.client() as client:
+                assert client.set("k", "v")
+        finally:
+            node.kill()
+
+
+@pytest.mark.slow
+def test_a_client_certificate_does_not_open_the_remote_port(tmp_path: Path) -> None:
+    authority, port = TestAuthority(tmp_path), free_port()
+    own = authority.remote("east")
+    with ProcessCluster(tmp_path) as cluster:
+        cluster.add(f"remote.listen={port}", *(f"remote_tls.{name}={getattr(own, name)}" for name in ("certificate", "key", "ca")))
+        for files, is_refused in ((authority.client("billing"), True), (authority.remote("west"), False)):
+            with files.client_context().wrap_socket(socket.create_connection(("127.0.0.1", port), PATIENCE_SECONDS)) as connection:
+                connection.sendall(REMOTE_REQUEST.encode_frame())
+                (response,) = Decoder().feed(connection.recv(4096))
+            assert (getattr(response, "error_code", 0) == ErrorCode.NOT_AUTHORIZED) == is_refused, response
 
 
 JOIN, PASSWORD = "cluster.join=127.0.0.1:1", "resp.password=secret"

@@ -156,3 +156,14 @@ def test_comments_are_preserved(tmp_path: Path) -> None:
 
 def test_the_printed_settings_are_toml(tmp_path: Path) -> None:
     assert tomllib.loads(toml_of(run(tmp_path / "keys")))["security"] == {"auth": "hmac", "key_file": str(tmp_path / "keys")}
+
+
+def test_a_programs_key_starts_now_and_is_chosen_only_from_a_file_of_its_own(tmp_path: Path) -> None:
+    run(path := tmp_path / "keys")
+    assert "for the program billing" in run(path, "--program", "billing", "--id", "b")
+    keys, now = read_keys(path)[0], time.time()
+    own = keys.find("b")
+    assert own is not None and own.program == "billing" and own.valid(now)
+    assert keys.choose(5, now, 0) not in (own, None)
+    assert add_key(tmp_path / "billing", own).choose(5, now, 0) == own
+    assert CliRunner().invoke(keygen, [str(path), "--program", "a", "--node", "5"]).exit_code == 2
