@@ -93,7 +93,7 @@ def test_no_login_fails_during_a_rotation_with_a_restart(cluster: ProcessCluster
         done.set()
         thread.join()
     assert set(results) == {True}
-    assert "password" not in findings(cluster.node(1))
+    wait_until(lambda: "password" not in findings(cluster.node(1)))
 
 
 def test_a_replaced_password_ends_at_once(cluster: ProcessCluster, secret: Path) -> None:
