@@ -151,6 +151,8 @@ def hello(session: Session, args: list[bytes]) -> bytes | None:
         if users.may_defer_login(session, args):
             return users.login_or_defer(session, *credentials, partial(_greet, session, version, name))
         users.authenticate(session, *credentials)
+    if not session.server.users.are_known:
+        raise CommandError(session.server.users.refusal_of(session))
     if not session.authenticated and session.server.sentinel.requires_auth:
         raise CommandError(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> "
