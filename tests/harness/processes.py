@@ -116,13 +116,13 @@ class ProcessCluster(Cluster):
         tls: members authenticate each other with certificates.
         relayed: members reach each other through relays, which `partition` requires.
         region: clusters with TLS have the same ids unless this number differs.
-        key: members authenticate each other with a key, as they do anyway if the first one has a password or a users file.
+
+    Attributes:
+        has_key: whether new members get a shared key. They do anyway if the first one has a password or a users file.
     """
 
-    def __init__(
-        self, directory: Path, *settings: str, tls: bool = False, relayed: bool = False, region: int = 0, key: bool = False
-    ) -> None:
-        self.has_key = key
+    def __init__(self, directory: Path, *settings: str, tls: bool = False, relayed: bool = False, region: int = 0) -> None:
+        self.has_key = False
         self.members: list[Member] = []
         self._directory = directory
         self._settings = settings

@@ -9,6 +9,7 @@ import redis
 
 from tests.certificates import TestAuthority
 from tests.conftest import wait_until
+from tests.harness.processes import member_key
 
 pytestmark = [pytest.mark.process, pytest.mark.trial]
 
@@ -16,6 +17,7 @@ pytestmark = [pytest.mark.process, pytest.mark.trial]
 def test_a_client_follows_a_failover_with_tls_and_a_separate_sentinel_user(start_node, tmp_path):
     files = TestAuthority(tmp_path).node(1)
     settings = ["resp.password=secret", "resp.sentinel_names=app", "resp.advertise=localhost", "cluster.sharding=off"]
+    settings += member_key(tmp_path)
     settings += [f"resp_tls.certificate={files.certificate}", f"resp_tls.key={files.key}"]
     options = [part for each in settings for part in ("--set", each)]
     first = start_node(*options)
