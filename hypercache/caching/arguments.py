@@ -118,10 +118,20 @@ def _attributes(value: Any, classes: list[type]) -> dict[str, object]:
     return found
 
 
-def _name_of(kind: type) -> str:
+def module_name(name: str) -> str:
+    """Return the name by which a module is imported. Only a main module without a file, as in a shell, stays ``__main__``."""
     # The workers of `multiprocessing` have another name for the main module.
-    module = "__main__" if kind.__module__ == "__mp_main__" else kind.__module__
-    return f"{module}:{kind.__qualname__}"
+    if name not in ("__main__", "__mp_main__"):
+        return name
+    variables = vars(sys.modules[name])
+    if variables.get("__spec__") is not None:
+        return str(variables["__spec__"].name)
+    file = variables.get("__file__", "<stdin>")
+    return "__main__" if file == "<stdin>" else Path(file).stem
+
+
+def _name_of(kind: type) -> str:
+    return f"{module_name(kind.__module__)}:{kind.__qualname__}"
 
 
 def _importable_name(kind: type) -> str:

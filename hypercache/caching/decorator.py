@@ -119,7 +119,7 @@ def cached(
         ignore: parameters that do not affect the result, such as ``self`` or a database session.
         name: the prefix of the keys. By default, the function's module and qualified name. It is required if those do not identify
             the function: for a closure, a lambda, a local function, a partial, a bound method, a callable object, a function with
-            another decorator below this one, a function of ``__main__``, and a second function of the same name.
+            another decorator below this one, a function without a module file, and a second function of the same name.
         serializer: an object with ``dumps`` and ``loads``, such as the module ``json``. It reads only values with a valid
             signature. A stored value that it cannot read is recomputed.
         fail_open: whether to call the function if the cache fails, instead of raising the cache's exception.

@@ -10,7 +10,7 @@ from functools import partial
 from types import FunctionType, MethodType, ModuleType
 from typing import Any, Final
 
-from .arguments import NoKeyError, encode
+from .arguments import NoKeyError, encode, module_name
 from .limits import NAMED_OBJECTS_MAX_COUNT
 
 _definitions: Final[dict[str, tuple[FunctionType, object]]] = {}
@@ -26,7 +26,7 @@ def default_name(function: Any) -> str:
         raise ValueError(f"{_label(function)} is wrapped by a decorator, which its name does not identify; {remedy}")
     if kind := _unidentified_kind(function):
         raise ValueError(f"{_label(function)} is {kind}, which its name does not identify; pass name=")
-    name, spec = f"{function.__module__}.{function.__qualname__}", function.__globals__.get("__spec__")
+    name, spec = f"{module_name(function.__module__)}.{function.__qualname__}", function.__globals__.get("__spec__")
     first, first_spec = _definitions.get(name, (function, spec))
     is_reloaded = spec is not first_spec and inspect.getfile(function) == inspect.getfile(first)
     if first is not function and not is_reloaded:
@@ -51,8 +51,8 @@ def _unidentified_kind(function: Any) -> str | None:
         return "a closure"
     if "<locals>" in function.__code__.co_qualname:
         return "a local function"
-    if function.__module__ in ("__main__", "__mp_main__", "builtins", None):
-        return "a function of a script"
+    if module_name(function.__module__) in ("__main__", "builtins", None):
+        return "a function without a module file"
     return None
 
 

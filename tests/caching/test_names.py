@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import importlib
+import subprocess
 import sys
 from functools import partial, wraps
 from typing import TYPE_CHECKING, Any
@@ -83,8 +84,6 @@ UNIDENTIFIED = {
     "callable object": Api("ann"),
     "wrapper": with_database(orders),
     "wrapper in C": functools.cache(local_function()),
-    "script": defined_in("__main__"),
-    "script in a worker": defined_in("__mp_main__"),
 }
 
 
@@ -100,6 +99,31 @@ def test_function_that_its_name_does_not_identify_requires_a_name(kind: str) -> 
 def test_method_that_calls_super_needs_no_name() -> None:
     assert KeyedApi("ann").page.key() != KeyedApi("bob").page.key()
     assert KeyedApi("ann").page.key().startswith(f"{__name__}.KeyedApi.page:")
+
+
+SCRIPT = """
+from dataclasses import dataclass
+from hypercache import cached
+@dataclass
+class User: ...
+@cached(ttl=1, secret="secret")
+def load(user): ...
+print(load.key(User()))
+"""
+
+
+@pytest.mark.medium
+def test_script_has_the_name_of_its_module_and_code_without_a_file_has_none(tmp_path: Path) -> None:
+    def run(*arguments: str) -> subprocess.CompletedProcess[str]:
+        return subprocess.run([sys.executable, *arguments], input=SCRIPT, cwd=tmp_path, capture_output=True, text=True)
+
+    for name in ("report", "other"):
+        (tmp_path / f"{name}.py").write_text(SCRIPT)
+    (key,) = {run(*each).stdout for each in (["report.py"], ["-m", "report"], ["-c", "import report"])}
+    assert key.startswith("report.load:")
+    assert run("other.py").stdout.startswith("other.load:")
+    for arguments in (["-c", SCRIPT], ["-"]):
+        assert "pass name=" in run(*arguments).stderr
 
 
 def test_second_function_of_a_name_is_refused() -> None:
