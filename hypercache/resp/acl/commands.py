@@ -199,7 +199,7 @@ def log(session: Session, args: list[bytes]) -> bytes:
         denials.clear()
         return OK
     count = parse_int(args[2]) if len(args) == 3 else DEFAULT_COUNT
-    return denials.format(session.resp, session.keyspace.now_ms, max(0, count))
+    return denials.format(session, max(0, count))
 
 
 @_subcommand(

@@ -7,8 +7,10 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from hypercache.masking import MASK
 from hypercache.resp.acl._audit import DENIED
-from hypercache.resp.acl.permissions import AUTH
+from hypercache.resp.acl.permissions import AUTH, CHANNEL, KEY
+from hypercache.resp.acl.visibility import Subject, may_see
 from hypercache.resp.commands.server.client import describe
 from hypercache.resp.replies import array, bulk, described, double, mapping
 from hypercache.resp.reply_scanner import elements, text_of
@@ -41,14 +43,15 @@ class _Entry(msgspec.Struct):
         mine, others = (self.reason, self.context, self.name, self.user), (other.reason, other.context, other.name, other.user)
         return mine == others and abs(self.since_ms - other.since_ms) <= _GROUPING_WINDOW_MS
 
-    def format(self, resp: int, now_ms: int) -> bytes:
+    def format(self, reader: Session) -> bytes:
+        resp, now_ms = reader.resp, reader.keyspace.now_ms
         return described(
             resp,
             {
                 "count": self.count,
                 "reason": self.reason,
                 "context": self.context,
-                "object": bulk(self.name),
+                "object": bulk(_shown_name(reader, self.reason, self.name, self.user)),
                 "username": bulk(self.user),
                 "age-seconds": double(resp, (now_ms - self.since_ms) / 1000),
                 "client-info": self.client,
@@ -59,13 +62,22 @@ class _Entry(msgspec.Struct):
         )
 
 
-def in_protocol(resp: int, entry: bytes) -> bytes:
-    """Convert an entry of another member from RESP2."""
+def _shown_name(reader: Session, reason: str, name: bytes, user: bytes) -> bytes:
+    """Return the object of a denial, or a mask if it is a key or channel of another user that the reader may not see."""
+    if reason not in (KEY, CHANNEL) or user == reader.account.name.encode():
+        return name
+    subject = Subject("", (name,), has_channels=reason == CHANNEL)
+    return name if may_see(reader.server, reader.account.permissions, subject) else MASK.encode()
+
+
+def for_reader(reader: Session, entry: bytes) -> bytes:
+    """Convert an entry of another process, which is in RESP2 and hides nothing."""
     parts = elements(entry)
     fields = dict(zip(parts[::2], parts[1::2], strict=True))
-    age = bulk(b"age-seconds")
-    fields[age] = double(resp, float(text_of(fields[age])))
-    return mapping(resp, list(fields.items()))
+    age, reason, name, user = (text_of(fields[bulk(each)]) for each in (b"age-seconds", b"reason", b"object", b"username"))
+    fields[bulk(b"age-seconds")] = double(reader.resp, float(age))
+    fields[bulk(b"object")] = bulk(_shown_name(reader, reason.decode(), name, user))
+    return mapping(reader.resp, list(fields.items()))
 
 
 def last_updated_ms(entry: bytes) -> int:
@@ -112,9 +124,9 @@ class DenialLog:
         self._entries.insert(0, entry)
         del self._entries[self.capacity :]
 
-    def format(self, resp: int, now_ms: int, count: int) -> bytes:
+    def format(self, reader: Session, count: int) -> bytes:
         """Encode the newest ``count`` entries as the ACL LOG reply."""
-        return array([each.format(resp, now_ms) for each in self._entries[:count]])
+        return array([each.format(reader) for each in self._entries[:count]])
 
     def clear(self) -> None:
         """Remove all entries."""

@@ -1,4 +1,4 @@
-"""What a user may see of the commands of other clients, in the command logs, MONITOR and the lists of hot keys."""
+"""What a user may see of the commands of other clients, in the command logs, ACL LOG, MONITOR and the lists of hot keys."""
 
 from __future__ import annotations
 

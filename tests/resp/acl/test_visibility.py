@@ -1,4 +1,4 @@
-"""The command logs, MONITOR and HOTKEYS show a user only the arguments within its key patterns and databases."""
+"""The command logs, ACL LOG, MONITOR and HOTKEYS show a user only the arguments within its key patterns and databases."""
 
 from __future__ import annotations
 
@@ -57,3 +57,27 @@ def test_a_user_who_may_read_all_keys_sees_all_but_the_channels() -> None:
     assert [each[3] for each in user.ask("SLOWLOG", "GET", len(HIDDEN)) if b"(redacted)" in each[3]] == [
         [b"PUBLISH", b"(redacted)"]
     ]
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("reader_at", [1, 2])
+@pytest.mark.parametrize(
+    ("rules", "shown"),
+    [
+        ("~app:*", "app:1 (redacted) (redacted)"),
+        ("~app:* db=0", "(redacted) (redacted) (redacted)"),
+        ("%W~* allchannels", "(redacted) (redacted) news"),
+        ("%R~*", "app:1 secret (redacted)"),
+    ],
+)
+def test_acl_log_hides_the_keys_and_channels_of_other_users(reader_at: int, rules: str, shown: str) -> None:
+    cluster = SimulatedCluster(2)
+    denied, reader = cluster.client(1), cluster.client(reader_at)
+    for client, name, given in ((denied, "bob", "-time"), (reader, "ann", rules)):
+        assert cluster.ask(1, "ACL", "SETUSER", name, "on", "nopass", "+@all", *given.split()) == b"OK"
+        client.ask("AUTH", name, "any")
+    for command in ("GET app:1", "GET secret", "PUBLISH news x", "TIME"):
+        denied.ask(*command.split())
+        cluster.run(0.01)
+    reader.ask("GETSET", "own", "x")
+    assert [each[7] for each in reversed(reader.ask("ACL", "LOG"))] == f"{shown} time own".encode().split()

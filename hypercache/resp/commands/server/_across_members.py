@@ -9,7 +9,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from hypercache.errors import CommandError
-from hypercache.resp.acl.log import DEFAULT_COUNT, in_protocol, last_updated_ms
+from hypercache.resp.acl.log import DEFAULT_COUNT, for_reader, last_updated_ms
 from hypercache.resp.arguments import is_integer
 from hypercache.resp.commands.server._gathering import extend, first, gather, successful, summed, text
 from hypercache.resp.commands.server.client_filters import filtered_ids
@@ -150,7 +150,7 @@ def _join_denials(session: Session, args: list[bytes], replies: list[bytes]) -> 
     own, *others = replies
     if own == OK:
         return OK
-    entries = [*elements(own), *(in_protocol(session.resp, entry) for each in successful(others) for entry in elements(each))]
+    entries = [*elements(own), *(for_reader(session, entry) for each in successful(others) for entry in elements(each))]
     entries.sort(key=last_updated_ms, reverse=True)
     return array(entries[: max(0, int(args[2])) if len(args) > 2 else DEFAULT_COUNT])
 
