@@ -204,6 +204,36 @@ def test_the_file_wins_below_feature_level_8_and_is_recorded_at_the_raise(tmp_pa
     assert cluster.accepted(LOGINS) == BY_NEW
 
 
+@pytest.mark.parametrize("is_held", [False, True])
+def test_the_first_start_after_level_7_applies_a_changed_file_and_password(tmp_path: Path, is_held: bool) -> None:
+    cluster = Members(tmp_path, "cluster.max_feature_level=7", lines=(*OLD, f"user default on >one {ALL}"), password="one")
+    proxy = cluster.add_proxy("resp.password=one")
+    cluster.kill(*NODES, proxy, durable=True)
+    cluster.write((*NEW[:2], f"user bob off >bob {ALL}", f"user default on {ALL}"), *NODES)
+    for number in (*NODES, proxy):
+        cluster.configure(number, "two")
+        cluster.world.machines[number].overrides += (f"cluster.max_feature_level={7 if is_held else 0}",)
+    for _ in range(2):
+        cluster.restart(*NODES, proxy)
+        assert cluster.accepted((*LOGINS, *PASSWORDS)) == {"ann new", "two"}
+    assert (cluster.state.feature_level, cluster.findings()) == (7 if is_held else 8, [])
+
+
+@pytest.mark.parametrize("without_file", NODES)
+def test_the_raise_to_level_8_undoes_no_command(tmp_path: Path, without_file: int) -> None:
+    cluster = Members(tmp_path, "cluster.max_feature_level=7", password="one")
+    for number in set(NODES) - {without_file}:
+        cluster.write(OLD, number)
+        cluster.restart(number)
+    assert cluster.command(1, "ACL DELUSER bob") == 1
+    assert cluster.command(1, "ACL SETUSER ann resetpass >new") == b"OK"
+    assert cluster.command(1, "HYPERCACHE.NODE RAISE-FEATURE-LEVEL") == 8
+    cluster.run(0.5)
+    assert cluster.accepted(LOGINS) == {"ann new"}
+    cluster.restart(*NODES)
+    assert (cluster.accepted(LOGINS), cluster.findings()) == ({"ann new"}, [])
+
+
 # Passwords
 
 PASSWORDS = ("", "one", "two", "set")

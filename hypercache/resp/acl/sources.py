@@ -147,6 +147,10 @@ class Registry(msgspec.Struct, frozen=True):
             users |= {name: self.rules_of(name, lines.users[name]) for name in edited}
         return Registry(users, replace(self.sources, file=after))
 
+    def with_first_file(self, file: Source) -> Registry:
+        """Return the result of a file that a member has applied before there was a record. A recorded file takes precedence."""
+        return self if self.sources.file.version else Registry(self.users, replace(self.sources, file=file))
+
     def with_loaded_file(self, member: Member, lines: UserLines) -> Registry:
         """Return the result of ACL LOAD."""
         users = {name: self.rules_of(name, user) for name, user in lines.users.items()}

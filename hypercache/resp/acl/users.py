@@ -23,7 +23,7 @@ from hypercache.resp.acl.default_user import DefaultUser
 from hypercache.resp.acl.log import DenialLog
 from hypercache.resp.acl.permissions import AUTH, Permissions, compile_permissions
 from hypercache.resp.acl.rules import UNRESTRICTED_USER, Selector, User, changed, hashed, limits_databases, line_of
-from hypercache.resp.acl.sources import PASSWORD, Member, Registry, Sources, UserLines, common_logins, parsed
+from hypercache.resp.acl.sources import PASSWORD, Member, Registry, Source, Sources, UserLines, common_logins, parsed
 from hypercache.resp.pubsub.channels import CHANNEL, PATTERN, SHARD
 from hypercache.resp.replies import OK, error
 
@@ -68,6 +68,7 @@ class Users:
         self._member = Member()
         self._committed = self._wanted = Registry()  # without and with this member's own sources
         self._record = b""  # the committed record of the sources; empty if there is none
+        self._first_file = Source()  # the users file that this member had applied when the first record arrived
         self._can_record = True  # False below the feature level of that record
         self._applied: Mapping[str, bytes] = {}  # the rules of the accounts
         self._catalogue: Catalogue | None = None
@@ -449,6 +450,9 @@ class Users:
 
     def take(self, users: Mapping[str, bytes], record: bytes = b"") -> None:
         """Apply the committed users and the record of their sources. Open connections get the new permissions immediately."""
+        if record and not self._record:
+            # It may be from a member without a file. Applying this member's file again would undo the commands since its start.
+            self._first_file = self._committed.sources.file
         # Without a record, a member remembers what it has applied since its start.
         sources = Sources.decode(record) if record and record != self._record else self._committed.sources
         self._committed, self._record = Registry(users, sources), record
@@ -468,8 +472,8 @@ class Users:
 
     def _refresh(self) -> None:
         """Update the accounts from the committed users and this member's own sources."""
-        member = self._member
-        self._wanted = wanted = self._committed.with_settings(member, self._configured_hashes).with_file(member, self._lines)
+        member, committed = self._member, self._committed.with_first_file(self._first_file)
+        self._wanted = wanted = committed.with_settings(member, self._configured_hashes).with_file(member, self._lines)
         if not self._record and wanted.users == self._committed.users:
             self._committed = wanted
         if self.settled and wanted == self._committed:
