@@ -58,6 +58,30 @@ async def test_a_login_ends_with_a_configured_password_or_a_skipped_state(cluste
 
 @pytest.mark.slow
 @pytest_twisted.ensureDeferred
+async def test_a_login_ends_with_a_changed_users_file(cluster, tmp_path):
+    path, ann, bob = tmp_path / "users", "user ann on >pw +@all ~*", "user bob on >pw +@all ~*"
+    path.write_text(f"{ann}\n{bob}")
+    nodes = await cluster(2, f"resp.users_file={path}")
+    bystanders = [await log_in(node, "bob", "pw") for node in nodes]
+
+    async def write(line):
+        before = [node.service.clients.server.users.agreed.get("ann") for node in nodes]
+        path.write_text(f"{line}\n{bob}")
+        nodes[0].service.parts.cluster.consensus.reread_users()
+        await until(lambda: all(node.service.clients.server.users.agreed.get("ann") not in before for node in nodes))
+
+    for line in ("", ann.replace(">pw", ">other"), ann.replace(" on ", " off ")):
+        calls = [await log_in(node, "ann", "pw") for node in nodes]
+        await write(line)
+        await write(ann)
+        for call in calls:
+            await call("clients", 401)
+    for call in bystanders:
+        await call("clients")
+
+
+@pytest.mark.slow
+@pytest_twisted.ensureDeferred
 async def test_a_request_in_progress_shows_nothing_after_its_login_has_ended(cluster):
     (node,) = await cluster(1)
     await node.execute(*ANN)
