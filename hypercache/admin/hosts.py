@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import platform
 import re
-from ipaddress import ip_address
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import ConfigurationError
+from hypercache.net.addresses import is_ip_address
 
 if TYPE_CHECKING:
     from collections.abc import Collection
@@ -33,7 +33,7 @@ def allowed_names(settings: Settings) -> frozenset[str]:
     names = set(map(host_of, ("localhost", platform.node(), *advertised)))
     for entry in map(str.strip, settings.admin.hosts):
         name = host_of(re.sub(r"(?i)^https?://|/$", "", entry))
-        if entry and not name and not _is_address(entry):
+        if entry and not name and not is_ip_address(entry):
             raise ConfigurationError(f"admin.hosts has {entry!r}, which is not a host name; list each name, without wildcards")
         names.add(name)
     return frozenset(names - {""})
@@ -44,14 +44,6 @@ def host_refusal(authority: str, names: Collection[str]) -> str:
     host = host_of(authority)
     if not host:
         return "the Host header is missing or malformed; send an IP address, or a name in admin.hosts"
-    if host in names or _is_address(host):
+    if host in names or is_ip_address(host):
         return ""
     return f"the host name {host} is not allowed; add it to admin.hosts, or use an IP address"
-
-
-def _is_address(host: str) -> bool:
-    try:
-        ip_address(host)
-    except ValueError:
-        return False
-    return True

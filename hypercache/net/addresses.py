@@ -69,6 +69,15 @@ def names_port(setting: str) -> bool:
     return True
 
 
+def is_ip_address(host: str) -> bool:
+    """Return whether a host is an IPv4 or IPv6 address."""
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return True
+
+
 def _is_ipv6(host: str) -> bool:
     try:
         ipaddress.IPv6Address(host)

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from ipaddress import ip_address
 from typing import TYPE_CHECKING, Final
 
 from cryptography import x509
 
 from hypercache.errors import AuthenticationError
+from hypercache.net.addresses import is_ip_address
 
 if TYPE_CHECKING:
     from cryptography.x509 import Certificate
@@ -18,7 +18,7 @@ _NAMES_MAX_CHARACTERS: Final = 200
 def name_indication(host: str) -> bytes | None:
     """Encode a host name for SNI; None for an IP address, which must not be sent (RFC 6066, 3)."""
     try:
-        return None if _is_address(host) else host.removesuffix(".").encode("idna") or None
+        return None if is_ip_address(host) else host.removesuffix(".").encode("idna") or None
     except UnicodeError:
         return None
 
@@ -32,21 +32,13 @@ def check_name(certificate: Certificate | None, host: str) -> None:
     if certificate is None:
         raise AuthenticationError(f"{host} has shown no certificate")
     try:
-        if _is_address(host):
+        if is_ip_address(host):
             # A certificate has no place for the zone of an IPv6 address.
             verify_certificate_ip_address(certificate, host.partition("%")[0])
         else:
             verify_certificate_hostname(certificate, host.removesuffix("."))
     except CertificateError, VerificationError, ValueError:
         raise AuthenticationError(f"the server's certificate is not for {host}: it names {_hosts_in(certificate)}") from None
-
-
-def _is_address(host: str) -> bool:
-    try:
-        ip_address(host)
-    except ValueError:
-        return False
-    return True
 
 
 def _hosts_in(certificate: Certificate) -> str:
