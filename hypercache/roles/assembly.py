@@ -140,7 +140,9 @@ def _guard_logins(env: NodeEnvironment, cluster: ClusterParts, remote: RemoteWir
     port = cluster.port
 
     def has_members() -> bool:
-        return env.identity.clustered if port.membership is None else bool(port.members())
+        if port.membership is not None:
+            return bool(port.members())
+        return env.identity.clustered and bool(cluster.consensus.control.last_members() - {env.identity.node_id})
 
     LoginGuard(env.settings, port.peers, has_members, None if remote.port is None else remote.port.peers).follow(server.users)
 

@@ -165,6 +165,21 @@ def test_a_client_certificate_does_not_open_the_remote_port(tmp_path: Path) -> N
             assert (getattr(response, "error_code", 0) == ErrorCode.NOT_AUTHORIZED) == is_refused, response
 
 
+@pytest.mark.slow
+def test_the_last_member_of_a_cluster_starts_with_only_a_password(tmp_path: Path) -> None:
+    with ProcessCluster(tmp_path, "node.id={number}") as cluster:
+        node, other = cluster.add(), cluster.add()
+        assert cluster.ask(1, "HYPERCACHE.NODE", "REMOVE", other.number) == b"OK"
+        wait_until(lambda: len(node.page("/status")["members"]) == 1)
+        cluster.stop(1)
+        node._options += (f"--set={PASSWORD}",)
+        node.start()
+        node.wait_ready()
+        with node.client(password="secret") as client, connected(node) as stranger:
+            assert client.set("k", "private")
+            assert write_as_base_peer(stranger) is GenericError
+
+
 JOIN, PASSWORD = "cluster.join=127.0.0.1:1", "resp.password=secret"
 
 

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from twisted.logger import Logger
 
-from hypercache.cluster.control.recovered_users import last_addresses, last_state
+from hypercache.cluster.control.recovered_users import last_addresses, last_members, last_state
 from hypercache.errors import ConfigurationError, LogDamagedError
 from hypercache.persistence.raft.log import RaftStorage, Recovered, open_raft_storage
 from hypercache.persistence.raft.records import for_single_node
@@ -72,6 +72,12 @@ class LogFiles:
         if self._storage is None or self._recovered is None:
             return {}
         return last_addresses(self._storage, self._recovered)
+
+    def last_members(self) -> set[int]:
+        """Return `recovered_users.last_members`; empty without a log, and after `take`."""
+        if self._storage is None or self._recovered is None:
+            return set()
+        return last_members(self._storage, self._recovered)
 
     def take(self) -> tuple[RaftStorage, Recovered]:
         """Return the storage and its content, once. A node that has just joined opens its storage only now."""

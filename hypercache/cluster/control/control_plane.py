@@ -168,6 +168,10 @@ class ControlPlane:
         """Return the members' cluster addresses in the recovered log, by id. Call before `attach`."""
         return self._files.last_addresses()
 
+    def last_members(self) -> set[int]:
+        """Return the ids of the members in the recovered log. Call before `attach`."""
+        return self._files.last_members()
+
     # Lifecycle
 
     def attach(self, membership: Membership) -> None:

@@ -1,4 +1,4 @@
-"""Reads the users, database mapping, plug-in metadata and members' addresses from a node's Raft log before it is replayed.
+"""Reads the users, database mapping, plug-in metadata and members from a node's Raft log before it is replayed.
 
 After a restart, entries are applied only as the group confirms them, but clients connect at once. A revoked permission must not
 come back during that time, a mapped database must not select its former store, and a plug-in must not see an older entry.
@@ -10,7 +10,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from hypercache.cluster_state.apply import apply_encoded
-from hypercache.cluster_state.commands import AddMember, FoundCluster, decode_command
+from hypercache.cluster_state.commands import AddMember, FoundCluster, RemoveMember, decode_command
 from hypercache.cluster_state.entries import EntryKind, split_entry
 from hypercache.cluster_state.machine import ControlMachine
 from hypercache.cluster_state.state import ControlState
@@ -21,6 +21,8 @@ from hypercache.raft_driver.applier import opened
 from hypercache.raft_stores.snapshot_chunks import frames
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from hypercache.persistence.raft.log import RaftStorage, Recovered
 
 
@@ -44,15 +46,29 @@ def last_state(storage: RaftStorage, recovered: Recovered) -> ControlState:
 def last_addresses(storage: RaftStorage, recovered: Recovered) -> dict[int, str]:
     """Return the latest cluster address of each node in the snapshot or the log, by id. Raises MalformedMessageError."""
     addresses = {node_id: each.address for node_id, each in _snapshot_state(storage, recovered).members.items()}
+    return addresses | {each.node_id: each.address for each in _member_changes(recovered) if isinstance(each, AddMember)}
+
+
+def last_members(storage: RaftStorage, recovered: Recovered) -> set[int]:
+    """Return the ids of the members after the snapshot and all later entries, committed or not. Raises MalformedMessageError."""
+    members = set(_snapshot_state(storage, recovered).members)
+    for change in _member_changes(recovered):
+        if isinstance(change, AddMember):
+            members.add(change.node_id)
+        else:
+            members.discard(change.node_id)
+    return members
+
+
+def _member_changes(recovered: Recovered) -> Iterator[AddMember | RemoveMember]:
     for entry in recovered.entries:
-        if entry.type == EntryType.DATA and (b"AddMember" in entry.data or b"FoundCluster" in entry.data):
+        if entry.type == EntryType.DATA and any(word in entry.data for word in (b"AddMember", b"RemoveMember", b"FoundCluster")):
             _, _, kind, rest_of_entry = split_entry(proposal_of(entry.data).data)
             with suppress(MalformedMessageError):
                 command = decode_command(rest_of_entry) if kind == EntryKind.CONTROL else None
-                member = command.founder if isinstance(command, FoundCluster) else command
-                if isinstance(member, AddMember):
-                    addresses[member.node_id] = member.address
-    return addresses
+                change = command.founder if isinstance(command, FoundCluster) else command
+                if isinstance(change, AddMember | RemoveMember):
+                    yield change
 
 
 def _snapshot_state(storage: RaftStorage, recovered: Recovered) -> ControlState:
