@@ -105,6 +105,13 @@ def with_private_mode(endpoint: str) -> str:
     return endpoint if has_mode else f"{endpoint}:mode=600"
 
 
+def is_private_socket(endpoint: str) -> bool:
+    """Return whether an endpoint string is a Unix socket whose mode keeps out other users."""
+    kind, arguments, options = split_endpoint(with_private_mode(endpoint))
+    # To connect needs write permission.
+    return kind == "unix" and not (options.get("mode") or "".join(arguments[1:2])).endswith(("2", "3", "6", "7"))
+
+
 def requested_port(endpoint: str) -> int:
     """Return the port number in an endpoint string; 0 if it has none or requests any free port."""
     kind, _, rest = endpoint.partition(":")

@@ -144,7 +144,9 @@ def _guard_logins(env: NodeEnvironment, cluster: ClusterParts, remote: RemoteWir
             return bool(port.members())
         return env.identity.clustered and bool(cluster.consensus.control.last_members() - {env.identity.node_id})
 
-    LoginGuard(env.settings, port.peers, has_members, None if remote.port is None else remote.port.peers).follow(server.users)
+    LoginGuard(env.settings, "node", port.peers, has_members, None if remote.port is None else remote.port.peers).follow(
+        server.users
+    )
 
 
 def _services(

@@ -93,7 +93,7 @@ def assemble_proxy(
     share_parameters(env, server, port)
     share_clients(env, server, port, lambda: observer.state, has_log_writes=lambda: False)
     data_path.serve(server)
-    LoginGuard(settings, port.peers, has_members=lambda: True).follow(server.users)
+    LoginGuard(settings, "proxy", port.peers, has_members=lambda: True).follow(server.users)
     former_workers = FormerWorkers(identity.node_id, observer, services["members"], env.reactor)
     paths = CompiledPaths(env.ports, port.peers)
     paths.add_clients(server)

@@ -78,7 +78,8 @@ class StorageService(Role):
             after_read=self.writes.schedule_flush,
             node_type=NodeType.STORAGE,
         )
-        LoginGuard(settings, self.cluster_port.peers, has_members=lambda: True).start(requires_login=bool(settings.resp.password))
+        guard = LoginGuard(settings, "storage", self.cluster_port.peers, has_members=lambda: True)
+        guard.start(requires_login=bool(settings.resp.password))
         self._units = UnitHandler(self.writes)
         self.cluster_port.add_handler(self._units, self.reads)
 

@@ -180,6 +180,18 @@ def test_the_last_member_of_a_cluster_starts_with_only_a_password(tmp_path: Path
             assert write_as_base_peer(stranger) is GenericError
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(("mode", "response"), [("", GenericError), (":mode=666", ReplicateResponse)])
+def test_the_cluster_port_is_no_way_around_the_mode_of_a_socket(tmp_path: Path, mode: str, response: type) -> None:
+    node = Member(tmp_path, 1, f"--resp=unix:{tmp_path}/s{mode}")
+    try:
+        wait_until(node.is_ready)
+        with connected(node) as stranger:
+            assert write_as_base_peer(stranger) is response
+    finally:
+        node.kill()
+
+
 JOIN, PASSWORD = "cluster.join=127.0.0.1:1", "resp.password=secret"
 
 
@@ -198,6 +210,17 @@ JOIN, PASSWORD = "cluster.join=127.0.0.1:1", "resp.password=secret"
         (f"{JOIN} {PASSWORD} cluster_tls:nameless", False),
         (f"{JOIN} cluster_tls:nameless", True),
         (f"{JOIN} cluster_tls:nameless cluster.listen=0.0.0.0:7000", False),
+        (f"{JOIN} resp.listen=unix:s", False),
+        (f"{JOIN} resp.listen=unix:s:660", False),
+        (f"{JOIN} resp.listen=unix:s:mode=770 resp_cluster.listen=off", False),
+        (f"{JOIN} resp.listen=off resp_cluster.listen=unix:s", False),
+        (f"{JOIN} resp.listen=unix:s cluster_tls:node", True),
+        (f"{JOIN} resp.listen=unix:s:mode=666", True),
+        (f"{JOIN} resp.listen=unix:s:777", True),
+        (f"{JOIN} resp.listen=unix:s resp_cluster.listen=7002", True),
+        (f"{JOIN} resp.listen=off", True),
+        ("resp.listen=unix:s", True),
+        ("resp.listen=unix:s remote.listen=7001", False),
         (f"{PASSWORD} remote.listen=7001", False),
         (f"{PASSWORD} remote.listen=7001 remote_tls:nameless", True),
     ],
@@ -213,6 +236,6 @@ def test_config_validate_names_the_missing_credential(tmp_path: Path, settings: 
             given += [f"{section}.{name}={getattr(certificates[kind], name)}" for name in ("certificate", "key", "ca")]
         else:
             given.append(each)
-    (tmp_path / "node.toml").write_text("".join('{} = "{}"\n'.format(*each.split("=")) for each in given))
+    (tmp_path / "node.toml").write_text("".join('{} = "{}"\n'.format(*each.split("=", 1)) for each in given))
     result = CliRunner().invoke(main, ["config", "validate", str(tmp_path / "node.toml")])
     assert (result.exit_code == 0, FIX in result.output) == (is_valid, not is_valid), result.output

@@ -35,7 +35,7 @@ HELLO_TIMED_OUT: Final = "it did not send Hello in time"
 """The `PeerLink.ending` of a link whose peer stayed silent, also in the TLS handshake, as a node does while it loads its data."""
 
 PROOF_REQUIRED: Final = (
-    "the port is closed to peers without a credential, because clients must log in; "
+    "the port is closed to peers without a credential, because clients must log in or use a private socket; "
     'run hypercache keygen FILE, and set security.auth = "hmac" and security.key_file on all members'
 )
 """Why a peer is refused that has shown no credential."""
