@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -20,6 +21,7 @@ if TYPE_CHECKING:
     from hypercache.resp.acl.catalogue import Catalogue
 
 _EXAMPLE: Final = "user billing on >secret ~invoice:* +@read"
+_PERMISSION: Final = re.compile(r"\(? *(?:[-+~%&]|db=)[^<>]*", re.IGNORECASE)
 
 
 class UsersFile:
@@ -83,4 +85,7 @@ def _explained(refusal: str, catalogue: Catalogue | None) -> str:
     rule, _, reason = refusal.removeprefix("ERR ").removeprefix("Error in ACL SETUSER modifier '").rpartition("': ")
     if not rule or rule[0] in "<>#!":
         return reason
+    if not _PERMISSION.fullmatch(rule):
+        # It may be a password that lacks its mark, or a part of one.
+        return f"{reason}; write rules without quotes, and passwords without spaces, as in: {_EXAMPLE}"
     return f"'{rule}': {reason}{did_you_mean(rule[1:], catalogue.names) if catalogue and rule[0] in '+-' else ''}"

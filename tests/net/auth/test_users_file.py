@@ -45,6 +45,11 @@ def test_encoding_line_endings_and_case_do_not_matter(tmp_path: Path, data: byte
         ("user u +gett", "'+gett': Unknown command or category name in ACL; did you mean get?"),
         ("user u -@dangerus", "did you mean @dangerous?"),
         ("user u (+get", "Unmatched parenthesis"),
+        ("user u hidden", "Syntax error; write rules"),
+        ("user u >my hidden word", "passwords without spaces"),
+        ('user u ">hidden"', "without quotes"),
+        ("user u (+get >hidden)", "Syntax error"),
+        ("user u (+gett)", "'(+gett)': Unknown command"),
         ("user u <hidden", "The password you are trying to remove from the user does not exist"),
     ],
 )
