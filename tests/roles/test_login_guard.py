@@ -192,6 +192,27 @@ def test_the_cluster_port_is_no_way_around_the_mode_of_a_socket(tmp_path: Path, 
         node.kill()
 
 
+@pytest.mark.slow
+def test_a_storage_node_without_a_password_serves_only_members(tmp_path: Path) -> None:
+    with ProcessCluster(tmp_path, "persistence.mode=storage") as cluster:
+        cluster.add(PASSWORD)
+        with connected(cluster.add(role="storage")) as stranger:
+            assert write_as_base_peer(stranger) is GenericError
+        keyless = Member(tmp_path / "keyless", 3, f"--set={JOIN}", f"--set={PASSWORD}", role="storage")
+        try:
+            assert keyless.process.wait(PATIENCE_SECONDS) and FIX in keyless.log.read_text()
+        finally:
+            keyless.kill()
+
+
+@pytest.mark.slow
+def test_a_relayed_link_carries_the_members_certificates(tmp_path: Path) -> None:
+    with ProcessCluster(tmp_path, PASSWORD, tls=True, relayed=True) as cluster:
+        nodes = cluster.form()
+        cluster.partition([2], [3])
+        wait_until(lambda: all("relays the link" in node.log.read_text() for node in nodes[1:]))
+
+
 JOIN, PASSWORD = "cluster.join=127.0.0.1:1", "resp.password=secret"
 
 
