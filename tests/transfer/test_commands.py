@@ -264,6 +264,21 @@ def test_restore_never_removes_the_password_of_the_default_user(port, tmp_path, 
         admin.execute_command("ACL", "SETUSER", "default", "nopass")
 
 
+def test_restore_brings_no_replaced_password_of_the_default_user_back(port, tmp_path, monkeypatch):
+    admin = connect(port)
+    try:
+        for password, command in (("old", "backup"), ("new", "restore")):
+            admin.execute_command("ACL", "SETUSER", "default", "resetpass", f">{password}")
+            monkeypatch.setenv("REDISCLI_AUTH", password)
+            hypercache(port, command, tmp_path / "backup")
+        with redis.Redis(port=port, password="new") as client:
+            assert client.ping()
+        with redis.Redis(port=port, password="old") as client, pytest.raises(redis.AuthenticationError):
+            client.ping()
+    finally:
+        admin.execute_command("ACL", "SETUSER", "default", "nopass")
+
+
 def test_backup_passes_through_standard_output_and_input(port):
     fill(port)
     before, url = contents(port), ("--url", f"redis://127.0.0.1:{port}")

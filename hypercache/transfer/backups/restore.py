@@ -236,7 +236,7 @@ def _restore_cross_slot_use(name: str, target: Connection, report: Report) -> No
 def _restore_users(users: list[list[bytes]], target: Connection, report: Report) -> None:
     """Replace the users. The connection's own user comes last, because its permissions may shrink.
 
-    The backup may have logins that the target's users file or configured password has revoked since, so those take precedence.
+    The backup may have logins that the target's users file or default password has revoked since, so those take precedence.
     """
     if not users:
         return
@@ -244,7 +244,7 @@ def _restore_users(users: list[list[bytes]], target: Connection, report: Report)
     # With a token or a certificate, the URL does not name the user.
     reply = target.attempt("ACL", "WHOAMI")
     own = reply if isinstance(reply, bytes) else target.user.encode()
-    has_file, has_password = (_is_set(target, each) for each in ("aclfile", "requirepass"))
+    has_file = _is_set(target, "aclfile")
     for name, *rules in sorted(users, key=lambda user: user[0] == own):
         is_protected = name in current and not (name == b"default" and _is_open(current[name]))
         if name == b"default" and _is_open(rules) and is_protected:
@@ -257,7 +257,7 @@ def _restore_users(users: list[list[bytes]], target: Connection, report: Report)
             # Older nodes refuse `alldbs`, but have no database rules to clear.
             databases = ["alldbs"] if limits_databases(b" ".join(current.get(name, ()))) else []
             wanted = [b"resetpass", *rules]
-            if name == b"default" and has_password:
+            if name == b"default" and any(rule.startswith(b"#") for rule in current[name]):
                 wanted = [rule for rule in rules if rule != b"nopass" and not rule.startswith(b"#")]
             target.call("ACL", "SETUSER", name, *_CLEAR_USER, *databases, *wanted)
         report.counts["users"] += 1
