@@ -24,7 +24,7 @@ _INCLUDES_MAX_DEPTH: Final = 8
 _DEFAULT_SAVE: Final = "3600 1 300 100 60 10000"
 
 _SETTINGS: Final = {
-    **{directive: setting for setting, directive in PARAMETERS.items()},
+    **{directive: setting for setting, directive in PARAMETERS.items() if setting != "resp.output_max"},
     "appendfsync": "persistence.fsync",
     "auto-aof-rewrite-min-size": "persistence.rewrite_after",
     "auto-aof-rewrite-percentage": "persistence.rewrite_growth",

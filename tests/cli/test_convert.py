@@ -25,6 +25,13 @@ def convert(tmp_path):
     return run
 
 
+def test_output_limits_of_the_stock_file_are_listed_as_not_converted(convert):
+    classes = ["normal 0 0 0", "replica 256mb 64mb 60", "pubsub 32mb 8mb 60"]
+    text = convert("".join(f"client-output-buffer-limit {each}\n" for each in classes))
+    assert load_settings(text).resp.output_max == load_settings().resp.output_max
+    assert text.count("resp.output_max is the limit for all clients") == 3
+
+
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 def test_directives_become_settings_that_load(convert, encoding):
     lines = [
