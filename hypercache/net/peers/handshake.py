@@ -201,7 +201,8 @@ class Negotiation:
         self._ask(policy.provider.authenticate, self._handshake(), self._take_authentication, self._challenge)
 
     def _challenge(self) -> None:
-        if self._policy.provider.proves:
+        # A rejected peer that names no key may send no proof. The others are rejected after theirs, which hides the reason.
+        if self._policy.provider.proves and (self._rejection is None or self._hello.key_id):
             self._link.machine.challenge()
         elif self._rejection is not None:
             self._refuse(self._rejection, GenericError(ErrorCode.NOT_AUTHORIZED, 0, "not authorized"))

@@ -165,6 +165,17 @@ async def test_a_node_does_not_join_a_server_that_is_no_member(nodes: Nodes, aut
     assert not node.identity.cluster_id and not other.handled
 
 
+@pytest_twisted.ensureDeferred
+async def test_a_node_with_a_certificate_but_no_key_is_refused_with_that_reason(
+    nodes: Nodes, authority: TestAuthority, tmp_path: Path, log: list[str]
+) -> None:
+    settings = [*hmac(tmp_path / "keys", credential()), f"cluster.id={CLUSTER}"]
+    keyed = await nodes.start(1, *settings, tls=authority.node(1).settings())
+    await nodes.start(2, joining(keyed), tls=authority.node(2).settings())
+    await until(lambda: any("it names no key" in line for line in log) and any("not authorized" in line for line in log))
+    assert not [line for line in log if "version" in line]
+
+
 @pytest.mark.parametrize("seed", range(3))
 @pytest_twisted.ensureDeferred
 async def test_no_built_in_handler_is_open_to_a_program(nodes: Nodes, authority: TestAuthority, seed: int) -> None:
