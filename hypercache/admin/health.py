@@ -240,6 +240,13 @@ def _password_reasons(members: list[dict[str, Any]]) -> Iterator[Reason]:
         )
 
 
+_DIFFERENCES: Final = {
+    "waiting": "the cluster has not applied it",
+    "outdated": "a later change on another member applies",
+    "refused": "it cannot be used, so the previous logins stay; the member's log has the reason",
+}
+
+
 def _source_reasons(members: list[dict[str, Any]]) -> Iterator[Reason]:
     """Yield the members whose users file or configured password is not the one that the cluster has applied."""
     groups: dict[tuple[str, str], list[str]] = {}
@@ -247,7 +254,7 @@ def _source_reasons(members: list[dict[str, Any]]) -> Iterator[Reason]:
         for difference in (member["report"] or {}).get("differing_logins", {}).items():
             groups.setdefault(difference, []).append(member_name(member))
     for (setting, state), names in groups.items():
-        effect = "the cluster has not applied it" if state == "waiting" else "a later change on another member applies"
+        effect = _DIFFERENCES[state]
         other_way = ", or send ACL LOAD to a node that has the right file" if setting == "resp.users_file" else ""
         yield (
             WARNING,

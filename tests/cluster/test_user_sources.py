@@ -181,11 +181,16 @@ def test_a_saved_file_undoes_no_later_command_and_keeps_no_configured_password(t
     assert cluster.accepted(("eve eve", "one", "two")) == {"eve eve", "two"}
 
 
-def test_an_invalid_file_is_not_applied(tmp_path: Path) -> None:
+def test_an_invalid_file_is_reported_and_not_applied(tmp_path: Path) -> None:
     cluster = Members(tmp_path, lines=NEW)
     cluster.write((*OLD, "user eve +nonsense"), *NODES)
     cluster.run(WATCH_SECONDS)
     assert cluster.accepted(LOGINS) == BY_NEW
+    (finding,) = cluster.findings()
+    assert finding.startswith("resp.users_file on n1, n2, n3 differs from the cluster's: it cannot be used")
+    cluster.write(NEW, *NODES)
+    cluster.run(WATCH_SECONDS)
+    assert cluster.findings() == []
 
 
 def test_the_file_wins_below_feature_level_8_and_is_recorded_at_the_raise(tmp_path: Path) -> None:

@@ -79,6 +79,7 @@ class Users:
         self._changing: set[Session] = set()
         self._guests: dict[tuple[bytes, bytes], Account] = {}
         self.file: UsersFile | None = None  # ``resp.users_file``, if set
+        self._is_file_refused = False  # whether the last reading of that file has failed
         self.committer: UserCommitter | None = None  # commits changes through Raft; None on a standalone node
         self.are_known = True  # False until a new member has received the users. Until then, it accepts no login.
         self.settled = True  # whether this member has caught up since its start. Until then, a revocation closes connections.
@@ -117,10 +118,11 @@ class Users:
 
     def read_file(self) -> None:
         """Use the current content of the users file. Raises ConfigurationError, and then keeps the previous one."""
+        self._is_file_refused = True
         lines = self._read_lines()
         if refusal := self._refuse_login(self._wanted.with_file(self._member, lines)):
             raise ConfigurationError(refusal)
-        self._lines = lines
+        self._lines, self._is_file_refused = lines, False
         self._refresh()
 
     def _read_lines(self) -> UserLines:
@@ -136,10 +138,13 @@ class Users:
 
     @property
     def differing_settings(self) -> dict[str, str]:
-        """The settings in which this member differs from the cluster, each with "waiting" or "outdated"."""
+        """The settings in which this member differs from the cluster, each with "waiting", "outdated" or "refused"."""
         sources, own_id = self._wanted.sources, self._member.node_id
         named = {"resp.users_file": sources.file, "resp.password": sources.settings}
-        return {name: "waiting" if each.is_waiting(own_id) else "outdated" for name, each in named.items() if each.differs(own_id)}
+        found = {name: "waiting" if each.is_waiting(own_id) else "outdated" for name, each in named.items() if each.differs(own_id)}
+        if self._is_file_refused:
+            found["resp.users_file"] = "refused"
+        return found
 
     @property
     def accepts_second_password(self) -> bool:
