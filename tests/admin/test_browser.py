@@ -16,6 +16,7 @@ import redis
 from hypercache.transfer.progress_format import ImportProgress
 from tests.cli.test_dev import DEV, dev
 from tests.conftest import PATIENCE_SECONDS, program, redis_server, wait_until
+from tests.harness.processes import member_key
 
 TOUR = Path(__file__).parent / "browser" / "tour.js"
 PACKAGES = Path(__file__).parents[2] / ".venv" / "browser" / "node_modules"
@@ -58,10 +59,10 @@ def take_tour(tmp_path):
     return take
 
 
-def test_an_operator_sees_load_data_rebalancing_and_a_killed_node(start_node, take_tour):
+def test_an_operator_sees_load_data_rebalancing_and_a_killed_node(start_node, take_tour, tmp_path):
     nodes = []
     for number in (1, 2, 3):
-        settings = [part for each in (*SETTINGS, f"node.name=node-{number}") for part in ("--set", each)]
+        settings = [part for each in (*SETTINGS, *member_key(tmp_path), f"node.name=node-{number}") for part in ("--set", each)]
         nodes.append(start_node("--admin", "0", *settings, *(("--join", nodes[0].cluster) if nodes else ())))
     with ExitStack() as stack:
         client = stack.enter_context(redis.Redis(port=nodes[1].resp_port, password="secret", client_name=MARKUP))
