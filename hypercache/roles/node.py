@@ -36,7 +36,13 @@ class NodeService(Role):
     def __init__(self, settings: Settings, reactor: IReactor) -> None:
         context = NodeContext(settings, reactor, self._request_stop)
         super().__init__(context)
-        self.parts = parts = assemble_node(context)
+        try:
+            self.parts = parts = assemble_node(context)
+        except BaseException:
+            # An embedding program may start the node again.
+            self.identity.close()
+            self.release()
+            raise
         self.cluster_port, self.paths = parts.cluster.port, parts.server.paths
         self.clients = self.client_factory = parts.server.clients
         self._control = control = parts.cluster.consensus.control

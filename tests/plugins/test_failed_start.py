@@ -74,6 +74,7 @@ async def test_plugin_that_does_not_start_stops_a_node(plugin_module, tmp_path, 
     plugin_module("extra", source)
     line = await refusal(tmp_path, settings)
     assert ("plug-in broken" in line, "failed" in line) == (True, True)
+    assert await refusal(tmp_path, settings) == line, "the data directory must be unlocked"
 
 
 @pytest.mark.parametrize("case", ["import", "frame layer", "name"])
