@@ -77,7 +77,8 @@ def python_calls(client: EngineClient, commands: str) -> list[str]:
 def python_commands(client: EngineClient, commands: str) -> list[str]:
     """Like `python_calls`, for the commands and their executor. The functions that find keys do not count."""
     called = python_calls(client, commands)
-    return [each for each in called if each.startswith(("resp/commands", "resp/execution/executor")) and "counted_keys" not in each]
+    called = [each for each in called if "counted_keys" not in each and "_target_and_sources" not in each]
+    return [each for each in called if each.startswith(("resp/commands", "resp/execution/executor"))]
 
 
 def compare(seed: int, forms: str, configure: Callable[[EngineClient], object], check: Callable[[], None] = lambda: None) -> None:
