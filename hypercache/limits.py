@@ -129,10 +129,7 @@ UNIT_DEADLINE_ONLY_MIN_BYTES: Final = KIB
 KEPT_VALUE_MIN_BYTES: Final = 256 * KIB + 1
 # A change to a value of this size may be replicated as a delta: the command that made it.
 DELTA_VALUE_MIN_BYTES: Final = 8 * KIB
-# The operation log's size per store and per key.
-OPERATION_LOG_MAX_BYTES: Final = 16 * MIB
-OPERATION_LOG_KEY_MAX_BYTES: Final = 8 * MIB
-OPERATION_LOG_KEY_MAX_COUNT: Final = 65536
+# What one operation adds to the size of an operation log, besides its commands.
 OPERATION_LOG_STEP_BYTES: Final = 100
 
 REPLICATION_RETRY_FIRST_MS: Final = 200

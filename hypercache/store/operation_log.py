@@ -11,9 +11,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from hypercache.core import _compiled
-from hypercache.limits import (
-    OPERATION_LOG_STEP_BYTES,
-)
+from hypercache.limits import OPERATION_LOG_STEP_BYTES
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

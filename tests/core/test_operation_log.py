@@ -7,13 +7,8 @@ from itertools import dropwhile
 
 import pytest
 
-from hypercache.limits import (
-    MIB,
-    OPERATION_LOG_KEY_MAX_BYTES,
-    OPERATION_LOG_KEY_MAX_COUNT,
-    OPERATION_LOG_MAX_BYTES,
-    OPERATION_LOG_STEP_BYTES,
-)
+from hypercache.core._limits import OPERATION_LOG_KEY_MAX_BYTES, OPERATION_LOG_KEY_MAX_COUNT, OPERATION_LOG_MAX_BYTES
+from hypercache.limits import MIB, OPERATION_LOG_STEP_BYTES
 from hypercache.store.operation_log import OperationLog, encoded_command
 
 

@@ -32,8 +32,10 @@ SETTINGS = (
 )
 """The logs are compacted many times during the run."""
 TWISTD = """
-from hypercache import limits
-limits.OPERATION_LOG_MAX_BYTES = 1 << 17
+import runpy, sys, types, hypercache
+# Importing this module would load the core, which reads the limit.
+limits = runpy.run_path(f"{hypercache.__path__[0]}/core/_limits.py") | {"OPERATION_LOG_MAX_BYTES": 1 << 17}
+sys.modules["hypercache.core._limits"] = types.SimpleNamespace(**limits)
 from twisted.scripts.twistd import run
 run()
 """

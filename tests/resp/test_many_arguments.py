@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from hypercache.limits import ARGUMENT_MIN_BYTES, MIB, OPERATION_LOG_KEY_MAX_BYTES
+from hypercache.core._limits import OPERATION_LOG_KEY_MAX_BYTES
+from hypercache.limits import ARGUMENT_MIN_BYTES, MIB
 from hypercache.resp._limits import TRANSACTION_MAX_BYTES
 from hypercache.resp.commands.server import transactions
 from hypercache.store.operation_log import OperationLog

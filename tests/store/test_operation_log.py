@@ -6,14 +6,8 @@ import random
 
 import pytest
 
-from hypercache.limits import (
-    DELTA_VALUE_MIN_BYTES,
-    MIB,
-    OPERATION_LOG_KEY_MAX_BYTES,
-    OPERATION_LOG_KEY_MAX_COUNT,
-    OPERATION_LOG_MAX_BYTES,
-    OPERATION_LOG_STEP_BYTES,
-)
+from hypercache.core._limits import OPERATION_LOG_KEY_MAX_BYTES, OPERATION_LOG_KEY_MAX_COUNT, OPERATION_LOG_MAX_BYTES
+from hypercache.limits import DELTA_VALUE_MIN_BYTES, MIB, OPERATION_LOG_STEP_BYTES
 from hypercache.store import Store
 from hypercache.store._limits import OPERATION_LOGS_MAX_BYTES
 from hypercache.store.operation_log import OperationLog

@@ -9,8 +9,8 @@
 
 from collections import OrderedDict
 
-from hypercache.limits import OPERATION_LOG_KEY_MAX_BYTES, OPERATION_LOG_KEY_MAX_COUNT
-from hypercache.limits import OPERATION_LOG_MAX_BYTES, OPERATION_LOG_STEP_BYTES
+from hypercache.core._limits import OPERATION_LOG_KEY_MAX_BYTES, OPERATION_LOG_KEY_MAX_COUNT, OPERATION_LOG_MAX_BYTES
+from hypercache.limits import OPERATION_LOG_STEP_BYTES
 
 cdef size_t CHAINS_MAX_BYTES = OPERATION_LOG_MAX_BYTES
 cdef size_t CHAIN_MAX_BYTES = OPERATION_LOG_KEY_MAX_BYTES
