@@ -96,7 +96,13 @@ class SocketClient:
         self._reader = hiredis.Reader()
 
     def ask(self, *command: object) -> Any:
+        self.send(*command)
+        return self.receive()
+
+    def send(self, *command: object) -> None:
         self._socket.sendall(bulks(encoded(command)))
+
+    def receive(self) -> Any:
         while (reply := self._reader.gets()) is False:
             if not (data := self._socket.recv(1 << 16)):
                 return hiredis.ReplyError("the connection is closed")

@@ -302,20 +302,16 @@ def test_a_raft_write_at_a_node_with_an_old_directory_gets_no_other_reply(cluste
     cluster.partition([3], [1, 2])
     cluster.start(3)
     wait_until(lambda: status(cluster, 3) and cluster.ask(3, "PING") == b"PONG", what="a node that has loaded its data")
-    with ThreadPoolExecutor(len(keys)) as pool:
-        writers = [cluster.client(3) for _ in keys]
-        ids = [each.ask("CLIENT", "ID") for each in writers]
-        writes = [pool.submit(writer.ask, "SET", key, "mine") for writer, key in zip(writers, keys, strict=True)]
-        wait_until(
-            lambda: (
-                any(each.done() for each in writes) or cluster.ask(3, "CLIENT", "LIST", "ID", *ids).count(b"cmd=set") == len(keys)
-            ),
-            what="waiting writes",
-        )
-        cluster.heal()
-    for key, write in zip(keys, writes, strict=True):
-        if not str(write.result()).startswith(("UNKNOWN", "the connection is closed")):
-            assert (write.result(), cluster.ask(1, "GET", key)) == (b"OK", b"mine")
+    writers = {key: cluster.client(3) for key in keys}
+    assert {each.ask("PING") for each in writers.values()} == {b"PONG"}
+    for key, writer in writers.items():
+        writer.send("SET", key, "mine")
+    # CLIENT LIST would wait for the users too. This reply follows the read of the writes.
+    assert cluster.ask(3, "PING") == b"PONG"
+    cluster.heal()
+    for key, writer in writers.items():
+        if not str(reply := writer.receive()).startswith(("UNKNOWN", "the connection is closed")):
+            assert (reply, cluster.ask(1, "GET", key)) == (b"OK", b"mine")
     assert node.process.wait(PATIENCE_SECONDS) != 0
     assert "Start the node again" in node.log.read_text()
     cluster.start(3)
