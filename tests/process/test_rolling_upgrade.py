@@ -24,6 +24,7 @@ pytestmark = [pytest.mark.process, pytest.mark.trial]
 
 ROOT = Path(__file__).parents[2]
 FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, FOURTH_RELEASE, FIFTH_RELEASE, SIXTH_RELEASE = released_source.COMMITS[:6]
+SEVENTH_RELEASE = released_source.COMMITS[6]
 HELD = "cluster.max_feature_level=3"
 """Lets older releases join a cluster that this one has founded."""
 
@@ -457,7 +458,8 @@ def check(node: Node, *phases: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("release", "level"), [(SIXTH_RELEASE, 6), (FIFTH_RELEASE, 5), (FOURTH_RELEASE, 4), (THIRD_RELEASE, 3), (SECOND_RELEASE, 2)]
+    ("release", "level"),
+    [(SEVENTH_RELEASE, 7), (SIXTH_RELEASE, 6), (FIFTH_RELEASE, 5), (FOURTH_RELEASE, 4), (THIRD_RELEASE, 3), (SECOND_RELEASE, 2)],
 )
 def test_a_held_upgrade_is_rolled_back_and_a_finished_one_refuses_the_old_release(
     start: Callable[..., Node], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, release: str, level: int
@@ -514,7 +516,7 @@ def test_a_held_upgrade_is_rolled_back_and_a_finished_one_refuses_the_old_releas
     assert files == {path: path.read_bytes() for path in c.directory.rglob("*") if path.is_file()}
 
 
-@pytest.mark.parametrize("release", [SIXTH_RELEASE, FIFTH_RELEASE, FOURTH_RELEASE])
+@pytest.mark.parametrize("release", [SEVENTH_RELEASE, SIXTH_RELEASE, FIFTH_RELEASE, FOURTH_RELEASE])
 def test_an_upgrade_is_rolled_back_without_a_hold_until_the_last_node_is_upgraded(
     start: Callable[..., Node], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, release: str
 ) -> None:
