@@ -258,11 +258,13 @@ def test_no_node_counts_a_subscriber_after_the_reply_to_its_kill(is_local: bool)
     assert triangle.client.ask("PUBSUB", "NUMSUB", "news") == [b"news", 0]
 
 
-def test_the_health_check_of_the_balancer_passes_during_a_pause() -> None:
+def test_the_health_check_of_the_balancer_passes_during_a_pause_and_after_a_rotation() -> None:
     cluster = SimulatedCluster(3, "resp.password=secret")
     admin = cluster.client(1)
-    assert (admin.ask("AUTH", "secret"), admin.ask("CLIENT", "PAUSE", 60_000)) == (b"OK", b"OK")
-    config = (Path(__file__).parents[2] / "etc" / "haproxy.cfg").read_text().replace("PASSWORD", "secret")
+    config = (Path(__file__).parents[2] / "etc" / "haproxy.cfg").read_text()
+    (create_user,) = re.findall("ACL SETUSER .*", config)
+    for command in ("AUTH secret", create_user, "CONFIG SET requirepass rotated", "CLIENT PAUSE 60000"):
+        assert admin.ask(*command.split()) == b"OK"
     check = cluster.client(1)
     steps = re.findall(r'tcp-check send "(.*)\\r\\n"\n.*tcp-check expect string "?\+?([^"\n]*)', config)
     assert len(steps) == 2

@@ -66,7 +66,7 @@ WITH_KEYS = {
     "another cluster": Case(
         "cannot connect to 127.0.0.1:{port}: it belongs to cluster 77, this node to 78", (), ("cluster.id=78",)
     ),
-    "no authentication": Case("failed: it did not authenticate in time", (), ("security.auth=none",)),
+    "no authentication": Case("failed: it names no key", (), ("security.auth=none",)),
 }
 
 
