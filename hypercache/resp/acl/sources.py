@@ -10,8 +10,9 @@ Only the entries that differ between two versions are applied. A change by a com
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Collection, Mapping
 from functools import cached_property
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -19,9 +20,6 @@ from msgspec.structs import replace
 from hypercache.resp.acl.account import DEFAULT
 from hypercache.resp.acl.default_user import DefaultUser
 from hypercache.resp.acl.rules import User, changed
-
-if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping
 
 PASSWORD: Final = "requirepass"  # noqa: S105 - a name
 SECOND_PASSWORD: Final = "requirepass-second"  # noqa: S105
