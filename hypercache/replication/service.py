@@ -21,7 +21,7 @@ from hypercache.replication._dropped_stores import DroppedStores
 from hypercache.replication._legacy.recorded_failovers import RecordedFailovers
 from hypercache.replication._legacy.stale_writes import StaleWrites
 from hypercache.replication._legacy.switch import GateSwitch
-from hypercache.replication._limits import OFFER_SILENCE_SHARE
+from hypercache.replication._limits import CATCH_UP_UNIT_SECONDS, OFFER_SILENCE_SHARE
 from hypercache.replication._memory.caches import FullCaches
 from hypercache.replication._memory.primary import FullReplicas
 from hypercache.replication._memory.replica import MemoryReporter
@@ -136,6 +136,8 @@ class Replication:
         )
         self._handover_source.lagging.subscribe(self.failover.handed_over)
         self.repair = Repair(self.anti_entropy, wall=wall, interval=settings.repair_interval, state=state)
+        self._awaits_units_until = 0.0
+        self.groups.caught_up.subscribe(self._await_units)
 
     def _add_stream(
         self, own_id: int, ring: Ring | None, max_frame: int, tracer: Tracer | None, withholds: Callable[[int], bool]
@@ -307,6 +309,19 @@ class Replication:
         """Apply a change in the results of `RingReplicator.withholds`."""
         self.stale_writes.screen_all()
         self.replicator.poke()
+
+    def is_in_sync(self) -> bool:
+        """Return whether this node has all its data, and its catch-up has not left it torn.
+
+        A torn replica that is in sync could be ahead of the intact ones in a failover, and would make them merge their copies.
+        """
+        if not (self.groups.is_in_sync and self.copies.is_complete()):
+            return False
+        is_torn = any(map(self.inbound.is_torn, self.replicator.ring.committed.live))
+        return not is_torn or self._clock.seconds() >= self._awaits_units_until
+
+    def _await_units(self) -> None:
+        self._awaits_units_until = self._clock.seconds() + CATCH_UP_UNIT_SECONDS
 
     def is_consistent_with(self, primary: int) -> bool:
         """Return True if this node's copy of a primary's slots has only complete transactions, so that it may serve reads.

@@ -381,7 +381,7 @@ class ShardingWiring(DataPlane):
         """Return whether this boot of the node holds all the data that the ring assigns to it, and can save it."""
         if self.disks is not None and self.disks.stays_out_of_sync():
             return False
-        return self.replication.groups.is_in_sync and self.replication.copies.is_complete() and self.quorum.is_in_sync()
+        return self.replication.is_in_sync() and self.quorum.is_in_sync()
 
     def slot_counts(self) -> Mapping[int, int]:
         """Return how many slots each node holds."""

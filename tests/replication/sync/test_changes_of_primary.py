@@ -11,6 +11,7 @@ from hypercache.cluster.control._disk_monitor import DiskMonitor
 from hypercache.cluster_state.commands import MemberLevel, SetMemberState, SetWeight
 from hypercache.cluster_state.state import MemberState
 from hypercache.replication._copies.gate import CopyGate
+from hypercache.replication.stream.unit_feed import UnitFeed
 from hypercache.replication.sync.failover import Failover, Outcome
 from hypercache.slots import flags_of, slot_of
 from hypercache.testing.cluster._device import DiskFault
@@ -513,3 +514,25 @@ def test_a_new_primary_gets_a_failover_although_no_replica_has_a_unit_of_it(shar
     bank.start(bank.first)
     await_balances(bank, [100, 95, 105])
     assert not merged
+
+
+@pytest.mark.parametrize("gets_a_unit", [True, False])
+def test_a_node_that_its_catch_up_has_torn_waits_for_a_unit_before_it_is_in_sync(gets_a_unit):
+    bank = Bank("off")
+    bank.kill(bank.third, durable=True)
+    bank.run(3.0)
+    bank.transfer(bank.first, 0, 1, 30)
+    member = replication(bank, bank.first).replicator.feeds[bank.third]
+    may_begin = UnitFeed._may_begin
+    with patch.object(UnitFeed, "_may_begin", lambda feed, now_ms: feed is not member and may_begin(feed, now_ms)):
+        bank.start(bank.third)
+        bank.wait(lambda: bank.balances(bank.third) == [70, 130, 100] and replication(bank, bank.third).groups.is_in_sync)
+        bank.run(1.0)
+        assert replication(bank, bank.third).inbound.is_torn(bank.first)
+        assert not bank.state.members[bank.third].is_in_sync
+        if not gets_a_unit:
+            bank.wait(lambda: bank.state.members[bank.third].is_in_sync, seconds=2.0)
+            return
+    replication(bank, bank.first).replicator.poke()
+    bank.wait(lambda: bank.state.members[bank.third].is_in_sync, seconds=0.7)
+    assert not replication(bank, bank.third).inbound.is_torn(bank.first)
