@@ -11,7 +11,6 @@ from hypercache.cluster_state._imports import import_of, lacked_data
 from hypercache.cluster_state.losses import are_losses_counted, lineage_of
 from hypercache.cluster_state.remotes import missing_holder
 from hypercache.limits import STORES_MAX_COUNT
-from hypercache.releases import COPY_HISTORIES_LEVEL
 from hypercache.replication.outbound.messages import Subscription
 from hypercache.replication.outbound.subscriber import Subscriber
 from hypercache.store import store_name
@@ -111,9 +110,7 @@ class ClusterSource:
     def unnumbered_stores(self) -> list[str]:
         """Return the stores that no database number selects: the named ones, and the numbered ones that may have keys."""
         state = self._state()
-        # Below that level, the cluster does not record which stores have keys on other nodes.
-        is_unknown = state.feature_level < COPY_HISTORIES_LEVEL and len(state.ring) > state.replicas
-        hidden = [name for name, count in self.hidden_keys().items() if count or is_unknown or name in state.used_stores]
+        hidden = [name for name, count in self.hidden_keys().items() if count or name in state.used_stores]
         return sorted({*state.stores, *hidden}.difference(self.databases().names))
 
     def hidden_keys(self) -> dict[str, int]:

@@ -168,10 +168,6 @@ class RestrictedStore:
         if size > VALUE_MAX_BYTES:
             check_size(what, size, max(VALUE_MAX_BYTES, 0 if self._server is None else self._server.value_max_bytes))
 
-    def _require(self, feature: str) -> None:
-        if self._server is not None and (line := self._server.unsupported.get(feature)):
-            raise CommandError(line)
-
     def _to_store(self, key: bytes, value: Any) -> Any:
         """Check a value, and return it in a form that the plug-in cannot change unnoticed."""
         if type(value) is bytes:
@@ -181,7 +177,6 @@ class RestrictedStore:
             return self._blob_to_store(key, value)
         if type(value) is Tagged:
             return Tagged(self._to_store(key, value.value), value.tags)
-        self._require("TYPES")
         if type(value) is Opaque:
             return type_of(value).copy(value)
         return checked_collection(value) if is_built_in(value) else stored_form(value, copies=True)
@@ -194,7 +189,6 @@ class RestrictedStore:
     def _check_blob(self, blob: Blob) -> None:
         if not (size := len(blob)):
             raise invalid("an empty blob; delete the key instead")
-        self._require("BLOBS")
         if size > blob.stored_size and self._store.log is not None:
             check_size("a blob", size, RAFT_BLOB_MAX_BYTES)
 

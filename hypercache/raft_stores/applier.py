@@ -34,7 +34,6 @@ _INTERNAL_ERROR: Final = error("ERR internal error, see the node's log")
 _REFUSED: Final = error("ERR this command does not run on a store of level raft")
 _REPLIES_TOO_LARGE: Final = error("ERR not done: the replies to the commands before it are too long together")
 _OTHER_STORES: Final = "ERR a store of level raft exchanges no keys with others"
-_BEFORE_LEVEL_6: Final = {"STREAM_NUMBERS": ""}
 
 
 class _Server:
@@ -47,8 +46,8 @@ class _Server:
     redis_version = ServerContext.redis_version
     router = auto_sharding = None
     steps = None
-    uses_legacy_rules = estimates_stream_nodes = False
-    unsupported: Mapping[str, str] = {}  # only features that change a result: the proposer of an entry has checked the others
+    uses_legacy_rules = precedes_level_6 = estimates_stream_nodes = False
+    unsupported: Mapping[str, str] = {}  # the proposer of an entry has checked the features
 
     def __init__(self, table: CommandTable, value_max_bytes: int, report_failure: Callable[[str, Exception], None]) -> None:
         self.reply_limits = ReplyLimits(lambda: None)  # none: the free memory of a node must not decide what an entry does
@@ -141,7 +140,7 @@ class Applier:
 
         See `hypercache.raft_stores.batches` for the rules. A delta does not name its release, so it always has those of level 3.
         """
-        self._server.unsupported = {} if has_current_rules else _BEFORE_LEVEL_6
+        self._server.precedes_level_6 = not has_current_rules
         self._server.uses_legacy_rules = uses_legacy_rules
         self._server.estimates_stream_nodes = estimates_stream_nodes
         self._server.draw(seed)

@@ -23,13 +23,13 @@ An importer's version includes `hypercache.resp.execution.import_source.IMPORTER
 """
 
 CURRENT_RULES: Final[Unit] = (0, 7, [])
-"""The first unit of a batch that was proposed with the feature STREAM_NODES. No store has the number 0."""
+"""The first unit of a batch from feature level 7 on. No store has the number 0."""
 
 LEVEL_6_RULES: Final[Unit] = (0, 6, [])
-"""The first unit of a batch that was proposed without that feature, but with STREAM_NUMBERS."""
+"""The first unit of a batch of feature level 6, which estimates the sizes of stream nodes."""
 
 LEVEL_3_RULES: Final[Unit] = (0, 2, [])
-"""The first unit of a batch that was proposed without both features, but when all members had feature level 3.
+"""The first unit of a batch of the feature levels 3 to 5, which also differ in XCLAIM FORCE and in the stream ids of dumps.
 
 A batch without such a unit must have exactly the effect that it has in release c86b21b, because members compare digests of values.
 The rules differ in when stream commands create a consumer, and in how they count a group's read entries.

@@ -21,7 +21,7 @@ from hypercache.raft_stores._limits import (
     RAFT_GATHER_BYTES,
     RAFT_GATHER_SECONDS,
 )
-from hypercache.raft_stores.batches import CURRENT_RULES, LEVEL_3_RULES, LEVEL_6_RULES, batch_entry, decode_answer, encode_unit
+from hypercache.raft_stores.batches import CURRENT_RULES, batch_entry, decode_answer, encode_unit
 from hypercache.raft_stores.contention import Contention
 from hypercache.raft_stores.evictions import eviction
 from hypercache.raft_stores.read_barrier import ReadBarrier
@@ -54,18 +54,7 @@ _NO_WRITER: Final[_Writer] = (1, lambda replies: None)
 """The placeholder writer of an eviction unit."""
 
 _CURRENT_RULES: Final = encode_unit(*CURRENT_RULES)
-_LEVEL_6_RULES: Final = encode_unit(*LEVEL_6_RULES)
-_LEVEL_3_RULES: Final = encode_unit(*LEVEL_3_RULES)
 _RULES_WRITER: Final[_Writer] = (0, lambda replies: None)
-
-_FIRST_WRITES: Final = frozenset(
-    (
-        "append", "bitfield", "bitop", "copy", "decr", "decrby", "del", "expire", "expireat", "flushall", "flushdb", "getdel",
-        "getex", "getset", "incr", "incrby", "incrbyfloat", "move", "mset", "msetnx", "persist", "pexpire", "pexpireat", "psetex",
-        "rename", "renamenx", "set", "setbit", "setex", "setnx", "setrange", "unlink",
-    )
-)  # fmt: skip
-"""The writes that every release with raft stores supports. Others need the feature ``RAFT_COMMANDS``."""
 
 
 class Log(Protocol):
@@ -191,9 +180,9 @@ class Gateway:
         if self._decide is not None:
             self._read_barrier.abandon(self._decide, Failure(NotLeaderError(0)))
 
-    def log_mark(self, expires_ms: int) -> bytes | None:
-        """Return the log mark of a value as it is now; None if some member could not check it as the leader."""
-        return None if "READ_SETS" in self.unsupported() else log_mark(self._stores.applied_index, expires_ms)
+    def log_mark(self, expires_ms: int) -> bytes:
+        """Return the log mark of a value as it is now."""
+        return log_mark(self._stores.applied_index, expires_ms)
 
     def _flush(self) -> None:
         self._call = None
@@ -227,11 +216,8 @@ class Gateway:
             self._gather_timer.cancel()
             self._gather_timer = None
         evicted = self._evictions(counts)
-        units, writers = [*evicted.values(), *units], [_NO_WRITER] * len(evicted) + writers
-        if "NEWER_COMMANDS" not in (unsupported := self.unsupported()):
-            rules = _LEVEL_6_RULES if "STREAM_NODES" in unsupported else _CURRENT_RULES
-            units.insert(0, _LEVEL_3_RULES if "STREAM_NUMBERS" in unsupported else rules)
-            writers.insert(0, _RULES_WRITER)
+        units = [_CURRENT_RULES, *evicted.values(), *units]
+        writers = [_RULES_WRITER, *[_NO_WRITER] * len(evicted), *writers]
         entry = batch_entry(units)
         result = (
             self._log.propose(entry) if self._decide is None else self._log.propose(entry, partial(self._decide, self._queued_at))
@@ -280,15 +266,11 @@ class _StoreLog:
             return refusal
         if request_size(request) > RAFT_COMMAND_MAX_BYTES and not _restores_blob(entry, request):
             return f"ERR a command on a store of level raft has at most {RAFT_COMMAND_MAX_BYTES} bytes"
-        unsupported = self._gateway.unsupported()
         if writes and not entry.logged:
             if entry.built_in or entry.everywhere or entry.answers_later or entry.steps is not None:
                 return f"ERR '{entry.name}' does not run on a store of level raft: it writes the whole store or defers its reply"
-            return unsupported.get("PLUGIN_WRITES")
-        if not unsupported:
             return None
-        is_newer = writes and entry.name not in _FIRST_WRITES
-        return entry.unsupported_error(request, unsupported) or (unsupported.get("RAFT_COMMANDS") if is_newer else None)
+        return entry.unsupported_error(request, self._gateway.unsupported())
 
     def write(self, resp: int, requests: list[list[bytes]], done: Callable[[Sequence[bytes] | str], None], runs: int = 1) -> None:
         self._gateway.write(self._number, resp, requests, done, runs)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred, fail
 from twisted.logger import Logger
@@ -26,7 +26,6 @@ if TYPE_CHECKING:
     from hypercache.raft_stores.state_waiters import StateWaiters
 
 _log = Logger()
-_FEATURE: Final = "METADATA"
 
 
 class ClusterMetadata:
@@ -39,7 +38,6 @@ class ClusterMetadata:
         plugins: this node's store plug-ins by name, each with whether its entries survive a flush.
         recovered: the state at the end of this node's log at startup; None without a log.
         is_replayed: returns whether a state includes this node's current boot, and so all changes before it.
-        unsupported: returns the error for each feature that the cluster cannot use.
     """
 
     def __init__(
@@ -51,7 +49,6 @@ class ClusterMetadata:
         plugins: Mapping[str, bool],
         recovered: ControlState | None,
         is_replayed: Callable[[ControlState], bool],
-        unsupported: Callable[[], Mapping[str, str]],
     ) -> None:
         self.on_change: Listeners[[str, str]] = Listeners()  # called with the store and the plug-in whose entries have changed
         self._log = log
@@ -59,7 +56,6 @@ class ClusterMetadata:
         self._clock = clock
         self._plugins = plugins
         self._is_replayed = is_replayed
-        self._unsupported = unsupported
         # Replay passes through older states, so these entries apply until it ends. Those of raft stores follow the log at once,
         # like their keys: only the replay shows their flushes, and their reads wait for it.
         self._recovered = {} if recovered is None else _at_level(recovered, is_raft=False)
@@ -111,9 +107,7 @@ class ClusterMetadata:
 
         def propose() -> None:
             state = self._waiters.state()
-            if refusal := self._unsupported().get(_FEATURE):
-                _refuse(result, refusal)
-            elif nodes := lacking(state):
+            if nodes := lacking(state):
                 _refuse(result, f"ERR plug-in '{plugin}' is missing on cluster member {state.format_nodes(*nodes)}; install it")
             else:
                 self._propose(command, result)

@@ -5,8 +5,7 @@ digest, which every member compares. Digesting a large value would cost too much
 entry that the proposer had applied, and the time at which the value expires. The leader searches the later entries of its log for
 writes to the key, and appends the batch either without its log marks or as one that fails.
 
-The log therefore contains no log marks, and all releases apply it identically. A leader of an earlier release appends a log
-mark unchanged. It equals no digest, so the batch fails on all members.
+The log therefore contains no log marks, and all members apply it identically.
 """
 
 from __future__ import annotations

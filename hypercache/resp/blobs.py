@@ -32,10 +32,8 @@ def own_blob(session: Session, key: bytes, type_name: str) -> Blob | None:
     """Return a blob that may be modified, or None if the key is missing. Call `blob_changed` after modifying it.
 
     Raises:
-        CommandError: the key has another type, or a member of the cluster is too old for blobs.
+        CommandError: the key has another type.
     """
-    if session.server.unsupported:
-        _require_support(session)
     blob: object = session.store.own(key)
     if blob is None or (type(blob) is Blob and blob.type_name == type_name):
         return blob
@@ -46,15 +44,13 @@ def blob_changed(session: Session, key: bytes, blob: Blob, event: str = "") -> N
     """Store a new or modified blob and keep the key's TTL. ``event`` is a keyspace event of class ``d``; empty for none."""
     if type(blob) is not Blob:
         raise CommandError(f"ERR a plug-in passed a value of the class {type(blob).__name__} instead of a Blob")
-    if session.server.unsupported:
-        _require_support(session)
     by = None
     try:
         if not blob.skip_complete_patch():
             stored: object = session.store.stored(key)
             # A replica applies the delta of a string only to a string.
             has_base = stored is blob or (blob.is_new and type(stored) is not bytes)
-            patch = blob.take_patch(with_splices="SPLICES" not in session.server.unsupported)
+            patch = blob.take_patch()
             by = (PATCH, key, blob.type_name.encode(), patch) if has_base else None
         if blob and type(event) is str and session.store.events is None:
             # What `changed` does in the common case, without its checks.
@@ -85,11 +81,6 @@ def memory_refusal(session: Session, size: int, size_before: int = 0) -> str:
             if size + in_use > owner.maxmemory:
                 return f"{size} bytes are needed, and {name} leaves {max(0, owner.maxmemory - in_use)}"
     return ""
-
-
-def _require_support(session: Session) -> None:
-    if line := session.server.unsupported.get("BLOBS"):
-        raise CommandError(line)
 
 
 @command(PATCH.decode(), 4, "write", "Applies a patch to a blob.", keys=(1, 1, 1), group="server")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypedDict, Unpack
+from typing import TYPE_CHECKING, Any, TypedDict, Unpack
 
 from hypercache.limits import OUTPUT_BUFFER_MAX_BYTES, VALUE_MAX_BYTES
 from hypercache.releases import FEATURE_LEVEL
@@ -57,25 +57,6 @@ if TYPE_CHECKING:
     from hypercache.resp.stats.tracing import CommandTracer
     from hypercache.resp.topology import Topology
 
-_PYTHON_FEATURES: Final = frozenset(
-    (
-        "BACKUPS",
-        "EXTERNAL_REPLICAS",
-        "FORWARDED_WAITS",
-        "IMPORT_GUARDS",
-        "METADATA",
-        "RELOCATIONS",
-        "REMOTES",
-        "RESENT_WRITES",
-        "SPLICES",
-        "STORE_LIMITS",
-        "STREAM_CLAIMS",
-        "STREAM_NODES",
-        "STREAM_NUMBERS",
-    )
-)
-"""The features that no compiled command needs."""
-
 
 class Services(TypedDict, total=False):
     """The arguments of a `ServerContext` that depend on the role. The attributes that receive them describe them."""
@@ -113,7 +94,7 @@ class ServerContext:
 
     redis_version = REDIS_VERSION
     uses_legacy_rules = False  # true only for some Raft log entries (`hypercache.raft_stores.batches.CURRENT_RULES`)
-    estimates_stream_nodes = False  # likewise
+    precedes_level_6 = estimates_stream_nodes = False  # likewise
 
     def __init__(
         self,
@@ -213,7 +194,7 @@ class ServerContext:
             self.core.watches_writes = admission.write_watch.is_on
             self.core.position = self.cluster.position
             self.core.replies_share, self.core.reply_max = admission.reply_limits.replies_share, admission.reply_limits.reply_max
-            self.core.lacks_features = not self.unsupported.keys() <= _PYTHON_FEATURES
+            self.core.lacks_features = bool(self.unsupported)
             self.core.slow_ns = self.monitor.slow_ns
             self.core.request_bytes, self.core.reply_bytes = self.monitor.request_bytes, self.monitor.reply_bytes
 

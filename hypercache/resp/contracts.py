@@ -62,7 +62,7 @@ class StoreLog(Protocol):
         """Call ``start``, possibly at once, when no member is retrying on these keys (`hypercache.raft_stores.contention`)."""
 
     def log_mark(self, expires_ms: int) -> bytes | None:
-        """Return a mark that holds until a value is written or expires (`hypercache.raft_stores.read_sets`), if supported."""
+        """Return a mark that holds until a value is written or expires (`hypercache.raft_stores.read_sets`); None without a log."""
 
 
 class Guard(Protocol):

@@ -34,9 +34,6 @@ AsyncFunction = Callable[[Session, list[bytes]], Walk]
 """The implementation of a plug-in's asynchronous command (`hypercache.interfaces.IAsyncCommand`)."""
 
 
-_TYPED_GROUPS: Final = frozenset(("hash", "list", "set", "sorted-set", "geo", "stream"))
-"""The command groups whose writes need the feature ``TYPES``."""
-
 ANY_CHANGE: Final = "any-change"
 """The `Blocks.kind` of a plug-in's command that waits for its keys to be written or removed (`hypercache.resp.blocking`)."""
 
@@ -162,7 +159,7 @@ class Command(msgspec.Struct):
         flushes: whether it flushes one ``store`` or ``all`` stores, on all nodes.
         cluster_wide: whether it concerns cluster-wide state, so that any node can serve it.
         wants: returns the feature (`hypercache.cluster.control.features.FEATURES`) that the cluster must support for a request to
-            run, empty for none. None if no request needs one. The default for writes to collections and streams is ``TYPES``.
+            run, empty for none. None if no request needs one.
         belongs: ACL categories in addition to those implied by ``flags``. If set, they replace the category of ``group``.
         categories: all of its ACL categories (`hypercache.resp.metadata.categories`).
         channels: the arguments that are checked as channels instead of keys: the first (``publish``), all (``subscribe``), or all
@@ -387,15 +384,12 @@ def command(
 
 def _declare(given: Mapping[str, Any], function: Any) -> Command:
     """Return the command for a function and the arguments of `command`."""
-    flags, wants = frozenset(given["flags"].split()), given["wants"]
-    if wants is None and given["group"] in _TYPED_GROUPS and "write" in flags:
-        wants = _wants_types
+    wants = given["wants"]
     converted = {
         "function": function if wants is None else _gated(function, wants),
-        "flags": flags,
+        "flags": frozenset(given["flags"].split()),
         "subcommands": {sub.name.rpartition("|")[2].encode(): sub for sub in given["subcommands"]},
         "options": {option.upper(): need for option, need in (given["options"] or {}).items()},
-        "wants": wants,
         "traits": frozenset(given["traits"]),
         "timeout": given["timeout"] or (0.0 if given["steps"] else default_timeout(function)),
     }
@@ -437,15 +431,6 @@ def help_command(of: str, lines: Iterable[str], *, flags: str = "loading stale",
     reply = help_lines(of.upper(), lines)
     summary = "Returns helpful text about the different subcommands."
     return command(f"{of}|help", 2, flags, summary, complexity="O(1)", **more)(lambda session, args: reply)
-
-
-def _wants_types(request: Sequence[bytes]) -> str:
-    return "TYPES"
-
-
-def newer_command(request: Sequence[bytes]) -> str:
-    """`Command.wants` of a data command that earlier releases lack."""
-    return "NEWER_COMMANDS"
 
 
 def _gated(function: CommandFunction, wants: Callable[[Sequence[bytes]], str]) -> CommandFunction:

@@ -43,18 +43,10 @@ def own[Value](session: Session, key: bytes, kind: type[Value], named: Sequence[
     for a stream. It is not a real ``dict`` or ``deque``, so pass ``copy.copy(value)`` to a C function that requires one.
 
     Raises:
-        CommandError: the key has another type, or the cluster supports only strings.
+        CommandError: the key has another type.
     """
-    if session.server.unsupported:
-        _require_types(session)
     value: Any = session.store.own(key)
     return value if value is None or type(value) is kind else _current(session, key, value, kind, named, modifies=True)
-
-
-def _require_types(session: Session) -> None:
-    """Refuse the write of a plug-in command that does not declare `Command.wants`, if the cluster supports only strings."""
-    if line := session.server.unsupported.get("TYPES"):
-        raise CommandError(line)
 
 
 def _current[Value](
@@ -85,8 +77,6 @@ def _decoded(value: Opaque, kind: type) -> Any:
 def stored(session: Session, key: bytes, value: Any, family: str, event: str) -> None:
     """Store a command's result, replacing the key's value and TTL. An empty value deletes the key."""
     if value:
-        if session.server.unsupported and type(value) is not bytes:
-            _require_types(session)
         session.store.put(key, value)
         notify(session, family, event, key)
     elif session.store.delete(key):
@@ -108,8 +98,6 @@ def changed(session: Session, key: bytes, value: Any, family: str, event: str, b
     if type(family) is not str or type(event) is not str:
         family, event = _event_text(family), _event_text(event)
     if value:
-        if session.server.unsupported and type(value) is not bytes:
-            _require_types(session)
         entry = session.server.table.find(by[0]) if by else None
         session.store.replace(key, value, by if entry is None or entry.built_in else None)
         if event:

@@ -29,7 +29,7 @@ _SWEEP_COUNT: Final = 512
 class ExpiryEvents:
     """The events of one store that no primary is known to have published. Its methods take that store.
 
-    ``is_enabled`` says whether all members replicate these events.
+    ``is_enabled`` is false until the node has a cluster state: others have published the keys that expired while it was down.
     """
 
     __slots__ = ("_due", "is_enabled")

@@ -375,11 +375,11 @@ class Keyspace(MemoryLimits):
         for store in self.kept():
             store.importing = importing
 
-    def share_expiry_events(self, *, shared: bool) -> None:
-        """Set whether all members replicate their ``expired`` events (`ExpiryEvents.is_enabled`)."""
-        self._shares_expiry_events = shared
+    def share_expiry_events(self) -> None:
+        """Begin to replicate ``expired`` events (`ExpiryEvents.is_enabled`)."""
+        self._shares_expiry_events = True
         for store in self.kept():
-            store.expiry_events.is_enabled = shared
+            store.expiry_events.is_enabled = True
 
     def advance(self, now_ms: int) -> None:
         """Set the current time, in Unix milliseconds."""

@@ -8,7 +8,7 @@ The encoding is a u8 length, the type name, and the bytes. A patch is a u32 coun
 and then any number of ranges, each with a u32 offset, a u32 length and the bytes. Integers are big-endian.
 
 A patch may start with *splices*, which are applied first, in order. Each is the u32 0xFFFFFFFF, a u32 offset, the u32 number of
-bytes that it removes, the u32 number that it inserts, and those bytes. They require feature level 4.
+bytes that it removes, the u32 number that it inserts, and those bytes.
 """
 
 from __future__ import annotations
@@ -230,14 +230,12 @@ class Blob:
         self._splices, self._kept, self._written = (), self._size, {}
         return True
 
-    def take_patch(self, *, with_splices: bool = True) -> bytes:
+    def take_patch(self) -> bytes:
         """Return the changes since the last patch, or since the blob was created, copied or decoded."""
         size = self._size
         parts: list[bytes] = []
         if self._splices:
-            if not with_splices:
-                self._rewrite_from(min(size, *(offset for offset, _, _ in self._splices)))
-            for offset, length, data in self._splices if with_splices and self._kept else ():
+            for offset, length, data in self._splices if self._kept else ():
                 parts += (_SPLICE.pack(_SPLICE_MARK, offset, length, len(data)), data)
             self._splices = ()
         parts.append(_PAIR.pack(self._kept, size))

@@ -597,21 +597,6 @@ def version_of(data: bytes) -> int:
     return int.from_bytes(data[-_FOOTER.size : -8], "little")
 
 
-def is_recent(data: bytes) -> bool:
-    """Return whether a dump has a version that release c86b21b refuses."""
-    return version_of(data) > _RELEASED_VERSION_MAX
-
-
-def is_string(data: bytes) -> bool:
-    """Return whether a dump contains a string."""
-    return data[:1] == b"\0"
-
-
-def has_deadlines(data: bytes) -> bool:
-    """Return whether a dump contains a hash with field TTLs."""
-    return data[:1] in (b"\x18", b"\x19")
-
-
 def module_code(data: bytes) -> int:
     """Return the type code of a dump that contains a blob or a plug-in's value; -1 for any other."""
     if data[:1] != b"\x07":

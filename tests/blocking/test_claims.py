@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.blocking.routes import OLDER_ROUTES, Route, served
+from tests.blocking.routes import Route, served
 from tests.blocking.test_order import ids
 
 
@@ -46,7 +46,3 @@ def test_a_reader_that_claims_gets_new_entries_and_its_timeout(current_route: st
     assert clients[0].replies[0][0][1] == [[b"1-0", [b"f", b"v"], 0, 0]]
     route.cluster.run(0.6)
     assert clients[1].replies == [None]
-
-
-def test_claim_is_refused_below_feature_level_7() -> None:
-    assert "require feature level 7" in str(with_group(OLDER_ROUTES[0]).ask("XREADGROUP GROUP g b CLAIM 0 BLOCK 0 STREAMS @s >"))

@@ -13,15 +13,15 @@ from hypercache.cluster.clients._limits import BARRIER_CHECK_SECONDS, BARRIER_MA
 from hypercache.cluster.clients.barrier import ClusterBarrier
 from hypercache.cluster.clients.confirmed_log import ConfirmedLog
 from hypercache.errors import LinkLostError
-from hypercache.wire import Capability, NodeType
+from hypercache.wire import NodeType
 from hypercache.wire.messages import Barrier, BarrierPassed
 
 SILENCE_SECONDS = 2.0
 
 
 class Link:
-    def __init__(self, node_id: int, capabilities: int = Capability.BARRIERS, node_type: int = NodeType.CACHE) -> None:
-        self.node_id, self.capabilities, self.last_received = node_id, capabilities, 0.0
+    def __init__(self, node_id: int, node_type: int = NodeType.CACHE) -> None:
+        self.node_id, self.last_received = node_id, 0.0
         self.conn = None
         self.greeting = SimpleNamespace(node_type=node_type)
         self.requests: list[tuple[Barrier, Deferred[Any]]] = []
@@ -65,8 +65,9 @@ def test_callers_share_one_request_and_wait_for_every_member() -> None:
     assert (len(passed), len(node.requests)) == (3, 1)
 
 
-def test_older_members_and_storage_nodes_are_not_waited_for() -> None:
-    assert not Member(Link(1, Capability.TYPES), Link(2, node_type=NodeType.STORAGE)).barrier.has_peers
+def test_base_peers_and_storage_nodes_are_not_waited_for() -> None:
+    base_peer: Any = SimpleNamespace(node_id=1, greeting=None)
+    assert not Member(base_peer, Link(2, node_type=NodeType.STORAGE)).barrier.has_peers
 
 
 def test_lost_link_ends_the_wait_without_an_error() -> None:

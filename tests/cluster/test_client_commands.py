@@ -10,7 +10,7 @@ import pytest
 from hypercache.cluster.clients import _client_commands
 from hypercache.cluster.clients._limits import CLIENT_COMMAND_MAX_SECONDS
 from hypercache.cluster_state._client_ids import RANGE_COUNT, base_id, id_range
-from hypercache.wire.messages import ClientCommand, Hello, HelloReply
+from hypercache.wire.messages import ClientCommand
 from tests.harness.simulated import SimulatedClient, SimulatedCluster
 
 NO_TARGET = "ERR The client ID you want redirect to does not exist"
@@ -215,14 +215,6 @@ def test_an_overlapping_range_of_a_silent_member_does_not_fail_a_command(monkeyp
     monkeypatch.setattr(_client_commands, "id_range", lambda *_, of_workers=False: range(0 if of_workers else 1 << 53))
     cluster.pause(3)
     assert cluster.ask(1, "CLIENT", "KILL", "ID", connect(cluster, 2)[1]) == 1
-
-
-def test_members_of_earlier_releases_get_no_request(monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster = SimulatedCluster(3)
-    for greeting in (Hello, HelloReply):
-        monkeypatch.setattr(greeting, "has_client_commands", property(lambda self: self.node_id != 3))
-    ids = [connect(cluster, number)[1] for number in (2, 3)]
-    assert [each in listed(cluster.ask(1, "CLIENT", "LIST")) for each in ids] == [True, False]
 
 
 # Redirected invalidations

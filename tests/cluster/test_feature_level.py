@@ -13,7 +13,7 @@ from twisted.internet.defer import ensureDeferred
 from hypercache.cli.status import feature_level_lines
 from hypercache.cluster.clients.member_commands import MemberCommands
 from hypercache.cluster.control import features
-from hypercache.cluster.control.features import FEATURES, Feature, FeatureGate, unsupported_features
+from hypercache.cluster.control.features import FEATURES, Feature, FeatureGate
 from hypercache.cluster.nodes.members import CAPABILITIES
 from hypercache.cluster_state.apply import apply
 from hypercache.cluster_state.commands import AddMember, Code, MemberLevel, RaiseFeatureLevel, decode_outcome, proposal
@@ -100,13 +100,6 @@ def test_a_node_without_a_level_has_that_of_its_bits(bits: int, level: int) -> N
     assert level_of_bits(bits) == level
 
 
-def test_each_feature_has_the_level_of_its_bit_and_none_exceeds_this_release() -> None:
-    for feature in FEATURES.values():
-        assert 1 < feature.level <= FEATURE_LEVEL
-        if feature.capability is not None:
-            assert feature.level == (2 if feature.capability & SECOND_BITS else 3)
-
-
 def test_a_new_cluster_has_the_level_of_its_founder(net: Network) -> None:
     nodes = cluster(net, 2)
     assert [each.identity.feature_level for each in nodes] == [FEATURE_LEVEL] * 2
@@ -174,28 +167,6 @@ def test_one_member_holds_the_level_until_an_operator_raises_it(net: Network) ->
     two = restarted(net, two, one, {"max_feature_level": 1})
     settle(net, [one, two])
     assert held_by(two) == [f"feature level {FEATURE_LEVEL}"]
-    assert unsupported_features(one.cluster_state, one.identity.node_id) == {}
-
-
-def test_a_hold_at_level_2_keeps_the_features_with_bits_disabled(net: Network) -> None:
-    one, two = cluster(net, 2, announces={**OLD, "capabilities": SECOND_BITS})
-    one = restarted(net, one, two, {"max_feature_level": 2})
-    two = restarted(net, two, one, {"max_feature_level": 2})
-    assert [each.capabilities for each in one.cluster_state.members.values()] == [SECOND_BITS | Capability.CUCKOO_FILTERS] * 2
-    alone = replace(one.cluster_state, members={1: Member(1, "", capabilities=SECOND_BITS)})
-    refused = unsupported_features(alone, 1, hold=2)
-    assert set(refused) == {name for name, each in FEATURES.items() if each.level > 2}
-    assert refused["TAGS"].startswith("ERR tags require feature level 3")
-    assert raise_level(net, one) == b":%d\r\n" % FEATURE_LEVEL
-    assert unsupported_features(one.cluster_state, one.identity.node_id, hold=2) == {}
-
-
-def test_a_hold_does_not_take_away_features_that_the_cluster_has(net: Network) -> None:
-    one, two = cluster(net, 2, announces=OLD)
-    two = restarted(net, two, one, {"max_feature_level": 2})
-    assert cluster_level(two.cluster_state) == 3
-    later = {name for name, each in FEATURES.items() if each.level > 3}
-    assert set(unsupported_features(two.cluster_state, two.identity.node_id, hold=2)) == later
 
 
 @pytest.mark.parametrize("kind", [NodeKind.CACHE, NodeKind.PROXY, NodeKind.STORAGE])
@@ -351,7 +322,7 @@ def test_one_row_gates_a_new_feature_until_the_cluster_has_its_level(net: Networ
         return OK
 
     def reply(node: Node) -> bytes:
-        client, gate = EngineClient(table=built_in_commands().extended([widget])), FeatureGate(node.identity.node_id)
+        client, gate = EngineClient(table=built_in_commands().extended([widget])), FeatureGate(0)
         gate.update(node.cluster_state)
         client.server.set_unsupported(gate.unsupported)
         return client.run("test.widget")
@@ -362,8 +333,8 @@ def test_one_row_gates_a_new_feature_until_the_cluster_has_its_level(net: Networ
     restarted(net, two, one, {"feature_level": NEXT})
     assert reply(one) == OK
     # Until the log is replayed, the level of the data directory decides.
-    assert "WIDGETS" in FeatureGate(1, level=FEATURE_LEVEL).unsupported
-    assert "WIDGETS" not in FeatureGate(1, level=NEXT).unsupported
+    assert "WIDGETS" in FeatureGate(FEATURE_LEVEL).unsupported
+    assert "WIDGETS" not in FeatureGate(NEXT).unsupported
 
 
 @pytest.mark.parametrize("value", ["-1", "256", "0.4.0"])

@@ -15,15 +15,15 @@ from hypercache.errors import CommandError
 from hypercache.persistence.overrides import FILE_NAME, OverridesFile
 from hypercache.resp.parameters import Parameter, Parameters
 from hypercache.values.encoding_limits import Packing
-from hypercache.wire import Capability, NodeType
+from hypercache.wire import NodeType
 
 if TYPE_CHECKING:
     from pathlib import Path
 
 
 class Link:
-    def __init__(self, peer: Member, capabilities: int) -> None:
-        self.peer, self.capabilities = peer, capabilities
+    def __init__(self, peer: Member) -> None:
+        self.peer = peer
         self.greeting = SimpleNamespace(node_type=NodeType.CACHE)
 
     def send(self, message: Any) -> None:
@@ -59,9 +59,9 @@ class OverridesExchange:
     def start(self, number: int, setting: str | None = None, now: float = 1000.0) -> Member:
         return Member(self, number, setting, now)
 
-    def connect(self, one: Member, other: Member, capabilities: int = Capability.BARRIERS) -> None:
+    def connect(self, one: Member, other: Member) -> None:
         for sender, receiver in ((one, other), (other, one)):
-            link: Any = Link(receiver, capabilities)
+            link: Any = Link(receiver)
             sender.overrides.link_up(link)
         self.deliver()
 
@@ -106,13 +106,6 @@ def test_change_on_a_slow_clock_replaces_the_one_before_it(cluster: OverridesExc
     fast.set("lru")
     slow.set("lfu")
     assert fast.policy == "lfu"
-
-
-def test_older_member_is_sent_nothing(cluster: OverridesExchange) -> None:
-    new, old = cluster.start(1), cluster.start(2)
-    cluster.connect(new, old, Capability.TYPES)
-    new.set("lru")
-    assert old.policy == "default"
 
 
 def test_reset_restores_each_setting_and_a_returning_member_does_not_undo_it(cluster: OverridesExchange) -> None:

@@ -74,9 +74,3 @@ def test_bad_options_change_nothing() -> None:
     ):
         assert cause in str(cluster.ask(1, STORE, "SET", *arguments))
     assert (cluster.state.stores, cluster.state.database_limits) == (before.stores, {})
-
-
-def test_limits_are_fixed_below_feature_level_7() -> None:
-    cluster = SimulatedCluster(1, "cluster.max_feature_level=6")
-    assert "require feature level 7" in str(cluster.ask(1, STORE, "SET", 0, "TTL", 1))
-    assert cluster.ask(1, STORE, "SET", 0, "SHARDING", "on") == b"OK"

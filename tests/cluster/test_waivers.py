@@ -15,7 +15,7 @@ from hypercache.cluster.clients.pubsub import ClusterPubSub
 from hypercache.cluster.clients.waivers import WAIVER
 from hypercache.resp import Session
 from hypercache.resp.pubsub.channels import CHANNEL, PATTERN, SHARD
-from hypercache.wire import Capability, NodeType
+from hypercache.wire import NodeType
 from hypercache.wire.messages import Interests, Publish
 from tests.resp.exchange import EngineClient, request
 from tests.resp.execution.test_engine_parity import PythonClient
@@ -26,7 +26,7 @@ NEWS = (CHANNEL, b"news")
 class Link:
     """One end of a link. Its messages stay in `sent` until the test delivers them."""
 
-    conn, usable, capabilities = None, True, Capability.TYPES
+    conn, usable = None, True
     greeting = SimpleNamespace(node_type=NodeType.CACHE)
 
     def __init__(self) -> None:
@@ -43,6 +43,7 @@ class Member:
         self.pubsub = ClusterPubSub(
             self.channels, clock, on_prefix_interest=print, on_tracked_keys=print, is_in_doubt=lambda: self.is_in_doubt
         )
+        self.pubsub._deliveries.sent = lambda *_: None  # these links confirm no messages; see test_deliveries.py
         self.subscriber = Session(2, self.client.keyspace, self.client.server, self.client.now_ms)
         self.subscriber.push = self.received.append
         self.links: dict[Member, Link] = {}
@@ -187,7 +188,7 @@ def test_member_that_may_have_lost_its_links_does_not_rely_on_waivers() -> None:
 
 
 @pytest.mark.medium
-def test_member_of_an_earlier_release_gets_one_request_and_is_always_waited_for() -> None:
+def test_member_that_grants_no_waiver_gets_one_request_and_is_always_waited_for() -> None:
     cluster, steps = Cluster(), []
     cluster.second.pubsub._on_step = lambda _, step: steps.append(step)
     assert (cluster.churn(400), len(steps)) == (400, 1)

@@ -359,13 +359,3 @@ def test_work_is_linear_in_the_number_of_items(words: str) -> None:
         return calls
 
     assert work(1000) <= 12 * work(100)
-
-
-def test_filters_are_refused_while_a_member_is_too_old() -> None:
-    client = FilterClient()
-    client.run("BF.ADD", "k", "a")
-    dump = client.call("DUMP", "k")
-    client.server.unsupported = {"BLOBS": "ERR upgrade"}
-    for args in (("BF.ADD", "k", "b"), ("CF.RESERVE", "new", 10), ("RESTORE", "new", 0, dump)):
-        assert client.run(*args) == b"-ERR upgrade\r\n"
-    assert client.call("BF.MEXISTS", "k", "a", "b") == [1, 0]

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 import pytest
 
-from hypercache.releases import FEATURE_LEVEL
 from tests.chaos.cluster import ChaosCluster
 from tests.filters.test_cluster import connect, hypercache, until_true
 
@@ -63,10 +62,9 @@ def has_all(node: ChaosNode, writers_count: int) -> bool:
     return all(is_complete(connect(node, level)) for level in LEVELS)
 
 
-@pytest.mark.parametrize("feature_level", [3, FEATURE_LEVEL])
-def test_documents_survive_concurrent_writers_crashes_and_a_restore(tmp_path: Path, feature_level: int) -> None:
+def test_documents_survive_concurrent_writers_crashes_and_a_restore(tmp_path: Path) -> None:
     async def run() -> None:
-        settings = ("persistence.mode=log", "persistence.fsync=always", f"cluster.max_feature_level={feature_level}")
+        settings = ("persistence.mode=log", "persistence.fsync=always")
         async with ChaosCluster(tmp_path, random.Random(1), settings) as cluster:
             await cluster.found(3)
             await cluster.settled()

@@ -80,13 +80,11 @@ def random_write(rng: random.Random, document: Any) -> list[Any]:
     return [f"JSON.{name}", "k", path, *arguments]
 
 
-@pytest.mark.parametrize("has_splices", [True, False], ids=["level 4", "level 3"])
 @pytest.mark.parametrize("seed", range(3))
-def test_random_writes_match_a_model_on_the_primary_and_a_replica(seed: int, has_splices: bool) -> None:
+def test_random_writes_match_a_model_on_the_primary_and_a_replica(seed: int) -> None:
     rng = random.Random(seed)
     model = {"before": "x" * 4000, "data": [random_value(rng) for _ in range(5)], "after": "y" * 5000}
     client = JSONClient(compact(model))
-    client.server.set_unsupported({} if has_splices else {"SPLICES": "ERR too new"})
     store = client.session.store
     store.dirty = {}
     replica, splices = store.peek(b"k").copy(), 0
@@ -99,7 +97,7 @@ def test_random_writes_match_a_model_on_the_primary_and_a_replica(seed: int, has
             splices += sum(each[3].startswith(b"\xff" * 4) for each in commands or ())
             replica = replay(b"k", replica, request(*commands[0])) if commands else store.peek(b"k").copy()
             assert encoded(replica) == encoded(store.peek(b"k"))
-    assert splices > 50 if has_splices else splices == 0
+    assert splices > 50
 
 
 @pytest.mark.parametrize(
@@ -134,5 +132,5 @@ def test_any_scattered_changes_are_written_and_patched(alphabet: bytes) -> None:
         blob.splice(0, 0, old)
         replica = patched(None, "test", blob.take_patch())
         write_differences(blob, old, bytes(new))
-        replica = patched(replica, "test", blob.take_patch(with_splices=rng.random() < 0.7))
+        replica = patched(replica, "test", blob.take_patch())
         assert blob.read(0, len(blob)) == replica.read(0, len(replica)) == new

@@ -115,11 +115,6 @@ def test_dump_falls_back_to_the_own_format(client: EngineClient, log_lines: list
     assert any("to_rdb of the plug-in some-type failed" in line for line in log_lines)
 
 
-def test_restore_of_a_module_value_waits_for_the_upgrade(client: EngineClient) -> None:
-    client.server.set_unsupported({"BLOBS": "ERR too new"})
-    assert client.run("RESTORE", "k", 0, payload(3)) == b"-ERR too new\r\n"
-
-
 @pytest.mark.parametrize(
     ("text", "reason"),
     [

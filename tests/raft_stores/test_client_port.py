@@ -216,20 +216,3 @@ def test_client_pause_delays_raft_writes() -> None:
     door.turn()
     assert wire.taken() == OK
     assert wire.producerState == "producing"
-
-
-def test_writes_unsupported_by_an_older_member_are_refused() -> None:
-    door = Door()
-    door.gateway.unsupported = lambda: {"TYPES": "ERR no types", "RAFT_COMMANDS": "ERR no newer commands"}
-    client, wire = door.client()
-    for command in ((b"hset", b"h", b"f", b"v"), (b"pfadd", b"p", b"v"), (b"set", b"k", b"v")):
-        client.dataReceived(request(*command))
-        door.turn()
-    assert wire.value() == b"-ERR no types\r\n-ERR no newer commands\r\n+OK\r\n"
-    door.gateway.unsupported = lambda: {"FIELDS": "ERR no field TTLs"}
-    client.dataReceived(request(b"hexpire", b"h", b"9", b"fields", b"1", b"f"))
-    door.turn()
-    assert wire.value().endswith(b"-ERR no field TTLs\r\n")
-    client.dataReceived(request(b"hset", b"h", b"f", b"v"))
-    door.turn()
-    assert wire.value().endswith(b":1\r\n")

@@ -8,10 +8,10 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import Clock
 
+from hypercache.cluster.nodes.members import CAPABILITIES
 from hypercache.cluster_state.entries import split_entry
 from hypercache.cluster_state.machine import ControlMachine
 from hypercache.raft_stores.users import ClusterUsers
-from hypercache.wire import Capability
 from tests.cluster_state.plane import founded
 from tests.resp.exchange import EngineClient
 
@@ -26,7 +26,7 @@ class SharedUsers:
 
     def __init__(self, count: int = 2, known: Any = None) -> None:
         state = founded().state
-        members = {number: replace(member, capabilities=int(Capability.USERS)) for number, member in state.members.items()}
+        members = {number: replace(member, capabilities=int(CAPABILITIES)) for number, member in state.members.items()}
         self.control = ControlMachine(replace(state, members=members))
         self.control.changed.subscribe(self._changed)
         self.clock = Clock()
@@ -73,14 +73,6 @@ def test_concurrent_changes_of_a_user_are_both_applied() -> None:
     cluster.clock.advance(0)
     assert [door.raw(b"") for door in cluster.doors] == [OK, OK]
     assert cluster.control.state.users["u"].endswith(b"-@all +get +set +del")
-
-
-def test_user_changes_are_refused_while_a_member_lacks_acl_support() -> None:
-    cluster = SharedUsers()
-    cluster.doors[0].server.set_unsupported({"USERS": "ERR no users"})
-    assert cluster.run(0, "acl", "setuser", "u").startswith(b"-ERR")
-    assert cluster.run(0, "acl", "deluser", "u").startswith(b"-ERR")
-    assert not cluster.control.state.users
 
 
 def test_restarted_node_uses_its_last_users_until_it_has_caught_up() -> None:

@@ -128,13 +128,6 @@ def test_an_invalid_mapping_is_refused(line: str, text: bytes) -> None:
     assert text in node.run("HYPERCACHE.STORE", *line.split())
 
 
-def test_mapping_waits_for_the_end_of_a_rolling_upgrade() -> None:
-    node, _ = started()
-    node.create()
-    node.client.server.set_unsupported({"DATABASE_MAP": "ERR older member"})
-    assert node.run("HYPERCACHE.STORE", "MAP", 0, "accounts") == b"-ERR older member\r\n"
-
-
 def test_a_raft_store_can_take_the_name_of_a_dropped_store() -> None:
     node, _ = started()
     node.create(level="async")

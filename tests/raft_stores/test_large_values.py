@@ -8,8 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from hypercache.cluster_state.entries import split_entry
-from hypercache.raft_stores.batches import batch_entry, decode_batch, encode_unit
+from hypercache.raft_stores.batches import batch_entry, encode_unit
 from hypercache.raft_stores.read_sets import ReadSetCheck, log_mark
 from hypercache.resp.execution.batch import batch_request
 from hypercache.resp.lua.optimistic_run import Draft
@@ -235,15 +234,6 @@ def test_script_commits_once_if_the_leader_cannot_check_it(leader: str) -> None:
     assert node.run("eval", ADD_TO_FIELD, 0) == integer(1)
     assert node.run("hget", "k", "m0") == bulk(b"1")
     assert len({machine.stores.digest() for machine in node.log.machines}) == 1
-
-
-def test_digests_are_proposed_while_a_member_is_older() -> None:
-    node = with_large_hash()
-    node.gateway.unsupported = lambda: {"READ_SETS": "ERR"}
-    mark = node.store().content_mark(b"k")
-    node.run("eval", ADD_TO_FIELD, 0)
-    [_, (_, _, [proposed])] = decode_batch(split_entry(node.log.entries[-1])[3])
-    assert mark in proposed
 
 
 def test_a_suspended_script_restarts_if_the_base_of_an_overlay_changes() -> None:

@@ -175,12 +175,8 @@ def test_flushall_leaves_stores_of_level_raft_alone_and_empties_the_others() -> 
     assert node.run("dbsize") == b":0\r\n"
 
 
-def test_s3fifo_is_refused_for_a_store_until_all_members_have_it() -> None:
+def test_a_store_can_have_the_policy_s3fifo() -> None:
     node = RaftNode()
-    node.client.server.set_unsupported({"S3FIFO": "ERR finish the upgrade first"})
-    assert node.run(STORE, "create", "things", "sharding", "on", "eviction", "S3FIFO") == b"-ERR finish the upgrade first\r\n"
-    assert node.run(STORE, "create", "others", "eviction", "lru") == OK
-    node.client.server.set_unsupported({})
     assert node.run(STORE, "create", "things", "eviction", "S3FIFO") == OK
     assert b"s3fifo" in node.run(STORE, "info", "things")
 

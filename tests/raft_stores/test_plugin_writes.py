@@ -18,7 +18,7 @@ from hypercache.resp import built_in_commands
 from hypercache.resp.execution._limits import RAFT_PLUGIN_GROUP_MAX_COUNT
 from hypercache.resp.execution.batch import batch_request
 from hypercache.resp.pubsub.keyspace_events import notify
-from hypercache.resp.replies import NIL2, OK, array, bulk, error, integer
+from hypercache.resp.replies import OK, array, bulk, error, integer
 from hypercache.resp.table import command
 from hypercache.resp.typed import changed, look_up, own
 from hypercache.values import Opaque, ValueType, encoded, registry
@@ -305,14 +305,6 @@ def test_events_are_published_once_after_the_commit() -> None:
     interfere(node, lambda: write(node, "SET", "k", 1))
     assert node.run("TEST.DO", "k") == OK
     assert events.count(("d", "did", b"k")) == 1
-
-
-def test_writes_are_refused_while_a_member_is_too_old() -> None:
-    node = started()
-    node.gateway.unsupported = lambda: {"PLUGIN_WRITES": "ERR upgrade"}
-    assert node.run("TEST.INCR", "k") == b"-ERR upgrade\r\n"
-    assert node.run("EVAL", "return redis.call('test.incr', 'k')", 0).startswith(b"-ERR upgrade")
-    assert node.run("GET", "k") == NIL2
 
 
 def test_large_filter_is_neither_copied_nor_logged() -> None:

@@ -11,8 +11,10 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from hypercache import Node
+from hypercache.cluster.control.features import FEATURES, Feature
 from hypercache.cluster_state.state import ControlState
 from hypercache.errors import CommandError
+from hypercache.releases import FEATURE_LEVEL
 from tests.roles.opened_node import OpenedNode
 
 
@@ -58,7 +60,7 @@ def test_components_apply_a_change_in_the_order_of_their_dependencies(tmp_path, 
     node = OpenedNode(tmp_path)
     calls.clear()
     # A snapshot changes everything at once.
-    node.parts.data.sharding.control_machine.adopt(ControlState(members={}, stores={}))
+    node.parts.data.sharding.control_machine.adopt(ControlState(members={}, stores={}, feature_level=FEATURE_LEVEL))
     node.stop()
     assert calls == expected
 
@@ -161,9 +163,10 @@ async def test_a_second_stop_waits_until_the_first_has_saved_the_stores(tmp_path
 
 @pytest.mark.parametrize(
     ("setting", "is_gated"),
-    [("node.name=founder", False), ("cluster.max_feature_level=3", True), ("cluster.join=127.0.0.1:1", True)],
+    [("node.name=founder", False), (f"cluster.max_feature_level={FEATURE_LEVEL - 1}", True), ("cluster.join=127.0.0.1:1", True)],
 )
-def test_only_a_founder_has_all_features_before_its_first_commit(tmp_path, setting, is_gated):
+def test_only_a_founder_has_all_features_before_its_first_commit(tmp_path, monkeypatch, setting, is_gated):
+    monkeypatch.setitem(FEATURES, "WIDGETS", Feature("widgets", FEATURE_LEVEL))
     node = OpenedNode(tmp_path, setting)
     node.stop()
-    assert ("BACKUPS" in node.parts.server.clients.server.unsupported) is is_gated
+    assert ("WIDGETS" in node.parts.server.clients.server.unsupported) is is_gated

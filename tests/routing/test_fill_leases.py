@@ -14,7 +14,6 @@ from hypercache.resp.execution import fill_lease_issuer
 from hypercache.resp.execution.blocking import WaitQueues
 from hypercache.resp.execution.fill_lease_issuer import FillLeaseIssuer
 from hypercache.store import fill_leases
-from tests.cluster.test_features import in_mixed_cluster
 from tests.proxy.proxies import Proxy
 from tests.resp.exchange import EngineClient, request
 from tests.resp.execution.test_raft_stores import RecordingLog
@@ -282,12 +281,11 @@ def test_invalid_fetch_is_refused(net: RouterNet, client: Client, arguments: str
 
 
 @pytest.mark.parametrize("command", [f"{FETCH} k 1000", f"{RELEASE} k token", "SET k v IFLEASE token"])
-def test_leases_need_level_async_and_an_upgraded_cluster(net: RouterNet, command: str) -> None:
+def test_leases_need_level_async(net: RouterNet, command: str) -> None:
     client = EngineClient()
     client.server.local.fill_leases = FillLeaseIssuer(net.clock, random.Random(1))
     client.session.store.level = QUORUM
     assert client.run(*command.split()) == b"-ERR fill leases require a store of level async\r\n"
-    assert in_mixed_cluster(client).run(*command.split()).startswith(b"-ERR fill leases are not supported by cluster member old")
 
 
 def test_the_draft_of_a_script_in_a_raft_store_grants_no_lease(client: Client) -> None:

@@ -12,7 +12,6 @@ from hypercache.proxy.near_cache.invalidator import Invalidator
 from hypercache.replication.tracking import TrackingSink
 from hypercache.resp.replies import NIL3, OK, bulk
 from hypercache.routing.command_handler import CommandHandler
-from hypercache.wire import Capability
 from hypercache.wire.messages import Interests, Invalidate, InvalidKey
 from tests.routing.routes import LATENCY_SECONDS, Client, Context, Node, RouterNet
 
@@ -23,8 +22,7 @@ if TYPE_CHECKING:
 class Link:
     """One-way link for messages that have no response."""
 
-    capabilities = Capability.TYPES
-    usable = writable = True
+    extended = usable = writable = True
     is_late = reports_positions = ended = False
     waiting_bytes = 0
     greeting = None

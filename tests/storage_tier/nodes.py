@@ -165,8 +165,7 @@ class Link:
     def __init__(self, to: StorageNode, node_id: int) -> None:
         self._to = to
         self.node_id = node_id
-        self.usable = self.connected_now = self.member = True
-        self.greeting = SimpleNamespace(has_large_units=True)
+        self.usable = self.connected_now = self.member = self.extended = True
         self.longest = {ReplicateData.TYPE: 1 << 20}
         self.outgoing = SimpleNamespace(patient=0)
         self.factory = self

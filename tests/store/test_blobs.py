@@ -38,10 +38,7 @@ def test_patches_reproduce_random_changes_and_copies_stay_unchanged(seed: int) -
             assert (blob.read(offset, len(data)), blob[offset]) == (data, data[0])
         if blob.skip_complete_patch():
             replica = blob.copy()
-        with_splices = rng.random() < 0.7
-        patch = blob.take_patch(with_splices=with_splices)
-        assert with_splices or not patch.startswith(SPLICE)
-        replica = patched(replica, "test", patch)
+        replica = patched(replica, "test", blob.take_patch())
         assert replica.read(0, len(replica)) == blob.read(0, len(blob)) == model
         assert snapshot.read(0, len(snapshot)) == before
         if model and rng.random() < 0.2:

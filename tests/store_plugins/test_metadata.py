@@ -16,7 +16,6 @@ from hypercache.errors import CommandError
 from hypercache.interfaces import IClusterMetadata, IMetadataObserver, IStorePluginFactory
 from hypercache.plugin_loader import Plugins
 from hypercache.raft_stores._limits import METADATA_REPORT_SECONDS
-from hypercache.releases import FEATURE_LEVEL
 from hypercache.store_plugins import state_of
 from hypercache.testing.cluster.connection import Connection
 from hypercache.wire import NodeType
@@ -174,14 +173,6 @@ def test_a_node_without_the_plugin_may_join_but_allows_only_deletions(net: Netwo
     second = start(net, 2, join=[first])
     net.until(lambda: "p" in first.cluster_state.members[second.identity.node_id].plugins)
     assert change(first, None, b"v") is True
-
-
-def test_nothing_is_logged_below_feature_level_4(net: Network) -> None:
-    (node,) = cluster(net, 1, "cluster.max_feature_level=3")
-    assert change(node, None, b"v").startswith("ERR index definitions and other plug-in metadata require")
-    assert [each.plugins for each in node.cluster_state.members.values()] == [()]
-    assert Client(node).ask("HYPERCACHE.NODE", "RAISE-FEATURE-LEVEL") == FEATURE_LEVEL
-    assert change(node, None, b"v") is True
 
 
 def test_proxies_need_no_plugin_and_get_no_entries(net: Network) -> None:

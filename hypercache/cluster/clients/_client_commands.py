@@ -1,7 +1,6 @@
 """Runs CLIENT commands and ACL LOG on the members that have the clients (`hypercache.resp.contracts.RemoteClients`).
 
 The caller's node has checked the permissions. A request is sent once, because a repeated CLIENT KILL would count no client.
-Members of earlier releases are left out.
 """
 
 from __future__ import annotations
@@ -270,4 +269,4 @@ def _confirm_pause(response: Deferred[ClientCommandReply], failure: str) -> None
 def _may_have_clients(member: Member) -> bool:
     if member.node_type == NodeKind.STORAGE:
         return False
-    return member.link is None or (member.link.greeting is not None and member.link.greeting.has_client_commands)
+    return member.link is None or member.link.extended

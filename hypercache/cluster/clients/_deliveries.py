@@ -27,7 +27,6 @@ from hypercache.errors import RequestError
 from hypercache.listeners import Listeners
 from hypercache.net.streams.fragments import transfer_seconds
 from hypercache.waiters import round_end_scheduler
-from hypercache.wire import Capability
 from hypercache.wire.messages import Barrier, BarrierPassed, Publish, RedirectBarrier
 
 if TYPE_CHECKING:
@@ -119,8 +118,6 @@ class Deliveries:
         """Count a Publish of ``size`` bytes. ``is_published``: it is a client's, whose next commands must not overtake it."""
         recipient, channels = self._recipients.get(link), self._channels
         if recipient is None:
-            if not link.capabilities & Capability.BARRIERS:
-                return
             recipient = self._recipients[link] = _Recipient(link, _BARRIER)
         self._count(recipient)
         if is_published:

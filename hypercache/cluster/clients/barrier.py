@@ -4,7 +4,7 @@ A round sends one Barrier request over each link. Links deliver in order, so a r
 member's earlier messages, such as its subscriptions. The request may also name a cluster state that the peer must reach first.
 
 A barrier never fails. It stops waiting for a member when its link is lost or silent for as long as the failure detector tolerates,
-and later rounds skip that member until it sends a message. Members of earlier releases are not waited for.
+and later rounds skip that member until it sends a message.
 
 A command that has already run locally holds the output of its connection, so a message cannot overtake the confirmation of its
 subscription. Further subscriptions on that connection take effect at once, and other commands wait. A command that changes no
@@ -27,7 +27,7 @@ from hypercache.core.handlers import ImmediateFastPath
 from hypercache.limits import SUSPICION_PAUSE_SECONDS
 from hypercache.listeners import Listeners
 from hypercache.net.peers.function_handler import FunctionHandler
-from hypercache.wire import Capability, NodeType
+from hypercache.wire import NodeType
 from hypercache.wire.messages import Barrier, BarrierPassed, ImportBarrier
 
 if TYPE_CHECKING:
@@ -161,7 +161,7 @@ class ClusterBarrier:
 
     def link_up(self, link: PeerLink) -> None:
         """Include a member in later rounds."""
-        if link.capabilities & Capability.BARRIERS and serves_clients(link):
+        if serves_clients(link):
             self._links[link.node_id] = link
 
     def link_down(self, link: PeerLink) -> None:

@@ -108,7 +108,7 @@ class MonitoredCluster:
         return Quorum(len(voters), sum(map(self._reaches, voters)))
 
     def refer(self, session: Session, host: str, store: str, done: Callable[[], None]) -> None:
-        """Record a referral on the other nodes. Earlier releases reply with an error, which is ignored."""
+        """Record a referral on the other nodes."""
 
         def recorded(replies: list[bytes]) -> None:
             if timeout.active():

@@ -1,8 +1,7 @@
 """Cluster-wide parameters: the values from CONFIG SET that override the settings of every node and proxy.
 
 Each parameter is a last-writer-wins register. A member sends its registers over each new link and after each change, and saves them
-in its data directory. They are not in the Raft log, because CONFIG SET must also work without a majority, on a proxy, and while
-members of an earlier release cannot apply a new kind of entry. Those members get the registers when they are upgraded.
+in its data directory. They are not in the Raft log, because CONFIG SET must also work without a majority, and on a proxy.
 
 A register's stamp is the wall clock, raised above all stamps that the writer knows. A reset is a register without a value.
 """
@@ -17,7 +16,6 @@ from hypercache.cluster.clients.barrier import serves_clients
 from hypercache.errors import CommandError
 from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.persistence.overrides import SavedOverrides
-from hypercache.wire import Capability
 from hypercache.wire.messages import ParameterOverride, ParameterOverrides
 
 if TYPE_CHECKING:
@@ -131,7 +129,7 @@ class ClusterOverrides:
 
     def link_up(self, link: PeerLink) -> None:
         """Send all registers to a newly linked member."""
-        if link.capabilities & Capability.BARRIERS and serves_clients(link):
+        if serves_clients(link):
             self._links[link] = None
             if self._registers:
                 link.send(ParameterOverrides(tuple(self._registers.values())))

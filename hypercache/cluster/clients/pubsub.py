@@ -33,7 +33,6 @@ from hypercache.resp.pubsub.channels import (
 )
 from hypercache.resp.pubsub.tracking import FLUSHED_STORE, REPLACED_STORE
 from hypercache.resp.replies import EMPTY_ARRAY, null_array
-from hypercache.wire.codes import Capability
 from hypercache.wire.messages import Interest, Interests, Publish
 
 if TYPE_CHECKING:
@@ -109,7 +108,7 @@ class ClusterPubSub:
 
     def link_up(self, link: PeerLink) -> None:
         """Send all local subscriber counts to a newly linked node."""
-        if link.capabilities & Capability.TYPES and serves_clients(link):
+        if serves_clients(link):
             self._interests.setdefault(link, {})
             send_interests([link], self._channels.counts().items())
 
@@ -143,7 +142,7 @@ class ClusterPubSub:
             found, _, store = rest.partition(" ")
             self._channels.key_ready(store, message.channel, kind, found)
         elif not self._channels.is_reserved(message.kind, message.channel, message.message):
-            # Each node publishes its own Sentinel events, but proxies and releases below level 4 may pass on forged ones.
+            # Each node publishes its own Sentinel events, but proxies may pass on forged ones.
             self._channels.publish_local(message.kind, message.channel, message.message)
 
     def _on_interests(self, link: PeerLink, message: Interests) -> None:
@@ -284,8 +283,6 @@ class ClusterPubSub:
         if self._granted.links:
             return 0, None
         counts = {link: count for link in self._interests if (count := self._count(link, kind, channel)) and link.usable}
-        if not all(link.capabilities & Capability.BARRIERS for link in counts):
-            return 0, None
         for link in counts:
             self._deliveries.sent(link)
         return sum(counts.values()), list(counts)
@@ -322,9 +319,7 @@ def send_interests(
     def send() -> None:
         message = Interests(tuple(batch))
         for link in links:
-            # Only a single name can exceed the limit. An earlier release would close the link.
-            if size <= SMALL_MESSAGE_BYTES or link.capabilities & Capability.BARRIERS:
-                transmit(link, message)
+            transmit(link, message)
 
     for (kind, name), count in counts:
         if batch and size + _INTEREST_HEAD_BYTES + len(name) > SMALL_MESSAGE_BYTES:

@@ -17,7 +17,6 @@ from hypercache.resp.pubsub.channels import PREFIX, TRACKING
 from hypercache.resp.replies import null_array
 from hypercache.resp.reply_scanner import elements, text_of
 from hypercache.wire import NodeType
-from hypercache.wire.codes import Capability
 from hypercache.wire.messages import Invalidate
 
 if TYPE_CHECKING:
@@ -46,7 +45,7 @@ class RemoteTracking:
 
     def link_up(self, link: PeerLink) -> None:
         """Send the tracked prefixes to a newly linked node."""
-        if link.capabilities & Capability.TYPES:
+        if link.extended:
             self._sent[link] = frozenset()
             self._send_prefixes(link)
 

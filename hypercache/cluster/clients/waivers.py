@@ -12,7 +12,7 @@ for the ends, which follow the delayed changes on their links::
         | <-- REVOKE ----------------- |  holds back such commands
         | --- delayed changes, END --> |  continues
 
-A waiver ends with its link. Earlier releases take a request for a name that nothing is published to, so they never grant one.
+A waiver ends with its link.
 
 Subscriptions that may match keyspace events are never waived. A waiver is not used after a stall until the node has rejoined.
 """

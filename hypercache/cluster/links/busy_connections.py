@@ -24,7 +24,6 @@ from twisted.logger import Logger
 from zope.interface import implementer
 
 from hypercache.cluster._limits import BUSY_KEEPALIVE_SECONDS
-from hypercache.cluster.nodes.members import announcement_of
 from hypercache.core._compiled import BusySender
 from hypercache.interfaces import IMessageHandler
 from hypercache.limits import BUSY_INTERVAL_SECONDS, BUSY_RECENT_SECONDS, EXPIRY_TICK_SECONDS, REST_TICK_SECONDS, STALL_SECONDS
@@ -47,8 +46,6 @@ if TYPE_CHECKING:
     from hypercache.net.peers.factory import PeerContext, PeerLink
 
 _log = Logger()
-_FEATURE_LEVEL: Final = 4
-"""Earlier releases do not know Busy."""
 
 _NEVER_SECONDS: Final = 1e6
 
@@ -163,8 +160,9 @@ class BusyConnections:
         now = self._clock.seconds()
         if self._reports and now >= self._reported_at + self._interval:
             self._reported_at = now
-            for link in filter(_knows_busy, self._links()):
-                link.send(Busy())
+            for link in self._links():
+                if link.extended:
+                    link.send(Busy())
             self._keep_replaced(now)
 
     def _keep_replaced(self, now: float, node_id: int | None = None) -> None:
@@ -206,7 +204,7 @@ class BusyConnections:
         if self._dialer is None:
             return
         link.when_lost().addCallback(lambda _: self._close(link))
-        if link.dialled and _knows_busy(link) and socket_under(link.transport) is not None:
+        if link.dialled and link.extended and socket_under(link.transport) is not None:
             dialling = ensureDeferred(self._keep_open(link, self._dialer))
             dialling.addErrback(lambda failure: failure.trap(CancelledError))
             link.when_lost().addCallback(lambda _: dialling.cancel())
@@ -273,7 +271,3 @@ class BusyConnections:
             self._sender.remove(connection.socket.fileno())
             connection.socket.close()
         connection.link.cut("its link has closed")
-
-
-def _knows_busy(link: PeerLink) -> bool:
-    return link.greeting is not None and announcement_of(link.greeting).level >= _FEATURE_LEVEL

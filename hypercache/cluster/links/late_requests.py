@@ -16,7 +16,6 @@ from hypercache.cluster.clients.barrier import serves_clients
 from hypercache.errors import RequestError
 from hypercache.limits import FORWARD_RETRY_MAX_SECONDS
 from hypercache.listeners import Listeners
-from hypercache.wire import Capability
 from hypercache.wire.messages import Barrier
 
 if TYPE_CHECKING:
@@ -40,8 +39,8 @@ class LateRequests:
         self._gaps: WeakKeyDictionary[PeerLink, int] = WeakKeyDictionary()  # by link, the number of gaps so far
 
     def link_up(self, link: PeerLink) -> None:
-        """Watch the link of a node or proxy. Those of the first release cannot answer the request."""
-        if link.capabilities & Capability.BARRIERS and serves_clients(link):
+        """Watch the link of a node or proxy."""
+        if serves_clients(link):
             link.max_gap = self._max_gap
             link.after_gap.subscribe(self._after_gap)
             self.resumed(link.node_id)

@@ -40,8 +40,8 @@ def _subcommand(
 
 
 def _write_subcommand(name: str, summary: str, arity: int = -3, **more: Any) -> Callable[[CommandFunction], Command]:
-    """Declare a command that changes users. All members must support users: an older one would enforce no permissions."""
-    return command(f"acl|{name}", arity, _ADMIN, summary, group="server", since="6.0.0", wants=lambda request: "USERS", **more)
+    """Declare a command that changes users."""
+    return command(f"acl|{name}", arity, _ADMIN, summary, group="server", since="6.0.0", **more)
 
 
 def _check_count(args: list[bytes], max_args: int) -> None:
@@ -283,7 +283,6 @@ _command = partial(command, group="server")
     "Commits a user change for another node.",
     between_nodes=True,
     cluster_wide=True,
-    wants=lambda request: "USERS",
 )
 def change_users(session: Session, args: list[bytes]) -> None:
     """Commit a user change through Raft, unless a conflicting change was committed first."""
@@ -294,7 +293,6 @@ def change_users(session: Session, args: list[bytes]) -> None:
         change = msgspec.msgpack.decode(args[1], type=Change)
     except msgspec.MsgspecError, UnicodeDecodeError:
         raise CommandError("ERR malformed user change") from None
-    session.server.users.check_supported(change)
     session.later = partial(committer.change, change, _raise_stale)
 
 

@@ -72,7 +72,7 @@ class Selector(msgspec.Struct, frozen=True):
         return " ".join(self.commands).encode()
 
     def format_databases(self) -> bytes:
-        """Format the database rule. ``alldbs`` is left out, because Redis and older nodes refuse it."""
+        """Format the database rule. ``alldbs`` is left out, because Redis refuses it."""
         if self.databases is None:
             return b""
         return b"db=" + b",".join(b"%d" % number for number in self.databases) if self.databases else b"resetdbs"

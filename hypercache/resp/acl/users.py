@@ -22,7 +22,7 @@ from hypercache.resp.acl.catalogue import Catalogue
 from hypercache.resp.acl.default_user import DefaultUser
 from hypercache.resp.acl.log import DenialLog
 from hypercache.resp.acl.permissions import AUTH, Permissions, compile_permissions
-from hypercache.resp.acl.rules import UNRESTRICTED_USER, Selector, User, changed, hashed, limits_databases, line_of
+from hypercache.resp.acl.rules import UNRESTRICTED_USER, Selector, User, changed, hashed, line_of
 from hypercache.resp.acl.sources import PASSWORD, Member, Registry, Source, Sources, UserLines, common_logins, parsed
 from hypercache.resp.pubsub.channels import CHANNEL, PATTERN, SHARD
 from hypercache.resp.replies import OK, error
@@ -394,17 +394,7 @@ class Users:
         """Return the change that leads to these users. Raises CommandError if it is not allowed."""
         if refusal := self._refuse_login(wanted):
             raise CommandError(f"ERR {refusal}")
-        change = self._difference(wanted, names)
-        self.check_supported(change)
-        return change
-
-    def check_supported(self, change: Change) -> None:
-        """Raise CommandError if some member could not apply a change."""
-        unsupported = self._server.unsupported
-        if "DATABASE_RULES" in unsupported and any(limits_databases(rules) for _, _, rules in change.put):
-            raise CommandError(unsupported["DATABASE_RULES"])
-        if "USERS" in unsupported and change.put:
-            raise CommandError(unsupported["USERS"])
+        return self._difference(wanted, names)
 
     def change(
         self, session: Session, make: Callable[[], Registry], reply: Callable[[], bytes] = lambda: OK, names: Collection[str] = ()

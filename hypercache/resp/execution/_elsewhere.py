@@ -1,8 +1,8 @@
 """Moves blocked clients from this node's wait queues to the primary of their keys, and counts the keys that they wait for there.
 
-A client stays here if the cluster is below feature level 7, in a ``raft`` store, if its keys have several primaries, if its
-request exceeds 60 KiB, or if it reads the local replica after READONLY. So does a plug-in's write, which cannot be undone, and
-any write during an import with guards. A client also waits here while the primary cannot be reached.
+A client stays here in a ``raft`` store, if its keys have several primaries, if its request exceeds 60 KiB, or if it reads the local
+replica after READONLY. So does a plug-in's write, which cannot be undone, and any write during an import with guards. A client also
+waits here while the primary cannot be reached.
 """
 
 from __future__ import annotations

@@ -179,7 +179,7 @@ def run_batch(
     keys = [request[i] for entry, request in commands for i in key_positions(entry, request)]
     requests = [[_WATCHED, other.name.encode(), key, mark] for other, key, mark in watched_elsewhere]
     requests += [as_user(session, *each) for each in commands]
-    is_drafted = log is not None and any(entry.runs_script or needs_draft(session, entry, request) for entry, request in commands)
+    is_drafted = log is not None and any(entry.runs_script or needs_draft(entry, request) for entry, request in commands)
     if log is None or not (watched or is_drafted):
         submit(session, batch_request(watched, keys, requests), done)
         return

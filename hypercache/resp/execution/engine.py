@@ -417,7 +417,7 @@ class Engine(Executor):
         if log is None:
             return self._route(head)
         writes = "write" in head.flags
-        is_drafted = needs_draft(session, head, self.stalled_requests[0])
+        is_drafted = needs_draft(head, self.stalled_requests[0])
         entries = [head]
         if len(self.stalled_requests) > 1 and not self._due and session.trace is None:
             # A pause that lets one read or write through lets all of that kind through.
@@ -431,7 +431,7 @@ class Engine(Executor):
                 entry = self._data_command(request)
                 if entry is None or kind not in entry.flags or log.refuses(entry, request) is not None:
                     break
-                if writes and needs_draft(session, entry, request) != is_drafted:
+                if writes and needs_draft(entry, request) != is_drafted:
                     break
                 if entry.denies_oom and not session.keyspace.make_room(session.store):
                     break

@@ -14,7 +14,6 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import CommandError
-from hypercache.releases import describe_level
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -27,15 +26,6 @@ IMPORT_MODE: Final = "import-mode"
 NOT_IMPORTING: Final = "ERR Server is not in import mode"
 IMPORTER_BIT: Final = 0x40
 """Added to the protocol version of an importer's commands in the Raft log."""
-
-_FEATURE_LEVEL: Final = 4
-
-
-def require_import_level(server: ServerContext) -> None:
-    """Raise CommandError if the cluster may have members that do not know import mode."""
-    if server.cluster.feature_level() < _FEATURE_LEVEL:
-        required = describe_level(_FEATURE_LEVEL)
-        raise CommandError(f"ERR {IMPORT_MODE} requires {required}; hypercache status shows what holds the cluster back")
 
 
 @contextmanager

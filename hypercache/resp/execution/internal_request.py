@@ -89,7 +89,7 @@ def submit(session: Session, request: list[bytes], done: Callable[[bytes], None]
             refusal = OUT_OF_MEMORY
         if refusal is not None:
             done(error(refusal))
-        elif "write" in entry.flags and needs_draft(session, entry, request):
+        elif "write" in entry.flags and needs_draft(entry, request):
             session.server.local.plugin_writes.submit(session, [entry], [request], lambda replies: done(replies[0]))
         elif "write" in entry.flags:
             write = log.write if reservation is None else reservation.write

@@ -29,12 +29,11 @@ if TYPE_CHECKING:
     _GroupId = tuple[StoreLike, frozenset[bytes], bool]  # the store, the keys, and whether the clients are importers
 
 
-def needs_draft(session: Session, entry: Command, request: list[bytes]) -> bool:
+def needs_draft(entry: Command, request: list[bytes]) -> bool:
     """Return True if a data command runs a plug-in's code, and so must stay out of a Raft log."""
     if RESTORES_DUMP not in entry.traits:
         return not entry.built_in
-    runs_plugin = module_code(request[3]) > BUILT_IN_CODE_MAX or bool(foreign_type(request[3]))
-    return runs_plugin and "PLUGIN_WRITES" not in session.server.unsupported
+    return module_code(request[3]) > BUILT_IN_CODE_MAX or bool(foreign_type(request[3]))
 
 
 class _Job(msgspec.Struct):

@@ -74,7 +74,6 @@ _changes_libraries = partial(
     _command,
     belongs="scripting write",
     traits={AUDITED},
-    wants=lambda request: "FUNCTIONS",
     tips="request_policy:all_shards response_policy:all_succeeded",
 )
 

@@ -125,7 +125,7 @@ class Draft:
         refusal = log.refuses(entry, request) if writes and log is not None else None
         if refusal is not None:
             return error(refusal)
-        if (writes or self.writes) and needs_draft(session, entry, request) and not (entry.everywhere or entry.touches_session):
+        if (writes or self.writes) and needs_draft(entry, request) and not (entry.everywhere or entry.touches_session):
             return self.call_plugin(session, entry, request)
         if entry.everywhere:
             if writes or self.writes:

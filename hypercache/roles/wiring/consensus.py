@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from hypercache.cluster.clients.confirmed_log import ConfirmedLog
 from hypercache.cluster.clients.member_commands import MemberCommands
@@ -55,10 +55,6 @@ if TYPE_CHECKING:
     from hypercache.roles.wiring.sharding import ShardingWiring
     from hypercache.serving import Serving, Verdict
     from hypercache.store import EvictionPolicy
-
-
-_EXPIRY_EVENTS_LEVEL: Final = 4
-"""An earlier primary does not replicate the expiries that it has published, so its successor would repeat them."""
 
 
 class RaftWiring:
@@ -113,11 +109,11 @@ class RaftWiring:
         self._reactor, self._joins = reactor, not sharding.alone
         # The mapping of database numbers. That of the recovered log applies until the log is replayed up to this boot.
         self._databases: Mapping[int, str] = {} if recovered is None else recovered.databases
-        level, hold = identity.feature_level, settings.cluster.max_feature_level
-        if sharding.alone and identity.boot == 1 and not hold:
+        level = identity.feature_level
+        if sharding.alone and identity.boot == 1 and not settings.cluster.max_feature_level:
             # A founder serves clients shortly before it has committed its level.
             level = FEATURE_LEVEL
-        self.features = FeatureGate(identity.node_id, level=level, hold=hold)
+        self.features = FeatureGate(level)
         self.gateway = self._make_gateway(sharding.serving, raft_stores, reactor, log_clock)
         self.metadata = self._make_metadata(log, reactor, store_plugins or {}, recovered)
         self._maintenance = RaftMaintenance(control, raft_stores, reactor, log_clock)
@@ -191,7 +187,6 @@ class RaftWiring:
             plugins={name: bool(getattr(each, "metadata_survives_flush", False)) for name, each in factories.items()},
             recovered=recovered,
             is_replayed=self._is_replayed,
-            unsupported=lambda: self.features.unsupported,
         )
 
     def serve(self, server: ServerContext) -> None:
@@ -235,9 +230,9 @@ class RaftWiring:
         self.control.stop()
 
     def _update_features(self, before: ControlState, after: ControlState) -> None:
-        if before.members is not after.members or before.feature_level != after.feature_level:
+        if before.feature_level != after.feature_level:
             self.features.update(after)
-            self._keyspace.share_expiry_events(shared=after.feature_level >= _EXPIRY_EVENTS_LEVEL)
+            self._keyspace.share_expiry_events()
 
     def _is_replayed(self, state: ControlState) -> bool:
         own = state.members.get(self._identity.node_id)

@@ -48,7 +48,7 @@ def connect_notifications(
 
     def reporters_of(name: str) -> int:
         store, router = server.keyspace.named(name), server.router
-        if store is None or router is None or "FLUSH_REPORTS" in server.unsupported:
+        if store is None or router is None:
             return 0
         # No read of a raft store can miss a flush that any node has applied.
         return 0 if level_of(store) == RAFT else len(router.primary_nodes(store))

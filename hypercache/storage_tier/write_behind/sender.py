@@ -133,7 +133,7 @@ class Sender:
         link = self._link()
         if self._stopped or link is None or not link.usable:
             return None
-        is_unit = len(changes) > 1 and link.greeting is not None and link.greeting.has_large_units
+        is_unit = len(changes) > 1 and link.extended
         if is_unit and await self._send_unit(link, changes):
             return []
         return await self._send_each(link, changes, link.factory.numbers.take(len(changes)), 0)

@@ -26,7 +26,6 @@ _CUSTOM_FRAGMENTS_LEVEL: Final = 4
 _COPY_HISTORIES_LEVEL: Final = 6
 _MEMORY_REPORTS_LEVEL: Final = 7
 _LANES_LEVEL: Final = 7
-_CLIENT_COMMANDS_LEVEL: Final = 7
 _HELLO: Final = (
     u8("lowest_version"),
     u8("highest_version"),
@@ -82,11 +81,6 @@ class _Greeting(Message, frozen=True, gc=False):
     def has_lanes(self) -> bool:
         """Whether the peer's release knows Declaration, LanePause and the fragments of a stream's own messages."""
         return self.clock >> 8 & 0xFF >= _LANES_LEVEL
-
-    @property
-    def has_client_commands(self) -> bool:
-        """Whether the node's release knows ClientCommand and RedirectedInvalidation."""
-        return self.clock >> 8 & 0xFF >= _CLIENT_COMMANDS_LEVEL
 
     @property
     def is_program(self) -> bool:

@@ -10,7 +10,7 @@ from twisted.internet.task import Clock
 from hypercache.cluster.clients.barrier import ClusterBarrier
 from hypercache.cluster.clients.pubsub import ClusterPubSub
 from hypercache.resp.pubsub.channels import CHANNEL, Channels
-from hypercache.wire import Capability, Extension
+from hypercache.wire import Extension
 from hypercache.wire.extension import encode_extended
 from hypercache.wire.messages import Barrier, BarrierPassed, Interest, Interests, Publish
 from tests.core.handing_over import receive_frames_in_python
@@ -37,7 +37,6 @@ class Member:
         self.link, self.wire = linked(peer_factory(*handlers, clock=self.clock))
         extend(self.link)
         self.link.member, self.link.greeting = True, hello()
-        self.link.capabilities |= Capability.BARRIERS | Capability.TYPES
         self.pubsub.link_up(self.link)
         self.barrier.link_up(self.link)
 

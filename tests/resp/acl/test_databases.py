@@ -7,8 +7,6 @@ from typing import TYPE_CHECKING
 import pytest
 
 from hypercache.net.auth.users_file import UsersFile
-from hypercache.resp.acl.commands import change_request
-from hypercache.resp.acl.users import Change
 from hypercache.resp.execution.refusing_log import RefusingLog
 from tests.harness.simulated import SimulatedCluster
 from tests.resp.client_port import Door
@@ -153,18 +151,6 @@ def test_file_that_valkey_saved_loads(tmp_path: Path) -> None:
     client = EngineClient()
     client.server.users.file = UsersFile(str(path))
     assert client.raw(b"ACL LOAD\r\nAUTH u x\r\nGET k\r\nSELECT 2\r\nGET k\r\n") == OK + OK + DENIED + OK + NIL
-
-
-def test_database_rules_are_refused_while_a_member_does_not_know_them() -> None:
-    client = EngineClient()
-    client.server.set_unsupported({"DATABASE_RULES": "ERR old"})
-    for rule in ("db=1", "resetdbs", "(+get db=1)"):
-        assert client.run("ACL", "SETUSER", "u", rule) == b"-ERR old\r\n"
-    assert client.run("ACL", "SETUSER", "u", "alldbs", "~db=1") == OK
-    assert b"alldbs" not in client.server.users.agreed["u"]
-    # A proxy leaves the check to a node.
-    client.server.users.committer = object()
-    assert client.run(*change_request(Change((("v", None, b"on db=1 -@all"),)))) == b"-ERR old\r\n"
 
 
 def test_blocked_client_is_released_when_it_loses_its_database() -> None:

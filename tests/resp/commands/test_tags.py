@@ -182,11 +182,3 @@ def test_an_invalidation_cannot_be_part_of_a_transaction_or_script(client: Engin
     assert b"not allowed" in client.run("EVAL", "return redis.call('HYPERCACHE.TAG', 'INVALIDATE', 'a')", 0)
     assert b"not allowed inside a transaction" in client.raw(b"MULTI\r\nHYPERCACHE.TAG INVALIDATE a\r\nEXEC\r\n")
     assert run(client, "exists k") == "1"
-
-
-@pytest.mark.parametrize(
-    "line", ["set k w tags 1 c", "hypercache.tag add k c", "hypercache.tag invalidate a", "restore n 0 x tags 1 c"]
-)
-def test_tags_are_refused_during_an_upgrade(client: EngineClient, line: str) -> None:
-    client.server.set_unsupported({"TAGS": "ERR too new"})
-    assert (run(client, line), tags_of(client, "k")) == ("-ERR too new", [b"a", b"b"])

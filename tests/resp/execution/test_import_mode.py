@@ -133,9 +133,3 @@ def test_an_expired_key_that_is_dropped_for_memory_counts_as_evicted():
         send(";".join(f"SET {send.__name__}{i} {'v' * 500} PXAT 9" for i in range(200)))
     assert len(store) < 200
     assert (store.expired, store.evicted) == (0, 400 - len(store))
-
-
-def test_the_mode_requires_feature_level_4():
-    target = Target("async")
-    target.client.server.cluster.feature_level = lambda: 3
-    assert target.other("CONFIG SET Import-Mode YES").startswith(b"-ERR import-mode requires feature level 4")

@@ -97,15 +97,6 @@ def test_a_rejected_record_does_not_block_the_rest_of_its_unit(start: Callable[.
     assert (len(values(storage)), len(node.queue.rejected)) == (29, 1)
 
 
-def test_an_earlier_release_gets_single_changes(start: Callable[..., Node], reactor: ThreadlessReactor) -> None:
-    storage = StorageNode(reactor)
-    node = start(storage)
-    node.links[100].greeting.has_large_units = False
-    transaction(node, range(25), b"v")
-    node.level()
-    assert storage.backend.writes == [10, 10, 5]
-
-
 @pytest.mark.medium
 @pytest.mark.parametrize("ends", [True, False])
 def test_a_refill_has_nothing_of_a_suspended_script(tmp_path: Path, reactor: ThreadlessReactor, ends: bool) -> None:

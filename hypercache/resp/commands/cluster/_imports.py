@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 _ADMIN: Final = "admin noscript loading stale"
 
-_command = partial(command, group="server", since="7.0.0", wants=lambda request: "IMPORT_GUARDS", complexity="One Raft commit")
+_command = partial(command, group="server", since="7.0.0", complexity="One Raft commit")
 
 
 def _commit(session: Session, args: list[bytes], record: bytes | None) -> None:

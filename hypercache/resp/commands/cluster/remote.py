@@ -66,7 +66,6 @@ def _ok(_: None) -> bytes:
     _ADMIN,
     "Makes another cluster a standby of this one.",
     syntax="name address... [STORES:store...]",
-    wants=lambda request: "REMOTES",
     complexity=_ROUND_TRIPS + "; data is copied in the background",
 )
 def add(session: Session, args: list[bytes]) -> None:

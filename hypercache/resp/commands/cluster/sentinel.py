@@ -204,7 +204,6 @@ def ckquorum(session: Session, args: list[bytes]) -> bytes:
     flags=f"admin {_FLAGS} no_multi",
     summary="Makes another node a store's primary.",
     belongs="",
-    wants=lambda request: "UNSHARDED",
     complexity="One Raft commit; data moves in the background",
 )
 def failover(session: Session, args: list[bytes]) -> None:

@@ -244,7 +244,7 @@ def _decoded[Decoded](argument: bytes, kind: type[Decoded]) -> Decoded:
         raise CommandError(f"ERR malformed invalidation: {cause}") from None
 
 
-@_command(f"{SHARE}|invalidate", 5, "write idempotent", "Invalidates tagged keys for one time slice.", wants=lambda request: "TAGS")
+@_command(f"{SHARE}|invalidate", 5, "write idempotent", "Invalidates tagged keys for one time slice.")
 def share_invalidate(session: Session, args: list[bytes]) -> bytes:
     """Reply with this node's `Progress`: ``version invalidation earlier-progress``."""
     invalidation, earlier = _decoded(args[3], Invalidation), _decoded(args[4], list[Progress])

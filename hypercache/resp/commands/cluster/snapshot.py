@@ -102,8 +102,6 @@ def open_(session: Session, args: list[bytes]) -> None:
         raise CommandError(SYNTAX_ERROR)
     if is_local and router is not None and router.relays:
         raise CommandError("ERR a proxy holds no keys; connect to a node")
-    if not is_local and (refusal := session.server.unsupported.get("BACKUPS")):
-        raise CommandError(refusal)
     backup = _backup_of(session)
     backup.cursors.pop(name, None)
 

@@ -25,7 +25,7 @@ from hypercache.resp.replies import OK, array, described, text
 from hypercache.resp.table import command, container
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable
 
     from hypercache.resp.contracts import NamedStores
     from hypercache.resp.session import Session
@@ -86,11 +86,6 @@ def _check_mode(mode: str) -> None:
         raise CommandError("ERR SHARDING is auto, on or off")
 
 
-def _wants_unsharded(request: Sequence[bytes]) -> str:
-    options = zip(request[3::2], request[4::2], strict=False)
-    return "UNSHARDED" if any((name.upper(), value.lower()) == (b"SHARDING", b"off") for name, value in options) else ""
-
-
 def _then_await_switch(session: Session, name: str, change: Callable[[Callable[[bytes], None]], None]) -> None:
     """Make a change, and reply when the switch that it causes has ended. A proxy waits for that itself."""
     stores = _stores(session)
@@ -145,15 +140,11 @@ _command = partial(command, group=_GROUP, since="7.0.0")
     -3,
     _ADMIN,
     "Creates a store on every member.",
-    wants=_wants_unsharded,
     complexity="One Raft commit; data moves in the background",
 )
 def create(session: Session, args: list[bytes]) -> None:
     """Create a store: ``CREATE name [option value …]``. The usage text lists the options."""
     request = _request(args)
-    # An older member would run the store with another policy, or with none.
-    if request.eviction == "s3fifo" and (refusal := session.server.unsupported.get("S3FIFO")):
-        raise CommandError(refusal)
     _then_await_switch(session, request.name, partial(_stores(session).create, request))
 
 
@@ -162,7 +153,6 @@ def create(session: Session, args: list[bytes]) -> None:
     -5,
     _ADMIN,
     "Changes a store's memory limit, eviction policy, default TTL or sharding.",
-    wants=lambda request: "UNSHARDED" if request[3].upper() == b"SHARDING" else "STORE_LIMITS",
     complexity="One Raft commit; data moves in the background",
 )
 def set_(session: Session, args: list[bytes]) -> None:
@@ -182,7 +172,6 @@ def set_(session: Session, args: list[bytes]) -> None:
     _ADMIN,
     "Records how a proxy's clients use a store.",
     between_nodes=True,
-    wants=lambda _: "UNSHARDED",
 )
 def used(session: Session, args: list[bytes]) -> None:
     """Record a use that unshards a store in mode ``auto``: ``USED name SCRIPT|CROSS-SLOT``."""
@@ -205,9 +194,6 @@ def _map(session: Session, argument: bytes, name: str) -> None:
     number, stores, server = parse_int(argument), _stores(session), session.server
     if not 0 <= number < session.keyspace.databases:
         raise CommandError("ERR DB index is out of range")
-    if refusal := server.unsupported.get("DATABASE_MAP"):
-        raise CommandError(refusal)
-
     session.later = partial(server.config.database_map.change, session, partial(stores.map, number, name))
 
 

@@ -18,8 +18,7 @@ from hypercache.resp.replies import OK, array, bulk, integer, nil, text
 from hypercache.resp.reply_scanner import elements
 from hypercache.resp.table import Needs, Shares, command
 from hypercache.slots import SLOTS
-from hypercache.values import BLOB
-from hypercache.values.rdb import has_deadlines, is_recent, is_string, is_valid_dump, module_code, with_footer, without_footer
+from hypercache.values.rdb import is_valid_dump, module_code, with_footer, without_footer
 from hypercache.values.rdb_modules import foreign_type
 from hypercache.values.tags import pack_tags, with_tags
 
@@ -54,24 +53,11 @@ def _restored(session: Session, payload: bytes) -> Any:
         raise CommandError("ERR DUMP payload version or checksum are wrong")
     converters = session.server.config.converters
     is_converted = converters.reads(payload)
-    wraps_ids = "STREAM_NUMBERS" not in session.server.unsupported
+    wraps_ids = not session.server.precedes_level_6
     try:
         return converters.decode(without_footer(payload)) if is_converted else restore(payload, wraps_ids=wraps_ids)
     except MalformedMessageError as error:
         raise CommandError(f"ERR Bad data format: {error}" if is_converted else "ERR Bad data format") from None
-
-
-def _required_feature(request: Sequence[bytes]) -> str:
-    payload = request[3]
-    if b"TAGS" in map(bytes.upper, request[4:]):
-        return "TAGS"
-    if foreign_type(payload):
-        return "BLOBS"
-    if is_recent(payload):
-        return "RECENT_DUMPS"
-    if module_code(payload) == BLOB.code:
-        return "BLOBS"
-    return "FIELDS" if has_deadlines(payload) else "" if is_string(payload) else "TYPES"
 
 
 @_command(
@@ -82,7 +68,6 @@ def _required_feature(request: Sequence[bytes]) -> str:
     belongs="keyspace dangerous",
     access="OW update",
     needs=Needs.KEY,
-    wants=_required_feature,
     syntax="&key #ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME:#seconds] [FREQ:#frequency] [TAGS:tags={#numtags tag...}]",
     complexity="O(N) for N bytes in the values",
     traits={RESTORES_DUMP},
@@ -144,7 +129,6 @@ def _key_and_parts(request: Sequence[bytes]) -> Sequence[int]:
     find_keys=_key_and_parts,
     access="OW update,RW access delete",
     key_specs="OW update @1, RW access delete @4 keynum",
-    wants=lambda _: "BACKUPS",
     syntax="&key #ttl head #numkeys &part... [REPLACE] [ABSTTL] [TAGS:tags={#numtags tag...}]",
     complexity="O(N) for N bytes in the values",
     traits={RESTORES_DUMP},
@@ -166,8 +150,6 @@ def restore_parts(session: Session, args: list[bytes]) -> bytes | None:
         raise CommandError("ERR the head must contain the type of the value")
     if store.level == QUORUM and len(request[3]) > (maximum := TRANSFER_MAX_BYTES - QUORUM_FRAME_SPARE_BYTES):
         raise CommandError(f"ERR a value of a store of level quorum has at most {maximum} bytes")
-    if refusal := restore_.unsupported_error(request, session.server.unsupported):
-        raise CommandError(refusal)
     reply = restore_.function(session, request)
     for key in keys[1:]:
         store.delete(key)

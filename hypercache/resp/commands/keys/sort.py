@@ -183,7 +183,6 @@ _command = partial(command, group=_GROUP, belongs="set sortedset list dangerous"
     "Sorts the elements in a list, a set, or a sorted set, optionally storing the result.",
     find_keys=_keys_of,
     access="RO access, OW update",
-    wants=lambda request: "TYPES" if len(_keys_of(request)) > 1 else "",
     reaches=_pattern_acl_error,
     syntax=(
         "&key [BY:~pattern] [LIMIT:offset_count={#offset #count}] [GET:~pattern++] [order=(ASC|DESC)] [sorting=ALPHA] "

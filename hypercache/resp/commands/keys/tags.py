@@ -41,7 +41,6 @@ _command = partial(command, group=_GROUP, since=_SINCE)
     keys=(2, 2, 1),
     access="RW update",
     needs=Needs.KEY,
-    wants=lambda request: "TAGS",
     syntax="&key tag...",
     complexity="O(N) for N tags. The value is copied and replicated.",
 )
@@ -131,7 +130,6 @@ def _coordinate(session: Session, invalidation: Invalidation, done: Callable[[by
     "write noscript no_multi",
     "Deletes all keys that have one of the tags, or shortens their TTL.",
     answers_later=True,
-    wants=lambda request: "TAGS",
     syntax="tag... [STALE:#milliseconds]",
     complexity="O(N) for N tagged keys, in time slices",
 )

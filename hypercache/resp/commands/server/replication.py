@@ -99,8 +99,6 @@ def _attach(session: Session, position: tuple[str, int] | None) -> bytes:
     gateway, handshake = _gateway(session), session.replica or Handshake()
     if handshake.is_attached:
         return b""
-    if refusal := session.server.unsupported.get("EXTERNAL_REPLICAS"):
-        raise CommandError(refusal)
     if handshake.valkey_version and not handshake.port:
         # The importer of release 0.4.0 introduces itself that way. After a refusal it uses DUMP, which leaves nothing out.
         raise CommandError("ERR a replica that sends REPLCONF version must also send its listening-port")

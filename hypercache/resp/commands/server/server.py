@@ -11,10 +11,8 @@ from hypercache.resp.acl.sources import PASSWORD_NAMES
 from hypercache.resp.commands.server.command import COMMAND_SUBCOMMANDS, command_info_command
 from hypercache.resp.commands.server.info import info_text
 from hypercache.resp.execution.confirmation import confirmed
-from hypercache.resp.execution.import_source import IMPORT_MODE, require_import_level
 from hypercache.resp.glob import Glob
 from hypercache.resp.replies import OK, bulk, bulks, mapping, text, verbatim
-from hypercache.resp.state._write_watch import IMPORT_WATCH, WATCHING
 from hypercache.resp.table import command, container
 
 if TYPE_CHECKING:
@@ -102,11 +100,6 @@ def config_set(session: Session, args: list[bytes]) -> bytes | None:
         raise CommandError("ERR syntax error")
     words = [arg.decode("utf-8", "surrogateescape") for arg in args[2:]]
     pairs = list(zip(words[::2], words[1::2], strict=True))
-    lowered = {(name.lower(), value.lower()) for name, value in pairs}
-    if (IMPORT_MODE, "yes") in lowered:
-        require_import_level(session.server)
-    if (IMPORT_WATCH, WATCHING) in lowered and (refusal := session.server.unsupported.get("IMPORT_GUARDS")):
-        raise CommandError(refusal)
     passwords = _passwords_in(session, args)
     others = [(name, value) for name, value in pairs if name.lower() not in passwords]
     session.server.config.parameters.set_all(others)

@@ -75,7 +75,6 @@ def _delete(session: Session, key: bytes, value: Stream, policy: bytes, entries:
     "Deletes messages from a stream, with a choice of what happens to those that consumer groups refer to.",
     since="8.2.0",
     access="RW delete",
-    wants=lambda request: "STREAM_REFERENCES",
     syntax=f"&key {_SYNTAX}",
     complexity="O(N * G) for N IDs and G consumer groups",
 )
@@ -95,7 +94,6 @@ def xdelex(session: Session, args: list[bytes]) -> bytes:
     "Acknowledges messages for a consumer group, and deletes them from the stream.",
     since="8.2.0",
     access="RW update delete",
-    wants=lambda request: "STREAM_REFERENCES",
     syntax=f"&key group {_SYNTAX}",
     complexity="O(N * G) for N IDs and G consumer groups",
 )

@@ -120,21 +120,12 @@ def xadd_options(args: Sequence[bytes]) -> tuple[Trim, bool, int]:
     return trim, creates, i
 
 
-def _feature_of_trim(request: Sequence[bytes]) -> str:
-    """Return the feature that an XADD or XTRIM needs. Their options have the same syntax."""
-    try:
-        return "STREAM_REFERENCES" if xadd_options(request)[0].policy else "TYPES"
-    except CommandError:
-        return "TYPES"
-
-
 @stream_command(
     "xadd",
     -5,
     "write denyoom fast",
     "Appends a new message to a stream.",
     access="RW update",
-    wants=_feature_of_trim,
     syntax=(
         f"&key [NOMKSTREAM] {POLICY_SYNTAX}"
         " [trim={strategy=(MAXLEN|MINID) [operator=(equal==|approximately=~)] threshold [LIMIT:#count]}]"
@@ -193,7 +184,6 @@ def _next_id(value: Stream, wanted: Id, *, choose: bool) -> Id | None:
     "write",
     "Deletes messages from the beginning of a stream.",
     access="RW delete",
-    wants=_feature_of_trim,
     syntax=f"&key trim={{strategy=(MAXLEN|MINID) [operator=(equal==|approximately=~)] threshold [LIMIT:#count] {POLICY_SYNTAX}}}",
     tips="nondeterministic_output",
     complexity="O(N) for N trimmed entries",

@@ -379,7 +379,7 @@ def xclaim(session: Session, args: list[bytes]) -> bytes:
             if not claim.force:
                 continue
             # In Redis, the creation counts as a delivery.
-            pending, has_created = Pending(b"", claim.now_ms, int("STREAM_NUMBERS" not in session.server.unsupported)), True
+            pending, has_created = Pending(b"", claim.now_ms, int(not session.server.precedes_level_6)), True
         elif idle_ms and claim.now_ms - pending.time_ms < idle_ms:
             continue
         group.consumer(args[3], claim.now_ms).active_ms = claim.now_ms

@@ -155,11 +155,6 @@ def _has_entry_after(value: Stream, _: None, after: Id) -> bool:
     return value.top_id > after
 
 
-def _feature_of_xread(request: Sequence[bytes]) -> str:
-    keys = _keys_of(request)
-    return "NEWER_COMMANDS" if keys and b"+" in request[keys[-1] + 1 :] else ""
-
-
 _command = partial(command, group="stream", since="5.0.0")
 
 
@@ -185,7 +180,6 @@ def last_ids(session: Session, args: list[bytes]) -> bytes:
         ranks=_ids_by_key,
         is_ready=_has_entry_after,
     ),
-    wants=_feature_of_xread,
     syntax="[COUNT:#count] [BLOCK:#milliseconds] STREAMS:streams={&key... id...}",
     key_specs="RO access @STREAMS/1 streams",
     complexity="O(log N + M) per stream, for N entries and M returned ones",
@@ -274,7 +268,6 @@ def _undo(store: StoreLike, request: list[bytes], reply: bytes) -> Undo:
         ready_at=_next_claim_ms,
         undo=_undo,
     ),
-    wants=lambda request: "STREAM_CLAIMS" if has_claim(request) else "TYPES",
     syntax=(
         "GROUP:group_consumer={group consumer} [COUNT:#count] [BLOCK:#milliseconds] [CLAIM:#min-idle-time] [NOACK] "
         "STREAMS:streams={&key... id...}"

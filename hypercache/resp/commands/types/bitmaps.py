@@ -207,7 +207,6 @@ def _find(value: bytes, bit: int, low: int, high: int, not_found: int) -> Walk:
     keys=(2, -1, 1),
     since="2.6.0",
     access="OW update, RO access",
-    wants=lambda request: "NEWER_COMMANDS" if request[1].upper() in _COMPOUND_OPERATIONS else "",
     syntax="operation=(AND|OR|XOR|NOT|DIFF|DIFF1|ANDOR|ONE) &destkey &key...",
     complexity="O(N) for N bytes in all source strings",
 )

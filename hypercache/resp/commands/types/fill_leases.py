@@ -28,7 +28,7 @@ _STALE: Final = bulk(b"stale")
 _LEASED_TO_ANOTHER: Final = frozenset(array((_MISS, nil, nil)) for nil in (NIL2, NIL3))
 _LEASE_MAX_MS: Final = int(FILL_LEASE_MAX_SECONDS * 1000)
 
-_command = partial(command, group="string", keys=(1, 1, 1), since="7.0.0", complexity="O(1)", wants=lambda request: "FILL_LEASES")
+_command = partial(command, group="string", keys=(1, 1, 1), since="7.0.0", complexity="O(1)")
 
 
 def _parse_fetch(request: Sequence[bytes]) -> tuple[int, int, int | None]:

@@ -361,7 +361,6 @@ def _radius(name: str, since: str, summary: str, *, by_member: bool, stores: boo
         group="geo",
         since=since,
         access="RO access, OW update" if stores else "",
-        wants=(lambda request: "TYPES" if len(keys_of(request)) > 1 else "") if stores else None,
         **more,
     )(handler)
 

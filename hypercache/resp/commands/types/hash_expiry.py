@@ -35,27 +35,6 @@ _FIELDS_MISSING: Final = "ERR missing FIELDS argument"
 _FIELDS_MAX_COUNT: Final = (1 << 31) - 1
 
 
-def _required_feature(request: Sequence[bytes]) -> str:
-    """Return the feature that the cluster needs for a write. Earlier releases refuse repeated and trailing options."""
-    words = [word.upper() for word in request[2:7]]
-    if request[0].upper() == b"HSETEX" and _has_key_condition(request):
-        return "NEWER_COMMANDS"
-    if b"FIELDS" not in words:
-        return "FIELD_OPTIONS"
-    i = words.index(b"FIELDS")
-    count, *rest = request[i + 3 :] or [b""]
-    width = 2 if request[0].upper() == b"HSETEX" else 1
-    trails = count.isdigit() and len(count) <= len(b"%d" % _FIELDS_MAX_COUNT) and int(count) * width < len(rest)
-    return "FIELD_OPTIONS" if trails or len(set(words[:i])) < i else "FIELDS"
-
-
-def _has_key_condition(request: Sequence[bytes]) -> bool:
-    try:
-        return not _KEY_CONDITIONS.isdisjoint(_ex_options(list(request), 0, sets=True)[0])
-    except CommandError:
-        return False
-
-
 def _field_command(
     name: str, arity: int, flags: str, summary: str, since: str = "7.4.0", access: str = "RW update", **more: Any
 ) -> Callable[[CommandFunction], Command]:
@@ -68,7 +47,6 @@ def _field_command(
         group="hash",
         since=since,
         access=access,
-        wants=None if "readonly" in flags else _required_feature,
         **more,
     )
 

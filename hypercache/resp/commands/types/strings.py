@@ -32,7 +32,7 @@ from hypercache.resp.placement import all_ok, in_their_places
 from hypercache.resp.pubsub.keyspace_events import notify
 from hypercache.resp.replies import EMPTY_BULK, OK, ONE, ZERO, Pieces, bulk, bulk_or_nil, integer, nil
 from hypercache.resp.reply_limit import check_repeats
-from hypercache.resp.table import Command, Needs, Walk, command, newer_command
+from hypercache.resp.table import Command, Needs, Walk, command
 from hypercache.values.overlays import StringOverlay
 from hypercache.values.tags import Tagged, pack_tags
 
@@ -144,15 +144,6 @@ def _access_of_set(request: Sequence[bytes]) -> str:
     return "RW access update" if options.returns_old else "RW update" if options.condition in COMPARISONS else "OW update"
 
 
-def _feature_of_set(request: Sequence[bytes]) -> str:
-    options = _options_of_set(request)
-    if options.tags:
-        return "TAGS"
-    if options.lease is not None:
-        return "FILL_LEASES"
-    return "NEWER_COMMANDS" if options.condition in COMPARISONS else ""
-
-
 @_command(
     "set",
     -3,
@@ -162,7 +153,6 @@ def _feature_of_set(request: Sequence[bytes]) -> str:
     find_access=_access_of_set,
     needs=Needs.NOTHING,
     options=_READING_OPTIONS,
-    wants=_feature_of_set,
     syntax=(
         f"&key value [condition=(NX|XX|{_COMPARISON_SYNTAX})] [IFLEASE:token] [GET] {_EXPIRY_SYNTAX} "
         "[TAGS:tags={#numtags tag...}]"
@@ -218,7 +208,6 @@ def _set_expired(session: Session, key: bytes) -> None:
     "readonly fast",
     "Returns the XXH3 hash of a string value.",
     since="8.4.0",
-    wants=newer_command,
     syntax="&key",
     complexity="O(N) for N bytes in the value",
 )
@@ -252,7 +241,6 @@ def _delete_if(session: Session, key: bytes, comparison: bytes | None, operand: 
     find_access=lambda request: "RW delete" if len(request) > 2 else "RM delete",
     needs=Needs.KEY,
     options=dict.fromkeys(sorted(COMPARISONS), Needs.VALUE),
-    wants=newer_command,
     syntax=f"&key [condition=({_COMPARISON_SYNTAX})]",
     complexity="O(1), or O(N) for a value of N bytes that a condition compares",
 )
@@ -274,7 +262,6 @@ def delex(session: Session, args: list[bytes]) -> bytes:
     "Deletes a key if it has the given value.",
     since="9.0.0",
     access="RM delete",
-    wants=newer_command,
     syntax="&key value",
     complexity="O(1), or O(N) for a value of N bytes that a condition compares",
 )
@@ -510,7 +497,6 @@ def _is_conditional_msetex(request: Sequence[bytes]) -> bool:
     options=dict.fromkeys((b"NX", b"XX", b"KEEPTTL"), Needs.KEY),
     joiner=lambda parts, replies: ONE,
     is_indivisible=_is_conditional_msetex,
-    wants=newer_command,
     syntax=f"#numkeys data={{&key value}}... [condition=(NX|XX)] {_EXPIRY_SYNTAX}",
     tips="request_policy:multi_shard response_policy:all_succeeded",
     key_specs="OW update @1 keynum-pairs",

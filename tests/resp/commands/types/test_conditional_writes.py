@@ -88,12 +88,9 @@ def test_key_flags_depend_on_the_options(client: EngineClient, line: str, flags:
 
 
 @pytest.mark.parametrize("line", ["set k w ifeq v", "set k w ex 1 ifdne d", "delex k ifne v", "delifeq k v", "digest k"])
-def test_a_comparison_loads_the_value_and_is_refused_during_an_upgrade(client: EngineClient, line: str) -> None:
+def test_a_comparison_loads_the_value(client: EngineClient, line: str) -> None:
     request = line.encode().split()
     assert client.server.table.commands[line.split()[0]].needs_of(request) == Needs.VALUE
-    client.server.set_unsupported({"NEWER_COMMANDS": "ERR too new"})
-    assert run(client, line) == "-ERR too new"
-    assert run(client, "set k ifeq xx get") == "v"
 
 
 def test_hsetex_nx_and_xx_concern_the_key_and_not_the_fields(client: EngineClient) -> None:
@@ -139,14 +136,6 @@ def test_compound_bit_operations_pad_shorter_values(client: EngineClient, operat
     client.run("mset", "a", b"\xf0", "b", b"\xcc\x01", "c", b"\xaa")
     assert client.run("bitop", operation, "d", "a", "b", "none", "c") == b":2\r\n"
     assert client.run("get", "d") == b"$2\r\n%b\r\n" % result
-
-
-@pytest.mark.parametrize("line", ["msetex 1 k v", "bitop one d k", "hsetex h fields 1 f v nx", "xread streams s +"])
-def test_other_newer_commands_are_refused_during_an_upgrade(client: EngineClient, line: str) -> None:
-    client.server.set_unsupported({"NEWER_COMMANDS": "ERR too new"})
-    assert run(client, line) == "-ERR too new"
-    for older in ("bitop or d k", "hsetex h fields 1 nx xx", "xread streams + 0"):
-        assert not run(client, older).startswith("-")
 
 
 def test_zscan_noscores_returns_only_members(client: EngineClient) -> None:

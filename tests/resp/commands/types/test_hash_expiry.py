@@ -238,15 +238,6 @@ def test_keyspace_events_match_redis(commands: str, events: str) -> None:
     assert [event for _, event in listener.seen] == events.split()
 
 
-@pytest.mark.parametrize("line", ["hexpire h 9 fields 1 a", "hsetex h fields 1 a 1", "hgetdel h fields 1 a"])
-def test_field_expiry_is_refused_if_a_member_does_not_support_it(line: str) -> None:
-    client = EngineClient()
-    run(client, HASH)
-    client.server.set_unsupported({"FIELDS": "ERR no field TTLs"})
-    assert run(client, line) == "-ERR no field TTLs"
-    assert run(client, "httl h fields 1 a") == "-1"
-
-
 @pytest.mark.parametrize("size", [0, 600])
 @pytest.mark.parametrize(("option", "ttls"), [("ex 100", "100 100"), ("", "-1 -1"), ("keepttl", "100 -1")])
 def test_hsetex_sets_all_fields_after_it_has_replaced_the_last_one_with_a_deadline(size: int, option: str, ttls: str) -> None:
@@ -255,23 +246,6 @@ def test_hsetex_sets_all_fields_after_it_has_replaced_the_last_one_with_a_deadli
     run(client, "hsetex h ex 100 fields 1 a 1")
     assert run(client, f"hsetex h {option} fields 2 a 2 b 2") == "1"
     assert (run(client, "hmget h a b"), run(client, "httl h fields 2 a b")) == ("2 2", ttls)
-
-
-@pytest.mark.parametrize(
-    ("line", "is_new"),
-    [
-        ("hsetex h fnx ex 9 fields 2 a 1 b 2", False),
-        ("hexpire h 9 nx fields 1 nx", False),
-        ("hgetex h fields 1 a", False),
-        ("hsetex h fields 1 a 1 ex 9", True),
-        ("hgetex h fields 1 a persist", True),
-        ("hexpire h 9 nx nx fields 1 a", True),
-    ],
-)
-def test_option_order_unsupported_by_a_member_is_refused(line: str, *, is_new: bool) -> None:
-    client = EngineClient()
-    client.server.set_unsupported({"FIELD_OPTIONS": "ERR too new"})
-    assert (run(client, line) == "-ERR too new") == is_new
 
 
 def test_info_counts_expired_fields_until_resetstat() -> None:

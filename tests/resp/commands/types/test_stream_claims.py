@@ -91,14 +91,8 @@ def test_a_bad_claim_is_refused(client: EngineClient, line: str, error: str) -> 
     assert client.run(*line.split()) == f"-ERR {error}\r\n".encode()
 
 
-def test_claim_needs_its_feature(client: EngineClient) -> None:
-    client.server.unsupported = {"STREAM_CLAIMS": "ERR too old"}
-    assert run(client, f"{READ} count 1 streams s >") == "s 4-0 f v"
-    assert client.run(*f"{READ} claim 0 streams s >".split()) == b"-ERR too old\r\n"
-
-
 def test_a_raft_store_claims() -> None:
-    node = raft_node({})
+    node = raft_node()
     for line in ("xadd s 1 f v", "xgroup create s g 0", "xreadgroup group g a streams s >", f"{READ} claim 0 streams s >"):
         node.run(*line.split())
     pending = node.store().peek(b"s").groups[b"g"].pending[1, 0]

@@ -6,6 +6,7 @@ import msgspec
 import pytest
 
 from hypercache.core.dumps import crc64
+from hypercache.raft_stores.batches import CURRENT_RULES, LEVEL_3_RULES, LEVEL_6_RULES, Unit, encode_unit
 from hypercache.raft_stores.command_replay import Replayer
 from hypercache.store.operation_log import encoded_command
 from hypercache.values import Encoded, decoded, encoded, rdb
@@ -52,9 +53,6 @@ def ids_in(reply: str) -> str:
     ],
 )
 def test_removal_follows_the_reference_policy(client: EngineClient, line: str, reply: str, entries: str, pending_in_h: str) -> None:
-    client.server.set_unsupported({"STREAM_REFERENCES": "ERR too new"})
-    assert run(client, line) == "-ERR too new"
-    client.server.set_unsupported({})
     assert run(client, line) == reply
     assert (ids_in(run(client, "xrange s - +")), ids_in(run(client, "xpending s h - + 9"))) == (entries, pending_in_h)
 
@@ -106,39 +104,51 @@ def test_a_stream_without_consumer_times_loads_and_has_the_same_digest(client: E
     assert run(client, "xinfo consumers s g").endswith("name b pending 0 idle 0 inactive 0")
 
 
-def raft_node(unsupported: dict[str, str]) -> RaftNode:
+def raft_node() -> RaftNode:
     node = RaftNode()
     node.create()
     node.run("select", "accounts")
-    node.gateway.unsupported = lambda: unsupported
     return node
 
 
-@pytest.mark.parametrize(("unsupported", "consumers", "read"), [({}, 2, 6), ({"NEWER_COMMANDS": "ERR"}, 1, 4)])
-def test_a_raft_store_keeps_the_legacy_rules_while_an_older_member_may_apply_its_log(
-    unsupported: dict[str, str], consumers: int, read: int
+def with_rules(monkeypatch: pytest.MonkeyPatch, rules: Unit) -> RaftNode:
+    """Return a node whose log entries begin with this unit, as those of an earlier release do."""
+    monkeypatch.setattr("hypercache.raft_stores.gateway._CURRENT_RULES", encode_unit(*rules))
+    return raft_node()
+
+
+NO_RULES: Unit = (0, 3, [])  # an empty unit that names no rules
+
+
+@pytest.mark.parametrize(("rules", "consumers", "read"), [(CURRENT_RULES, 2, 6), (LEVEL_3_RULES, 2, 6), (NO_RULES, 1, 4)])
+def test_a_raft_store_applies_entries_without_rules_by_the_legacy_rules(
+    monkeypatch: pytest.MonkeyPatch, rules: Unit, consumers: int, read: int
 ) -> None:
-    node = raft_node(unsupported)
+    node = with_rules(monkeypatch, rules)
     for line in (*SETUP, "xadd s 5 f v", "xadd s maxlen 1 6 f v", *(f"xreadgroup group g {name} streams s >" for name in "ab")):
         node.run(*line.split())
     group = node.store().peek(b"s").groups[b"g"]
     assert (len(group.consumers), group.entries_read) == (consumers, read)
 
 
-RULES = [({}, True), ({"STREAM_NUMBERS": "ERR"}, False), ({"STREAM_NUMBERS": "ERR", "NEWER_COMMANDS": "ERR"}, False)]
+RULES = [(CURRENT_RULES, True), (LEVEL_6_RULES, True), (LEVEL_3_RULES, False), (NO_RULES, False)]
 
 
-@pytest.mark.parametrize(("unsupported", "is_current"), RULES)
-def test_a_forced_claim_counts_its_creation_only_in_entries_of_level_6(unsupported: dict[str, str], is_current: bool) -> None:
-    node = raft_node(unsupported)
+@pytest.mark.parametrize(("rules", "is_current"), RULES)
+def test_a_forced_claim_counts_its_creation_only_in_entries_of_level_6(
+    monkeypatch: pytest.MonkeyPatch, rules: Unit, is_current: bool
+) -> None:
+    node = with_rules(monkeypatch, rules)
     for line in ("xadd s 1 f v", "xadd s 2 f v", "xgroup create s g $", "xclaim s g a 0 1 force", "xclaim s g a 0 2 force justid"):
         node.run(*line.split())
     assert [each.count for each in node.store().peek(b"s").groups[b"g"].pending.values()] == ([2, 1] if is_current else [1, 0])
 
 
-@pytest.mark.parametrize(("unsupported", "is_current"), RULES)
-def test_wrapped_ids_are_restored_only_in_entries_of_level_6(unsupported: dict[str, str], is_current: bool) -> None:
-    node, source = raft_node(unsupported), EngineClient()
+@pytest.mark.parametrize(("rules", "is_current"), RULES)
+def test_wrapped_ids_are_restored_only_in_entries_of_level_6(
+    monkeypatch: pytest.MonkeyPatch, rules: Unit, is_current: bool
+) -> None:
+    node, source = with_rules(monkeypatch, rules), EngineClient()
     for entry in ("1-0", f"1-{2**63 - 1}"):
         source.run("xadd", "s", entry, "f", "v")
     value = b"".join(rdb.encode_value(source.session.store.peek(b"s")))

@@ -7,6 +7,7 @@ import random
 import msgspec
 import pytest
 
+from hypercache.raft_stores.batches import CURRENT_RULES, LEVEL_6_RULES, Unit
 from hypercache.raft_stores.command_replay import Replayer
 from hypercache.values import Encoded, decoded, encoded, rdb
 from hypercache.values.encoding_limits import Packing
@@ -15,7 +16,7 @@ from hypercache.values.sets import _is_integer
 from hypercache.values.streams import Stream
 from tests.core.test_deltas import logging_node, pass_on, replica_of
 from tests.resp.commands.types.test_hash_expiry import run
-from tests.resp.commands.types.test_stream_groups import raft_node
+from tests.resp.commands.types.test_stream_groups import with_rules
 from tests.resp.exchange import EngineClient
 
 INTEGERS = [sign * (1 << bits) + step for bits in (0, 7, 12, 15, 23, 31, 63) for sign in (1, -1) for step in (-1, 0)]
@@ -77,11 +78,11 @@ def test_a_node_of_release_0_6_is_encoded_as_before_and_measured_when_it_grows()
     assert loaded == expected
 
 
-@pytest.mark.parametrize(("unsupported", "expected"), [({}, [100]), ({"STREAM_NODES": "ERR"}, [36, 36, 28])])
-def test_a_raft_store_estimates_sizes_while_an_older_member_may_apply_its_log(
-    unsupported: dict[str, str], expected: list[int]
+@pytest.mark.parametrize(("rules", "expected"), [(CURRENT_RULES, [100]), (LEVEL_6_RULES, [36, 36, 28])])
+def test_a_raft_store_estimates_sizes_in_entries_of_level_6(
+    monkeypatch: pytest.MonkeyPatch, rules: Unit, expected: list[int]
 ) -> None:
-    node = raft_node(unsupported)
+    node = with_rules(monkeypatch, rules)
     for number in range(1, 101):
         node.run("xadd", "s", number, "field" * 20, "v")
     assert lengths(node.store().peek(b"s")) == expected
