@@ -30,8 +30,8 @@ def forwarding_report(history: TrafficHistory) -> dict[str, float]:
 
 
 def forwarding_findings(nodes: list[dict[str, Any]]) -> Iterator[Reason]:
-    """Yield a notice if the cache nodes forward most commands. Earlier releases do not report that."""
-    reports = [each["report"]["forwarding"] for each in nodes if each["report"] and "forwarding" in each["report"]]
+    """Yield a notice if the cache nodes forward most commands."""
+    reports = [each["report"]["forwarding"] for each in nodes if each["report"]]
     requests, forwarded = (sum(each[name] for each in reports) for name in ("requests_per_second", "forwarded_per_second"))
     if forwarded >= DOCTOR_FORWARDED_PER_SECOND and forwarded > requests * DOCTOR_FORWARDED_SHARE:
         # Each part of a split command counts, and so does each retry.

@@ -39,7 +39,7 @@ def loss_messages(section: Mapping[str, Mapping[str, Any]]) -> list[LossMessage]
 
 def _messages(row: Mapping[str, Any]) -> Iterator[LossMessage]:
     advice = _REFILL + _DISMISS * row["is_recorded"] + _PREVENT
-    restarted_at = row.get("restarted_at", 0)  # release 0.6.0 lacks it
+    restarted_at = row["restarted_at"]
     at, is_expected = restarted_at or row["lost_at"], bool(restarted_at)
     if is_expected:
         advice = _EXPECTED + advice

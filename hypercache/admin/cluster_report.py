@@ -85,7 +85,7 @@ class ClusterReport:
     async def _add_passwords(self, member: dict[str, Any], numbers: PasswordNumbers) -> None:
         member["passwords"] = None
         if member["state"] not in ("down", "unknown") or member["id"] == self._inspector.own_id:
-            # Storage nodes, and releases up to 0.6.0, do not know the topic.
+            # Storage nodes do not know the topic.
             with suppress(InspectionError):
                 member["passwords"] = numbers.of(await self._inspector.query(member["id"], "passwords", key=numbers.key))
 

@@ -106,7 +106,7 @@ def _partitions(nodes: list[dict[str, Any]]) -> Iterator[Reason]:
     if len(nodes) < 2 or not stores:
         return
     text = f"both sides of a network partition accept writes to these stores: {store_list(stores)}"
-    # A node without a report may run release 0.4.0, which refuses no script.
+    # Nothing is promised while the report of a node is missing.
     scripted = stores.intersection(*(serving_of(each).get("refuses_scripts_alone", ()) for each in nodes))
     if scripted:
         text += f"; in {store_list(scripted)}, scripts can write only on the side of the majority"

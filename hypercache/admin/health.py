@@ -175,8 +175,6 @@ def _member_reasons(member: dict[str, Any]) -> Iterator[Reason]:
     if report is None:
         if member["report_error"] == "no response":
             yield WARNING, f"{name} does not respond", "check its load and its log"
-        elif member["report_error"] == "earlier release":
-            yield NOTICE, f"{name} runs an earlier release, which sends no report", "finish the rolling upgrade"
         return
     if report["not_ready"] and all(each["text"] != report["not_ready"] for each in _reasons_of(member)):
         yield WARNING, f"{name} is not ready: {report['not_ready']}", "see its log" if state == "up" else "wait for it to finish"
@@ -411,7 +409,7 @@ def _reasons_of(member: dict[str, Any], *names: str) -> list[dict[str, Any]]:
 
 
 def serving_of(member: dict[str, Any]) -> dict[str, Any]:
-    """Return a member's `serving_report`. It is empty for proxies, storage nodes, and release 0.4.0 or earlier."""
+    """Return a member's `serving_report`. It is empty for proxies, storage nodes, and members without a report."""
     return (member["report"] or {}).get("serving") or {}
 
 

@@ -11,7 +11,7 @@ from twisted.internet.defer import ensureDeferred, gatherResults
 from hypercache.admin._limits import INSPECT_TIMEOUT_SECONDS
 from hypercache.errors import CommandError, InspectionError, MessageTooLargeError, RefusedError, RequestError
 from hypercache.net.peers.function_handler import FunctionHandler
-from hypercache.wire import Capability, ErrorCode
+from hypercache.wire import ErrorCode
 from hypercache.wire.messages import GenericError, InspectRequest, InspectResponse
 
 if TYPE_CHECKING:
@@ -37,7 +37,7 @@ class Inspector:
     def can_query(self, node_id: int) -> bool:
         """Return whether another member is linked and answers queries."""
         link = self._link_to(node_id)
-        return link is not None and bool(link.capabilities & Capability.INSPECTION)
+        return link is not None and link.extended
 
     async def query(self, node_id: int, topic: str, *, timeout: float = INSPECT_TIMEOUT_SECONDS, **arguments: Any) -> Any:
         """Return a member's result for a topic. Raises InspectionError if there is none."""
@@ -46,8 +46,8 @@ class Inspector:
         link = self._link_to(node_id)
         if link is None:
             raise InspectionError("no link")
-        if not link.capabilities & Capability.INSPECTION:
-            raise InspectionError("earlier release")
+        if not link.extended:
+            raise InspectionError("base peer")
         try:
             response = await link.request(InspectRequest(topic, msgspec.msgpack.encode(arguments)), timeout=timeout)
         except (RefusedError, MessageTooLargeError) as error:

@@ -23,8 +23,8 @@ class Traffic(msgspec.Struct, frozen=True, array_like=True):
     hits: float = 0
     misses: float = 0
     durations: tuple[float, ...] = ()  # a histogram: bucket n ends at 4 ** n nanoseconds
-    errors: float = 0  # error replies; release 0.5.0 sends none
-    forwarded: float = 0  # commands sent to other nodes; release 0.5.0 sends none
+    errors: float = 0  # error replies
+    forwarded: float = 0  # commands sent to other nodes
 
 
 class TrafficHistory:

@@ -37,7 +37,6 @@ KEEP_OR_DELETE: Final = (
 )
 LACKING: Final = -1
 """The `Remote.losses` of a source that was promoted without a complete copy. No count is equal to it, so the source is held."""
-_NEW_FIELDS_LEVEL: Final = 6
 
 
 # Queries
@@ -76,11 +75,6 @@ def uncopied_stores(state: ControlState, remote: Remote) -> tuple[tuple[str, str
             numbers = ", ".join(str(number) for number, store in sorted(state.databases.items()) if store == name)
             found.append((name, f"{reason} (it is database {numbers})" if numbers else reason))
     return tuple(found)
-
-
-def has_new_fields(state: ControlState) -> bool:
-    """Return True if all members keep `Remote.flushed_ms`, `Remote.expired_ms` and `Remote.peer_uncopied`."""
-    return state.feature_level >= _NEW_FIELDS_LEVEL
 
 
 def store_identity(state: ControlState, name: str) -> int:

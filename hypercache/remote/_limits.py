@@ -36,7 +36,6 @@ REMOTE_EXCHANGE_SECONDS: Final = 0.5
 REMOTE_OFFLINE_SECONDS: Final = 3.0
 REMOTE_SILENCE_SECONDS: Final = 15.0
 REMOTE_DIAL_SECONDS: Final = 5.0
-REMOTE_LEVEL_SECONDS: Final = 3.0  # how long ADD waits for a new standby to commit its feature level
 REMOTE_ATTEMPTS_COUNT: Final = 4  # failed sessions in a row, after which a node tries the next address
 REMOTE_RETRY_FIRST_SECONDS: Final = 0.05
 REMOTE_RETRY_MAX_SECONDS: Final = 2.0

@@ -23,14 +23,12 @@ from hypercache.cluster_state.remotes import (
     as_standby,
     copy_definitions,
     definitions_of,
-    has_new_fields,
     hold_reason,
     losses_of,
     uncopied_stores,
 )
 from hypercache.cluster_state.state import Role
 from hypercache.errors import RemoteError
-from hypercache.releases import STORE_LIMITS_LEVEL
 from hypercache.remote import _limits
 from hypercache.remote.connection import within
 from hypercache.remote.local_cluster import require_pair
@@ -296,13 +294,13 @@ class Exchanger:
     def _with_facts(self, request: Exchange, remote: Remote | None) -> Remote:
         """Return a record with what the other side says of itself."""
         remote = require_pair(remote, request.standing.pair_id)
-        if request.uncopied is not None and has_new_fields(self._cluster.state()):
+        if request.uncopied is not None:
             remote = replace(remote, peer_uncopied=request.uncopied)
         return replace(remote, advertised=request.addresses or remote.advertised)
 
     async def _copy(self, remote: Remote, digest: int, definitions: Definitions) -> None:
         state = self._cluster.state()
-        command = CopyFromRemote(remote.name, remote.epoch, definitions, copies_limits=state.feature_level >= STORE_LIMITS_LEVEL)
+        command = CopyFromRemote(remote.name, remote.epoch, definitions, copies_limits=True)
         if self._checked is not None and self._checked[0] == digest and self._checked[1] is state:
             return
         effect = copy_definitions(state, command, 0)

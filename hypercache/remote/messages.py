@@ -108,24 +108,17 @@ class Incarnation(msgspec.Struct, frozen=True):
     ring_version: int
     losses: int
     boots: dict[int, int]  # of the ring's members; 0 for those that are down or not in sync
-    replicas: int  # the fewest copies of a key
-    placement: int = 0  # a hash of the ring and the layout; 0 from release 0.5.0
+    replicas: int  # the fewest copies of a key; unused, but release 0.7.0 requires the field
+    placement: int  # a hash of the ring and the layout
     # The stores with a slot of which no copy has been in sync ever since `Unit.known`. The log of another may lack its last second.
     interrupted: tuple[str, ...] | None = None
 
     def stores_lost_since(self, then: Incarnation, stores: Iterable[str]) -> list[str]:
         """Return those of some stores that may lack records which the standby has acknowledged."""
         if self.interrupted is None:
-            return list(stores) if self.may_have_lost_since(then) else []
+            return list(stores)
         has_lost = self.ring_version < then.ring_version or self.losses != then.losses
         return [name for name in stores if has_lost or name in self.interrupted]
-
-    def may_have_lost_since(self, then: Incarnation) -> bool:
-        """Estimate that for all stores, by counting nodes. It is needed only while a standby may run release 0.5.0."""
-        absent = sum(not boot for boot in then.boots.values())
-        gone = sum(boot not in (0, self.boots.get(node_id, boot)) for node_id, boot in then.boots.items())
-        is_restored = self.ring_version < then.ring_version
-        return is_restored or self.losses != then.losses or (gone > 0 and gone + absent >= self.replicas)
 
 
 class Receipt(_Tagged, frozen=True):
@@ -243,8 +236,8 @@ class Exchange(_Tagged, frozen=True):
     definitions: Definitions | None = None  # those, if it has asked for them
     uncopied: tuple[tuple[str, str], ...] | None = None  # the sender's `hypercache.cluster_state.remotes.uncopied_stores`
     asks_inventory: bool = False
-    primaries: Primaries = {}  # from a source; release 0.5.0 sends none
-    logins: Logins | None = None  # from a source, since release 0.7.0
+    primaries: Primaries = {}  # from a source
+    logins: Logins | None = None  # from a source
 
 
 class Exchanged(_Tagged, frozen=True):
@@ -253,7 +246,7 @@ class Exchanged(_Tagged, frozen=True):
     standing: Standing
     lacks_definitions: bool = False
     aborted: str = ""  # why the source has given a `StepDown` up for certain, so that it remains the source
-    inventory: Inventory | None = None  # release 0.5.0 sends none
+    inventory: Inventory | None = None  # if the request asks for it
     blocked: str = ""  # from a standby: `RemoteReport.blocked`
 
 
@@ -270,7 +263,7 @@ class Resume(_Tagged, frozen=True):
     """Passes RESUME on; answered by `Done`."""
 
     standing: Standing
-    is_checked: bool = False  # whether the sender has compared the `Inventory` of both sides, or has FORCE; release 0.5.0 does not
+    is_checked: bool  # always true; without it, release 0.7.0 would check the `Inventory` again and ignore FORCE
 
 
 class Remove(_Tagged, frozen=True):

@@ -12,10 +12,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 from twisted.internet.defer import ensureDeferred
-from twisted.internet.task import deferLater
 
 from hypercache.cluster_state.commands import CopyFromRemote
-from hypercache.cluster_state.losses import LOSSES_LEVEL
 from hypercache.cluster_state.remotes import (
     KEEP_OR_DELETE,
     NO_CHAINS,
@@ -31,12 +29,9 @@ from hypercache.cluster_state.state import Remote, Role
 from hypercache.errors import ConfigurationError, RemoteError
 from hypercache.limits import REMOTES_MAX_COUNT
 from hypercache.net.addresses import format_address, parse_address
-from hypercache.releases import describe_level
 from hypercache.remote._limits import (
     REMOTE_ADDRESSES_MAX_COUNT,
     REMOTE_DIAL_SECONDS,
-    REMOTE_LEVEL_SECONDS,
-    REMOTE_RETRY_FIRST_SECONDS,
     REMOTE_SILENCE_SECONDS,
 )
 from hypercache.remote.connection import within
@@ -114,7 +109,6 @@ class Pairing:
         """Become a standby. Its stores are checked again once they are read-only, so that no write is lost."""
         cluster, peer = self._cluster, request.standing
         await cluster.read()
-        await self._require_level()
         named = tuple(each.name for each in request.definitions.stores)
         remote = Remote(peer.name, peer.pair_id, Role.STANDBY, (), request.stores, request.addresses)
         state, previous = cluster.state(), cluster.state().remotes.get(peer.name)
@@ -143,16 +137,6 @@ class Pairing:
             await cluster.update(peer.name, partial(_removed, peer.pair_id))
             raise
         return Done()
-
-    async def _require_level(self) -> None:
-        """Wait a little for the feature level of a standby, because a new cluster commits it only after its nodes are ready."""
-        cluster = self._cluster
-        deadline = cluster.clock.seconds() + REMOTE_LEVEL_SECONDS
-        while cluster.state().feature_level < LOSSES_LEVEL:
-            if cluster.clock.seconds() >= deadline:
-                advice = "hypercache status shows what holds it back"
-                raise RemoteError(f"the standby requires {describe_level(LOSSES_LEVEL)}; {advice}")
-            await deferLater(cluster.clock, REMOTE_RETRY_FIRST_SECONDS)
 
     def _check_standby(self, request: Enlist, previous: Remote | None) -> None:
         state, databases = self._cluster.state(), self._cluster.keyspace.databases
@@ -200,12 +184,9 @@ class Pairing:
         await self._ask(remote, Resume(standing_of(remote), is_checked=True), REMOTE_SILENCE_SECONDS)
         await self._cluster.update(name, partial(self._resumed, standing_of(remote)))
 
-    async def resume_for(self, request: Resume, own: Callable[[Remote], Awaitable[Inventory]] | None = None) -> Done:
-        """Resume because the other side does. ``own`` counts this one."""
+    async def resume_for(self, request: Resume) -> Done:
+        """Resume because the other side does."""
         await self._cluster.require_pair(request.standing)
-        if own is not None and not request.is_checked:
-            side = await own(self._cluster.remote_of(request.standing))
-            require_complete_source({side.role: side}, " at the cluster with the later release")
         await self._cluster.update(request.standing.name, partial(self._resumed, request.standing))
         return Done()
 
@@ -246,11 +227,10 @@ class Pairing:
             connection.close()
 
 
-def require_complete_source(sides: dict[Role, Inventory], where: str = "") -> None:
+def require_complete_source(sides: dict[Role, Inventory]) -> None:
     """Raise RemoteError if RESUME may erase a former source in favor of a cluster that lacks its data.
 
-    A side that runs release 0.5.0 is not in ``sides``. The hold of any other standby has named the source's loss, and RESUME as
-    the command that accepts it.
+    The hold of any other standby has named the source's loss, and RESUME as the command that accepts it.
     """
     source, standby = sides.get(Role.SOURCE), sides.get(Role.STANDBY)
     is_safe = standby is not None and (not standby.hold_reason or (standby.is_certain and not standby.keys))
@@ -259,14 +239,14 @@ def require_complete_source(sides: dict[Role, Inventory], where: str = "") -> No
         retry = "try again when that node is ready or marked down; " if cause == _UNCERTAIN else ""
         raise RemoteError(
             f"{cause}, so the standby may have the only copy: it has {ours} keys, and the source {theirs} keys; "
-            f"nothing has changed; {retry}{KEEP_OR_DELETE} with FORCE{where}"
+            f"nothing has changed; {retry}{KEEP_OR_DELETE} with FORCE"
         )
 
 
 def _doubt(source: Inventory | None) -> str:
     """Return why a source may lack data that it once had; empty if nothing says so."""
     if source is None:
-        return "the source runs release 0.5.0, which does not report whether it is complete"
+        return "neither cluster is the source"
     if source.hold_reason:
         return source.hold_reason.partition(";")[0]
     if not source.is_certain:

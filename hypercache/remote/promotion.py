@@ -19,7 +19,6 @@ from hypercache.cluster_state.remotes import (
     as_standby,
     covered_stores,
     definitions_of,
-    has_new_fields,
     hold_reason,
     losses_of,
     standby_of,
@@ -103,7 +102,7 @@ class Promotions:
         cluster, remote = self._cluster, await self._standby(name)
         stores = tuple(covered_stores(cluster.state(), remote, cluster.keyspace.databases))
         reports = [each for each in (await cluster.poll(Poll(name, counted=stores))).values() if each is not None]
-        flushed_ms = max((each.flushed_ms for each in reports), default=0) if has_new_fields(cluster.state()) else None
+        flushed_ms = max((each.flushed_ms for each in reports), default=0)
         summaries = [each.summary for each in reports if each.summary is not None and each.summary.epoch == remote.epoch]
         complete_ms = max((each.complete_ms for each in summaries), default=0)
         syncing = max((progress.syncing_slots for each in summaries for progress in each.stores.values()), default=0)

@@ -60,7 +60,7 @@ class Remotes(Protocol):
         """Let a held remote make the standby equal to the source. ``is_forced`` also erases the only copy of a former source."""
 
     def key_counts(self, name: str) -> Deferred[dict[str, int]]:
-        """Count the keys of the pair's stores, by role. A cluster of release 0.5.0 is left out."""
+        """Count the keys of the pair's stores, by role."""
 
     def remove(self, name: str) -> Deferred[None]:
         """End the replication."""

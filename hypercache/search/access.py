@@ -36,7 +36,6 @@ def with_read_access(session: Session, name: bytes, proceed: Callable[[tuple[byt
     if prefixes is not None:
         require_key_access(session, prefixes)
         return proceed(prefixes)
-    # Release 0.4.0 ignores `permitted` and runs this search, whose errors do not depend on fields or documents.
     request = Request(name, b"*", session.resp, limit=0, has_content=False, permitted=())
     return Shares(
         find_matches, [msgspec.msgpack.encode(request)], lambda replies: proceed(permitted_answers(session, replies)[0].prefixes)

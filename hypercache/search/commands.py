@@ -27,7 +27,6 @@ from hypercache.search.request import Request, parse_request
 from hypercache.search.schema import decode_definition, encode_definition, parse_schema
 from hypercache.search.shard_queries import (
     Answer,
-    check_definition,
     check_numpy,
     count_documents,
     decode_answers,
@@ -98,8 +97,6 @@ def ft_create(session: Session, args: list[bytes]) -> Any:
             raise CommandError(too_many)
         return OK
 
-    if schema.needs_upgraded_nodes:
-        return Shares(check_definition, [definition], store_definition)
     return Shares(check_numpy, [], store_definition) if schema.has_vectors else store_definition()
 
 
@@ -196,13 +193,8 @@ def _search(session: Session, args: list[bytes], permitted: tuple[bytes, ...] | 
 def _find(session: Session, request: Request) -> Shares:
     def choose_page(replies: list[bytes]) -> bytes | Shares:
         answers = permitted_answers(session, replies)
-        counts = [each.corpus for each in answers if each.corpus is not None]
-        if (request.is_ranked or counts) and not all(each.can_rank for each in answers):
-            raise CommandError("ERR ranking and stemming are not available until every node is upgraded")
-        if (request.filters or request.in_fields) and not all(each.can_rank for each in answers):
-            raise CommandError("ERR FILTER, GEOFILTER and INFIELDS are not available until every node is upgraded")
-        if counts:
-            request.corpus = add_up(counts, is_complete=len(counts) == len(answers))
+        if counts := [each.corpus for each in answers if each.corpus is not None]:
+            request.corpus = add_up(counts)
             return _find(session, request)
         matches = [each.matches for each in answers if each.matches is not None]
         total, keys = merge(request, matches)

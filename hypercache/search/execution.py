@@ -156,8 +156,6 @@ class Search:
 
     @property
     def _has_scored_parts(self) -> bool:
-        if self._request.corpus is not None and self._request.corpus.tag_frequencies is None:
-            return any(scored_terms(self._scored))
         return any(scored_parts(self._scored, with_ranges=SCORERS[self._request.scorer].scores_ranges))
 
     @property

@@ -74,8 +74,7 @@ class _Parser:
         self._input = Scanner(request)
         self._distances: dict[bytes, Distance] = {}
         self._depth = 0
-        self._can_rank = bool(request.scorer)
-        self._is_ranked = self._can_rank and (request.is_ranked or schema.language is not None)
+        self._is_ranked = request.is_ranked or schema.language is not None
         self._has_boost = False
         self._weight = 1.0  # the largest product of nested weights in the current operand
         self._text = TextParser(self._input, schema, request, is_ranked=self._is_ranked)
@@ -142,7 +141,7 @@ class _Parser:
         self._weight *= max(weight, 1)
         if self._weight > WEIGHT_MAX:
             raise CommandError(f"ERR $weight can be at most {WEIGHT_MAX:.0f}, including the weights inside its clause")
-        self._has_boost = self._can_rank
+        self._has_boost = True
         return condition and Weighted(condition, weight)
 
     def _nested(self, scope: Sequence[Field] | None) -> Condition | None:
@@ -153,7 +152,7 @@ class _Parser:
             operand = self._operand(scope)
             result: Condition | None = operand and Negation(operand)
         elif self._input.accept("~"):
-            self._has_boost = self._can_rank
+            self._has_boost = True
             operand = self._operand(scope)
             result = operand and Optional(operand)
         else:

@@ -32,7 +32,6 @@ class Statistics(msgspec.Struct):
     progress: float
     used_bytes: int
     vector_bytes: int
-    # Release 0.4.0 does not send the rest.
     terms: int = 0  # the distinct words of each text field, in all slots that the node holds
     records: int = 0  # the entries of its postings, in proportion to its documents
     posting_bytes: int = 0

@@ -43,7 +43,7 @@ class Request(msgspec.Struct):
     timeout: float = QUERY_TIMEOUT_SECONDS
     # The prefixes that the user's permissions were checked for; None if it may read all keys. Empty asks only for the prefixes.
     permitted: tuple[bytes, ...] | None = None
-    scorer: str = ""  # empty in a request of release 0.4.0, which cannot merge scores
+    scorer: str = DEFAULT_SCORER
     is_ranked: bool = False  # whether an option or the setting turns on ranking and stemming
     has_scores: bool = False
     is_verbatim: bool = False
@@ -83,7 +83,7 @@ def start_request(command: str, args: Sequence[bytes], resp: int) -> Request:
         raise CommandError(f"ERR {command} can have at most {SEARCH_ARGUMENTS_MAX_COUNT} arguments")
     if sum(map(len, args)) > SEARCH_ARGUMENTS_MAX_BYTES:
         raise CommandError(f"ERR the arguments of {command} can have at most {SEARCH_ARGUMENTS_MAX_BYTES} bytes")
-    return Request(args[0], args[1], resp, scorer=DEFAULT_SCORER)
+    return Request(args[0], args[1], resp)
 
 
 def check_query_size(size: int) -> None:

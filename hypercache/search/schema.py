@@ -109,12 +109,6 @@ class Schema(msgspec.Struct):
         """Whether the index needs numpy."""
         return any(field.type == VECTOR for field in self.fields.values())
 
-    @property
-    def needs_upgraded_nodes(self) -> bool:
-        """Whether release 0.4.0 would refuse the definition."""
-        types = {field.type if field.vector is None else field.vector.data_type for field in self.fields.values()}
-        return self.language is not None or bool(self.options) or not types <= {TAG, TEXT, NUMERIC, "FLOAT32", "FLOAT64"}
-
 
 def compile_field_path(text: bytes) -> Path:
     """Parse the path of a field. Only time can limit a regular expression, so replicas could disagree about its result."""

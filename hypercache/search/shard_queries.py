@@ -43,7 +43,7 @@ class Answer(msgspec.Struct):
     matches: Matches | None = None
     results: dict[bytes, bytes] | None = None  # by key, encoded for the client; a document that no longer matches is left out
     corpus: Corpus | None = None  # instead of the matches, if those depend on the counts of all primaries
-    can_rank: bool = False  # release 0.4.0 cannot, and ignores the options
+    can_rank: bool = True  # release 0.7.0 refuses to rank without it
 
 
 def decode_answers[T](replies: list[bytes], answer_type: type[T]) -> list[T]:
@@ -96,7 +96,7 @@ class _LocalSearch:
         """Find the best matches. A node that answers for all slots also reads the page, which saves the second round."""
         request = self._request
         search = Search(self.indexer.index, request, self._query)
-        answer = Answer(self._schema.prefixes, can_rank=True)
+        answer = Answer(self._schema.prefixes)
         if self._owned is not None and search.needs_corpus:
             answer.corpus = yield from search.count(self._owned)
             return answer
@@ -234,7 +234,7 @@ def check_numpy(session: Session, arguments: list[bytes]) -> Generator[Callable[
 
 @share_query("ft.create-parse")
 def check_definition(session: Session, arguments: list[bytes]) -> Generator[Callable[[], None], None, bytes]:
-    """Fail unless this node can build the index of a definition. Release 0.4.0 does not have this query."""
+    """Fail unless this node can build the index of a definition. Only release 0.7.0 sends this query."""
     if decode_definition(arguments[0]).has_vectors:
         yield require_numpy
     return OK

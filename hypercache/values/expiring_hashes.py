@@ -1,6 +1,6 @@
 """Hashes with per-field TTLs.
 
-They have their own type code, so that code that only knows plain hashes, such as an earlier release, rejects them.
+They have their own type code, so that code that only knows plain hashes rejects them.
 The compiled table stores a large one in a class of its own, so test for the type with `has_field_ttls`.
 """
 

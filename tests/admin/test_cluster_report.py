@@ -27,7 +27,6 @@ from hypercache.replication.lag import LagMonitor
 from hypercache.replication.send_window import SendWindow
 from hypercache.roles.process.resources import cgroup_memory_limit
 from hypercache.version import __version__
-from hypercache.wire import Capability
 from tests.certificates import TestAuthority
 from tests.net.peers.secured.nodes import credential, hmac
 
@@ -65,11 +64,11 @@ async def test_one_admin_port_reports_on_all_members(cluster, tmp_path):
     assert json.loads(await run("top", "--count", "1", "--json"))["cluster_id"] == report["cluster_id"]
 
     link = second.service.cluster_port.link_to(first.service.identity.node_id)
-    link.capabilities &= ~Capability.INSPECTION
+    link.extended = False
     errors = {member["name"]: member["report_error"] for member in (await second.json("/cluster"))["members"]}
-    assert errors == {"n1": "earlier release", "n2": ""}
-    assert "(earlier release)" in await run("status")
-    link.capabilities |= Capability.INSPECTION
+    assert errors == {"n1": "base peer", "n2": ""}
+    assert "(base peer)" in await run("status")
+    link.extended = True
 
 
 HEALTHY = {

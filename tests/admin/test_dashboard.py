@@ -26,7 +26,6 @@ from hypercache.cluster_state.worker_ids import worker_id
 from hypercache.config import load_settings
 from hypercache.roles.wiring.dashboard import access_policy
 from hypercache.roles.wiring.stats import traffic_counters
-from hypercache.wire import Capability
 from tests.net.sockets import until
 
 USER_ROUTES = (
@@ -246,12 +245,6 @@ async def check_members(first, second, call):
     await first.execute("CLIENT", "SETNAME", "<b>")
     assert ("n1", "ECHO slow") in [(row["member"], row["command"]) for row in (await call("slowlog"))["rows"]]
     (client,) = [row for row in (await call("clients"))["rows"] if row["name"] == "<b>"]
-
-    link = second.service.cluster_port.link_to(first.service.identity.node_id)
-    link.capabilities &= ~Capability.INSPECTION
-    assert (await call("slowlog"))["missing"] == {"n1": "earlier release"}
-    assert len((await call("keys"))["rows"]) == 6
-    link.capabilities |= Capability.INSPECTION
 
     assert await call("clients/kill", member=client["member_id"], client=int(client["id"])) == {"closed": 1}
     await until(lambda: all(each.session.name != b"<b>" for each in first.service.clients))

@@ -21,6 +21,7 @@ def member(number, **changes):
         "disk": {"free": 50 * GIB, "total": 100 * GIB},
         "settings": {"persistence.mode": "log"},
         "unprotected_ports": [],
+        "forwarding": {"requests_per_second": 0, "forwarded_per_second": 0},
         "expiry": {"security.key_file": {"expires_at": 300 * DAY}},
     }
     report |= {key: report[key] | value if isinstance(value, dict) else value for key, value in changes.items()}

@@ -15,8 +15,8 @@ def node(number, requests, forwarded):
 
 @pytest.mark.parametrize(("requests", "forwarded", "share"), [(3000, 2000, "67%"), (1000, 2500, "100%"), (0, 100, "100%")])
 def test_most_commands_being_forwarded_is_only_a_notice(requests, forwarded, share):
-    # The third node runs an earlier release.
-    assert findings(node(1, requests, forwarded), node(2, 0, 0), member(3)) == [
+    # The third node has sent no report.
+    assert findings(node(1, requests, forwarded), node(2, 0, 0), member(3) | {"report": None}) == [
         f"notice: {share} of the commands in the last minute were forwarded to another node"
     ]
 

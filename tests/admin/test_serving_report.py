@@ -66,7 +66,7 @@ def test_a_node_that_is_not_ready_degrades_the_cluster_in_any_state(state):
 
 @pytest.mark.parametrize(("ring", "verdict"), [([1, 2], "degraded"), ([1], "healthy"), ([2, 3], "healthy")])
 def test_a_ring_member_that_is_not_in_sync_degrades_the_cluster_without_a_report(ring, verdict):
-    member = HEALTHY["members"][0] | {"level": False, "report": None, "report_error": "earlier release"}
+    member = HEALTHY["members"][0] | {"level": False, "report": None, "report_error": "no link"}
     assert assess(HEALTHY | {"ring": [{"id": each} for each in ring], "members": [member]})["verdict"] == verdict
 
 
@@ -118,7 +118,7 @@ def test_sharding_off_does_not_protect_two_nodes():
     assert text == f"{BOTH_SIDES}default, db1" and "add a third node" in advice
 
 
-def test_doctor_promises_nothing_about_scripts_while_a_node_runs_an_earlier_release():
+def test_doctor_promises_nothing_about_scripts_while_a_report_is_missing():
     report = serving_report(Serving(), {"default": StoreKind.SCRIPTED}, 0.0)
     assert [text for _, text, _ in partition_findings(report, report, None)] == [f"{BOTH_SIDES}default"]
     assert partition_findings(None, None, None) == []

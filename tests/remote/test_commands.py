@@ -7,28 +7,16 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
+from hypercache.cluster.nodes.members import announcement_of
+from hypercache.cluster_state.feature_level import Announcement
 from hypercache.errors import TransferError
 from hypercache.framework.link_context import LinkContext
+from hypercache.releases import FEATURE_LEVEL, describe_level
 from hypercache.remote._limits import REMOTE_SILENCE_SECONDS
 from hypercache.transfer.loader import check_fatal
+from hypercache.wire.messages import Hello, HelloReply
 from tests.harness.regions import LISTEN, Region, regions
 from tests.remote.pairs import LIBRARY, ask, catch_up, fields, in_store, pair, remote, status, wait_for
-
-
-def test_add_waits_for_a_standby_that_is_about_to_commit_its_level() -> None:
-    (source,) = regions(1)
-    standby = Region(1, LISTEN, "cluster.max_feature_level=4", neighbour=source)
-    replies = source.send(source.first, "HYPERCACHE.REMOTE", "ADD", "dr", *standby.addresses)
-    source.run(0.5)
-    assert ask(standby, "HYPERCACHE.NODE", "RAISE-FEATURE-LEVEL") > 4
-    assert source.wait_reply(replies) == b"OK"
-
-
-def test_standby_that_is_held_at_an_earlier_level_is_refused() -> None:
-    (source,) = regions(1)
-    standby = Region(1, LISTEN, "cluster.max_feature_level=4", neighbour=source)
-    assert "the standby requires feature level 5" in str(remote(source, "ADD", "dr", *standby.addresses))
-    assert not standby.state.remotes
 
 
 def test_standby_gets_earlier_and_later_writes_and_refuses_its_own() -> None:
@@ -287,3 +275,17 @@ def test_slot_is_syncing_until_the_standby_has_acknowledged_its_copy() -> None:
     source.link.heal()
     wait_for(source, "in-sync")
     assert ask(standby, "GET", "key") == b"1"
+
+
+@pytest.mark.parametrize("older", ["source", "standby"])
+def test_a_cluster_before_the_previous_release_is_refused(monkeypatch: pytest.MonkeyPatch, older: str) -> None:
+    source, standby = regions(1, 1)
+    node_id = {"source": source, "standby": standby}[older].first
+
+    def announced(greeting: Hello | HelloReply) -> Announcement:
+        found = announcement_of(greeting)
+        return replace(found, level=FEATURE_LEVEL - 2) if greeting.node_id == node_id else found
+
+    monkeypatch.setattr("hypercache.remote.connection.announcement_of", announced)
+    assert f"but one has {describe_level(FEATURE_LEVEL - 2)}" in str(remote(source, "ADD", "dr", *standby.addresses))
+    assert not source.state.remotes and not standby.state.remotes

@@ -10,7 +10,6 @@ from msgspec.structs import replace
 from hypercache.cluster_state.commands import ChangeRemote
 from hypercache.cluster_state.state import Role
 from hypercache.remote import _limits
-from hypercache.remote.messages import Incarnation
 from hypercache.remote.source.copied_store import CopiedStore
 from tests.harness.regions import LISTEN, Region, regions
 from tests.remote.pairs import ask, catch_up, in_store, pair, remote, status, wait_for
@@ -185,22 +184,6 @@ def test_clusters_with_the_same_role_say_so(role) -> None:
     source.run(5.0)
     for each in (source, standby):
         assert f"both clusters are the {role}" in status(each)["default"]["reason"]
-
-
-@pytest.mark.parametrize(
-    ("then", "now", "version", "has_lost"),
-    [
-        ({1: 1, 2: 1, 3: 1}, {1: 2, 2: 1, 3: 1}, 9, False),
-        ({1: 1, 2: 1, 3: 1}, {1: 2, 2: 2, 3: 1}, 9, True),
-        ({1: 1, 2: 0, 3: 1}, {1: 2, 2: 0, 3: 1}, 9, True),
-        ({1: 1, 2: 0, 3: 1}, {1: 1, 2: 2, 3: 1}, 9, False),
-        ({1: 1, 2: 0, 3: 0}, {1: 1, 2: 0, 3: 0}, 5, False),
-        ({1: 1, 2: 1, 3: 1}, {3: 1, 4: 1}, 9, False),
-        ({1: 1, 2: 1, 3: 1}, {1: 1, 2: 1, 3: 1}, 4, True),
-    ],
-)
-def test_standby_may_have_lost_data_if_all_copies_have_restarted_or_were_not_in_sync(then, now, version, has_lost) -> None:
-    assert Incarnation(version, 0, now, 2).may_have_lost_since(Incarnation(5, 0, then, 2)) is has_lost
 
 
 @pytest.mark.slow

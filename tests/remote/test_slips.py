@@ -9,7 +9,7 @@ from twisted.internet.error import ConnectionRefusedError as RefusedError
 from hypercache.admin.health import blocked_reasons
 from hypercache.cluster_state.state import Role
 from hypercache.errors import RemoteError
-from hypercache.remote.messages import Exchanged, Inventory, Resume
+from hypercache.remote.messages import Inventory
 from hypercache.remote.pairing import require_complete_source
 from tests.harness.regions import regions
 from tests.remote.pairs import ask, catch_up, fields, in_store, pair, remote, status, wait_for
@@ -82,27 +82,6 @@ def test_resume_keeps_a_former_source_that_may_have_the_only_copy(slip):
     assert ask(new, "DBSIZE") == 10
 
 
-@pytest.mark.medium
-@pytest.mark.parametrize("earlier", ["old", "new"])
-def test_resume_keeps_a_former_source_if_one_cluster_runs_the_previous_release(monkeypatch, earlier):
-    sides = dict(zip(("old", "new"), promoted_by_force(), strict=True))
-    lose_data(sides["new"])
-    meet_again(sides["old"])
-    # Release 0.5.0 reports no inventory, and checks nothing.
-    monkeypatch.setattr("hypercache.remote.exchange.Exchanged", lambda *args, inventory=None, **more: Exchanged(*args, **more))
-    with monkeypatch.context() as patch:
-        patch.setattr("hypercache.remote.service.require_complete_source", lambda _: None)
-        patch.setattr("hypercache.remote.pairing.Resume", lambda standing, is_checked: Resume(standing))
-        assert "FORCE at the cluster with the later release" in str(remote(sides[earlier], "RESUME", "dr"))
-    later = sides["new" if earlier == "old" else "old"]
-    assert "may have the only copy" in str(remote(later, "RESUME", "dr"))
-    later.run(2.0)
-    assert ask(sides["old"], "DBSIZE") == 10
-    assert remote(later, "RESUME", "dr", "FORCE") == b"OK"
-    catch_up(sides["new"])
-    assert ask(sides["old"], "DBSIZE") == 0
-
-
 @pytest.mark.parametrize("is_certain", [False, True])
 def test_refused_resume_advises_a_retry_only_if_a_node_does_not_respond(is_certain):
     source = Inventory(Role.SOURCE, 0, "", is_certain=is_certain, was_flushed=False)
@@ -123,9 +102,7 @@ def test_resume_with_force_erases_a_former_source():
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("is_earlier_release", [False, True])
-def test_resume_of_the_guide_needs_no_force(monkeypatch, is_earlier_release):
-    monkeypatch.setattr("hypercache.remote.promotion.has_new_fields", lambda _: not is_earlier_release)
+def test_resume_of_the_guide_needs_no_force():
     old, new = promoted_by_force()
     fill(old, 200)
     meet_again(old)

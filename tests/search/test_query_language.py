@@ -4,10 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-import msgspec
 import pytest
 
-from hypercache.search import shard_queries
 from tests.search.nodes import apply, keys, simulated
 from tests.search.test_commands import PARAMETERS, filled
 
@@ -298,16 +296,6 @@ def test_options_that_change_the_condition(albums: Any, query: str, options: str
 )
 def test_filter_is_refused_with_the_cause(albums: Any, query: str, options: str, error: str) -> None:
     assert error in str(keys(albums, query, *options.split()))
-
-
-@pytest.mark.parametrize("options", ["FILTER n 1 1", "INFIELDS 1 u", "WITHSCORES", "LANGUAGE english"])
-def test_option_that_an_older_primary_would_ignore_is_refused(albums: Any, options: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    encode_answer = shard_queries.encode_answer
-    monkeypatch.setattr(
-        shard_queries, "encode_answer", lambda answer: encode_answer(msgspec.structs.replace(answer, can_rank=False))
-    )
-    assert keys(albums, "live") == "a"
-    assert "until every node is upgraded" in str(keys(albums, "live", *options.split()))
 
 
 @pytest.mark.parametrize(("tag", "query"), [("(555", "(555"), ("(555) 01", "(55*"), ("%d% off", "%d%*")])

@@ -16,7 +16,7 @@ from hypercache.search import matching
 from hypercache.search.execution import Search, merge
 from hypercache.search.query_parser import parse_query
 from hypercache.search.ranking import scorers, scoring, stemming
-from hypercache.search.ranking.corpus import Corpus, add_up
+from hypercache.search.ranking.corpus import Corpus
 from hypercache.search.request import parse_request
 from hypercache.search.text import split_words
 from tests.harness.cluster import encoded
@@ -261,21 +261,6 @@ def test_plain_filters_keep_the_order_of_keys_or_distances_unless_scores_are_req
     assert list(scores.items()) == [(key, pytest.approx(2.2 / (1.3 + 0.54 * n))) for key, n in ((b"c", 1), (b"a", 2), (b"b", 2))]
 
 
-@pytest.mark.medium
-def test_only_words_are_scored_while_a_primary_runs_release_0_5(monkeypatch: pytest.MonkeyPatch) -> None:
-    client = hotels(3)
-    expected = client.ask("FT.SEARCH", "idx", "hotel", "NOCONTENT", "WITHSCORES")
-
-    def with_old_node(parts: list[Corpus], **options: bool) -> Corpus:
-        parts[0].tag_frequencies = None
-        return add_up(parts, **options)
-
-    monkeypatch.setattr("hypercache.search.commands.add_up", with_old_node)
-    assert client.ask("FT.SEARCH", "idx", "hotel ~@plan:{paid}", "NOCONTENT", "WITHSCORES") == expected
-    assert keys(client, "~@plan:{paid}") == "a b c"
-    assert add_up([Corpus(1, 1, [], [1])], is_complete=False).tag_frequencies is None
-
-
 def test_unknown_scorers_and_languages_are_refused() -> None:
     client = animals()
     assert str(keys(client, "cat", "SCORER", "HAMMING")) == "ERR SCORER 'HAMMING' is not supported"
@@ -308,7 +293,7 @@ def test_steps_of_scoring_do_not_grow_with_the_query(text: str, query: str, scor
     hashes = Hashes(["FT.CREATE", "idx", "SCHEMA", "t", "TEXT"])
     hashes.apply([["HSET", "a", "t", text]])
     request = parse_request(encoded(("idx", query, "SCORER", scorer, "VERBATIM")), 2)
-    condition, corpus = parse_query(hashes.index.schema, request).condition, Corpus(1, 300, [1] * len(split_words(query)))
+    condition, corpus = parse_query(hashes.index.schema, request).condition, Corpus(1, 300, [1] * len(split_words(query)), [])
     with hashes.index.snapshot(None) as snapshot:
         matcher = matching.Matcher(hashes.index, snapshot)
         steps, chunks, calls = scoring.Scoring(matcher, condition, scorers.SCORERS[scorer], corpus).scores(BitMap([0])), [], []
@@ -334,5 +319,5 @@ def test_words_of_a_long_text_are_counted_in_steps(monkeypatch: pytest.MonkeyPat
 def test_counts_of_a_replaced_index_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     client = simulated(3).client(1)
     apply(client, [CREATE.split(), ["HSET", "a", "body", "cat"]])
-    monkeypatch.setattr("hypercache.search.commands.add_up", lambda *_, **__: Corpus(1, 1, []))
+    monkeypatch.setattr("hypercache.search.commands.add_up", lambda _: Corpus(1, 1, [], []))
     assert str(keys(client, "cat", "WITHSCORES")) == "TRYAGAIN the index was replaced during the search"

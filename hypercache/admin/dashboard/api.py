@@ -270,6 +270,6 @@ class Api:
         return {"changed": await self._at_primary(primary, "key/change", user=user, store=store, request=[command, key, *options])}
 
     async def _at_primary(self, primary: int, topic: str, **arguments: Any) -> Any:
-        """Query a key's primary if it supports that. Otherwise this member runs the commands, which it forwards as usual."""
+        """Query a key's primary if it is linked. Otherwise this member runs the commands, which it forwards as usual."""
         target = primary if self._inspector.can_query(primary) else self._inspector.own_id
         return await self._inspector.query(target, topic, timeout=DASHBOARD_COMMAND_SECONDS, **arguments)

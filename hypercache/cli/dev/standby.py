@@ -20,7 +20,7 @@ REMOTE_NAME: Final = "dr"
 _PORT_DISTANCE: Final = 100
 _ADDRESSES_COUNT: Final = 3
 _ADD_SECONDS: Final = 30.0
-"""How long a refusal of ADD is retried. A cluster that has just formed may lack a leader, or the feature level."""
+"""How long a refusal of ADD is retried. A cluster that has just formed may lack a leader."""
 
 
 class LocalPair:

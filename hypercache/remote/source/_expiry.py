@@ -9,7 +9,7 @@ import msgspec
 from msgspec.structs import replace
 from twisted.internet.defer import ensureDeferred
 
-from hypercache.cluster_state.remotes import KEEP_OR_DELETE, covers, has_new_fields
+from hypercache.cluster_state.remotes import KEEP_OR_DELETE, covers
 from hypercache.cluster_state.state import Role
 from hypercache.errors import RemoteError
 from hypercache.remote._limits import REMOTE_RECORD_SECONDS
@@ -54,7 +54,7 @@ class ExpiryTimes:
                 own.latest_ms = max(own.latest_ms, cluster.now_ms())
             own.count = count
             is_due = own.latest_ms > remote.expired_ms + REMOTE_RECORD_SECONDS * 1000
-            if is_due and has_new_fields(state) and not own.is_recording:
+            if is_due and not own.is_recording:
                 own.is_recording = True
                 ensureDeferred(self._record(remote, own)).addErrback(ignore, RemoteError)
 

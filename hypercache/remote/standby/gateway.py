@@ -81,7 +81,7 @@ class Gateway:
         boots = {each.node_id: each.boot if each.may_be_primary else 0 for each in members}
         placement = xxhash.xxh64_intdigest(msgspec.msgpack.encode((state.ring, state.layout))) or 1
         now = Incarnation(state.ring_version, losses_of(state, remote), boots, fewest_copies(state, remote), placement)
-        return now if then is None or not then.placement else replace(now, interrupted=self._interrupted(remote, then, now))
+        return now if then is None else replace(now, interrupted=self._interrupted(remote, then, now))
 
     def _interrupted(self, remote: Remote, then: Incarnation, now: Incarnation) -> tuple[str, ...]:
         """Return the stores with a slot whose last replica in sync has failed between two incarnations."""

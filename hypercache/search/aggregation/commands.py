@@ -98,7 +98,7 @@ def _gather(
         parts = decode_answers(replies, Part)
         require_key_access(session, {prefix for each in parts for prefix in each.prefixes})
         if counts := [each.corpus for each in parts if each.corpus is not None]:
-            plan.request.corpus = add_up(counts, is_complete=len(counts) == len(parts))
+            plan.request.corpus = add_up(counts)
             return _gather(session, plan, window, finish)
 
         def compute(budget: Budget) -> Reply:

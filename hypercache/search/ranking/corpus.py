@@ -33,8 +33,7 @@ class Corpus(msgspec.Struct):
     documents: int
     length: int  # the sum of `Document.length`
     frequencies: list[int]  # for each of `scored_terms`, the documents that have it
-    # The same for `scored_tags`. None if a node runs release 0.5.0: then only words add to a score, on all nodes.
-    tag_frequencies: list[int] | None = None
+    tag_frequencies: list[int]  # the same for `scored_tags`
 
 
 def scored_parts(condition: Condition, *, with_ranges: bool = False) -> Iterator[Condition]:
@@ -89,11 +88,11 @@ def _count(matcher: Matcher, parts: Iterator[Condition]) -> Generator[None, None
     return frequencies
 
 
-def add_up(parts: Sequence[Corpus], *, is_complete: bool = True) -> Corpus:
-    """Return the counts of all primaries. Release 0.5.0 sends none for a query without words, which leaves them incomplete."""
-    words, tags = [each.frequencies for each in parts], [each.tag_frequencies for each in parts if each.tag_frequencies is not None]
+def add_up(parts: Sequence[Corpus]) -> Corpus:
+    """Return the counts of all primaries."""
+    words, tags = [each.frequencies for each in parts], [each.tag_frequencies for each in parts]
     documents, length = sum(each.documents for each in parts), sum(each.length for each in parts)
-    return Corpus(documents, length, _sums(words), _sums(tags) if is_complete and len(tags) == len(parts) else None)
+    return Corpus(documents, length, _sums(words), _sums(tags))
 
 
 def _sums(rows: list[list[int]]) -> list[int]:

@@ -105,16 +105,15 @@ class Scoring:
         self._schema = matcher.index.schema
         self._weights = self._schema.text_weights
         self._terms = list(scored_terms(condition))
-        self._scores_only_words = corpus.tag_frequencies is None
-        tags, tag_frequencies = [] if self._scores_only_words else list(scored_tags(condition)), corpus.tag_frequencies or []
-        if (len(self._terms), len(tags)) != (len(corpus.frequencies), len(tag_frequencies)):
+        tags = list(scored_tags(condition))
+        if (len(self._terms), len(tags)) != (len(corpus.frequencies), len(corpus.tag_frequencies)):
             raise CommandError("TRYAGAIN the index was replaced during the search")
         average = corpus.length / max(corpus.documents, 1)
         self._counts = {
             id(term): TermCounts(corpus.documents, frequency, average)
             for term, frequency in zip(self._terms, corpus.frequencies, strict=True)
         }
-        self._tag_frequencies = dict(zip(tags, tag_frequencies, strict=True))
+        self._tag_frequencies = dict(zip(tags, corpus.tag_frequencies, strict=True))
         self._documents, self._average_length = corpus.documents, average
         self._conditions: dict[int, list[tuple[int, FieldCondition]]] = {position: [] for position in self._weights}
         for term in self._terms if scorer.divides_by_distance else ():
@@ -160,8 +159,6 @@ class Scoring:
         return group
 
     def _is_scored(self, condition: Condition) -> bool:
-        if self._scores_only_words:
-            return any(scored_terms(condition))
         return any(scored_parts(condition, with_ranges=self._scorer.scores_ranges))
 
     def _plan_term(self, term: Term, matches: BitMap, weight: float) -> Generator[None, None, _Leaf]:

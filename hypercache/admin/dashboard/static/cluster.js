@@ -34,7 +34,7 @@ export function storesOf(cluster) {
   });
 }
 
-const definitionsOf = (cluster) => [...cluster.stores, ...(cluster.database_limits ?? [])];
+const definitionsOf = (cluster) => [...cluster.stores, ...cluster.database_limits];
 
 /** Returns whether a store is one of db1, db2 and so on, with neither keys nor a definition. */
 export const isEmptyDatabase = (cluster, { name, keys }) => /^db\d+$/.test(name) && !keys && !definitionsOf(cluster).some((each) => each.name === name);

@@ -40,7 +40,7 @@ class Continuity(msgspec.Struct, frozen=True):
     floors: dict[int, str]  # the stamp of the last flush of each flushed database, as 32 hexadecimal digits
     local_flushes: int  # flushes without a stamp since it started, as on a single node
     importers: list[str]  # the client names of the connected imports
-    feature_level: int = 0  # the cluster's; release 0.4.0 does not report it
+    feature_level: int = 0  # the cluster's
 
 
 def has_importer(server: ServerContext) -> bool:

@@ -122,7 +122,7 @@ def _request(args: list[bytes]) -> StoreRequest:
     """Parse ``CREATE name [option value …]``."""
     values = _options(args)
     request = StoreRequest(_name(args[2]), **values)  # type: ignore[arg-type]
-    # The state machine must not refuse this: a member of an earlier release would accept the same entry.
+    # The state machine must not refuse this: an old log may have such an entry.
     if request.sharding and request.level != ASYNC and (request.level, request.sharding) not in _FIXED_SHARDING:
         raise CommandError(f"ERR {SHARDING_LEVEL_ERROR}")
     if request.conflict not in (LATER_STAMP, VERSION_VECTOR):
