@@ -10,11 +10,10 @@ import io
 import json
 import math
 import struct
+from compression import zstd
 from decimal import ROUND_HALF_UP, Context, Decimal
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Final
-
-import zstandard
 
 from hypercache.json_documents.text import DEPTH_MAX, TOO_DEEP
 
@@ -28,6 +27,7 @@ PACKED_MAX_COUNT: Final = 1_000_000
 """The limit for a document's packed arrays plus their 32-bit floats. Each takes about 4 µs, 10 times as long as other values."""
 
 _ZSTD_MAGIC: Final = b"\x28\xb5\x2f\xfd"
+_ZSTD_LIMITS: Final[dict[int, int]] = {zstd.DecompressionParameter.window_log_max: 25}  # 32 MiB
 _FLOAT16, _FLOAT32, _BFLOAT16 = 84, 85, 1 << 16
 _FORMATS: Final = {64: "B", 69: "H", 70: "I", 71: "Q", 72: "b", 77: "h", 78: "i", 79: "q", 86: "d"}
 _FORMATS.update({_FLOAT16: "H", _FLOAT32: "f", _BFLOAT16: "H"})
@@ -64,8 +64,8 @@ def text_of(data: bytes) -> bytes:
 def _decompressed(data: bytes) -> bytes:
     """Return the content of a zstd frame, up to 1 byte past the limit."""
     try:
-        return zstandard.ZstdDecompressor(max_window_size=2 * CBOR_MAX_BYTES).stream_reader(data).read(CBOR_MAX_BYTES + 1)
-    except zstandard.ZstdError as error:
+        return zstd.ZstdDecompressor(options=_ZSTD_LIMITS).decompress(data, CBOR_MAX_BYTES + 1)
+    except zstd.ZstdError as error:
         raise ValueError(str(error)) from None
 
 

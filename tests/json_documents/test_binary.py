@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import random
 import struct
+from compression import zstd
 
 import msgspec
 import pytest
-import zstandard
 
 from hypercache.json_documents import binary
 from hypercache.plugins.bundled_json import converter
@@ -29,7 +29,7 @@ def packed(tag, code, *numbers):
     ("data", "expected"),
     [
         (DOCUMENT, '{"z":[null,true,false],"a":{"é":"\\"\\n\\u0000"},"p":[1,255]}'),
-        (zstandard.compress(b"\x82\x80\xa0"), "[[],{}]"),
+        (zstd.compress(b"\x82\x80\xa0"), "[[],{}]"),
         (b"\xf6", "null"),
         (b"\x28", "-9"),
         (b"\x1b" + b"\xff" * 8, "18446744073709551615"),
@@ -79,7 +79,7 @@ def test_digits_of_32_bit_floats_are_the_shortest_that_identify_them():
         (b"\x82\xd8\x1c\x80\xd8\x1d\0", "unknown tag 28"),
         (FLOAT32 + b"\x43abc", "packed array is damaged"),
         (FLOAT32 + b"\x80", "packed array is damaged"),
-        (b"\x28\xb5\x2f\xfd" + b"\xff" * 20, "zstd"),
+        (b"\x28\xb5\x2f\xfd" + b"\xff" * 20, "Zstandard"),
     ],
 )
 def test_damaged_document_is_refused_with_the_reason(data, reason):
@@ -106,7 +106,7 @@ def test_document_may_have_128_levels(innermost):
             text(b"\x81" * above + innermost)
 
 
-@pytest.mark.parametrize("encode", [bytes, zstandard.compress])
+@pytest.mark.parametrize("encode", [bytes, zstd.compress])
 def test_size_is_limited_after_decompression(encode, monkeypatch):
     monkeypatch.setattr(binary, "CBOR_MAX_BYTES", 1003)
     assert len(text(encode(b"\x79\x03\xe8" + b"a" * 1000))) == 1002

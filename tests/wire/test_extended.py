@@ -5,10 +5,10 @@ from __future__ import annotations
 import contextlib
 import io
 import struct
+from compression import zstd
 
 import lz4.frame
 import pytest
-import zstandard
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -87,7 +87,7 @@ def test_a_compressed_body_is_exactly_one_frame(codec: Codec) -> None:
 
 
 def test_zstd_frame_without_a_content_size_is_also_limited() -> None:
-    data = zstandard.ZstdCompressor(write_content_size=False).compress(b"a" * 3000)
+    data = zstd.compress(b"a" * 3000, options={zstd.CompressionParameter.content_size_flag: False})
     assert decompress(Codec.ZSTD, data, 3000) == b"a" * 3000
     with pytest.raises(MalformedMessageError):
         decompress(Codec.ZSTD, data, 2999)

@@ -6,11 +6,11 @@ import contextlib
 import random
 import struct
 import tracemalloc
+from compression import zstd
 from typing import Any
 
 import lz4.frame
 import pytest
-import zstandard
 from hypothesis import given
 from hypothesis import strategies as st
 from zope.interface.verify import verifyObject
@@ -71,7 +71,7 @@ def test_compression_field_position_matches_the_specification(codec: Codec) -> N
     field = bytes((codec,)) + len(TEXT).to_bytes(4, "big")
     assert payload.startswith(flags + head[1:] + field + more)
     data = payload[len(head + field + more) :]
-    assert (zstandard.decompress if codec is Codec.ZSTD else lz4.frame.decompress)(data) == TEXT
+    assert (zstd.decompress if codec is Codec.ZSTD else lz4.frame.decompress)(data) == TEXT
     listener.feed_input([(REPLICATE, payload)])
     assert listener.came == [(REPLICATE, head + more + TEXT)]
 
@@ -235,14 +235,13 @@ def test_empty_compressed_body_is_refused(codec: Codec) -> None:
 
 def test_zstd_frame_may_omit_its_size_but_not_use_a_large_window() -> None:
     _, listener = unsigned_pair()
-    silent = zstandard.ZstdCompressor(write_content_size=False).compress(TEXT)
+    silent = zstd.compress(TEXT, options={zstd.CompressionParameter.content_size_flag: False})
     listener.feed_input([compressed(Codec.ZSTD, len(TEXT), silent)])
     assert listener.came == [(REPLICATE, b"\0" + TEXT)]
     for claimed in (len(TEXT) - 1, len(TEXT) + 1):
         with pytest.raises(MalformedMessageError):
             decompress(Codec.ZSTD, silent, claimed)
-    parameters = zstandard.ZstdCompressionParameters(window_log=27, write_content_size=False)
-    compressor = zstandard.ZstdCompressor(compression_params=parameters).compressobj()
+    compressor = zstd.ZstdCompressor(options={zstd.CompressionParameter.window_log: 24})
     greedy = compressor.compress(TEXT) + compressor.flush()
     with pytest.raises(MalformedMessageError, match="memory"):
         decompress(Codec.ZSTD, greedy, len(TEXT))

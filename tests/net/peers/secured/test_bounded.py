@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import struct
 import tracemalloc
+from compression import zstd
 from typing import TYPE_CHECKING
 
 import psutil
 import pytest
-import zstandard
 from twisted.internet.defer import Deferred
 from twisted.internet.error import ConnectionLost
 from twisted.internet.task import Clock
@@ -94,7 +94,7 @@ def test_compression_bomb_closes_the_link_without_allocating(announced: int) -> 
     factory = peer_factory(clock=Clock(), layers=[CompressionFactory(Codec.ZSTD)])
     other, other_wire = extended(factory)
     link, wire = extended(factory)
-    body = zstandard.ZstdCompressor().compress(bytes(64 * MIB))
+    body = zstd.compress(bytes(64 * MIB))
     payload = bytes([COMPRESSED]) + struct.pack(">BI", Codec.ZSTD, announced) + body
     bomb = frame(EXTENDED_VERSION, 0x20, payload)
     tracemalloc.start()

@@ -6,6 +6,7 @@ import contextlib
 import resource
 import struct
 import time
+from compression import zstd
 from typing import TYPE_CHECKING, Any
 
 import lz4.frame
@@ -13,7 +14,6 @@ import msgspec
 import psutil
 import pytest
 import pytest_twisted
-import zstandard
 from twisted.internet import reactor
 from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.endpoints import TCP4ClientEndpoint, connectProtocol
@@ -132,7 +132,7 @@ async def pushed(manual_peer: ManualPeer, data: bytes, step: int = 64 * KIB) -> 
 
 def bomb(codec: Codec, announced: int) -> bytes:
     zeros = bytes(48 * MIB)
-    body = zstandard.ZstdCompressor().compress(zeros) if codec is Codec.ZSTD else lz4.frame.compress(zeros)
+    body = zstd.compress(zeros) if codec is Codec.ZSTD else lz4.frame.compress(zeros)
     return bytes((COMPRESSED | CORRELATED,)) + struct.pack(">I", 7) + struct.pack(">BI", codec, announced) + body
 
 
