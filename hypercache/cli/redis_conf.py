@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import glob
-import json
 import os
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
@@ -11,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from hypercache.cli.redis_access import ACCESS_DIRECTIVES, Access, Directive
 from hypercache.config import given_settings
 from hypercache.config.saved_text import decoded
+from hypercache.config.toml import sections_as_toml
 from hypercache.errors import ConfigurationError
 from hypercache.limits import MIB
 from hypercache.resp.parser import split_quoted
@@ -63,14 +63,14 @@ class Conversion(NamedTuple):
 
     def as_toml(self) -> str:
         """Return the settings file. The remarks are comments at its end."""
-        sections: dict[str, list[str]] = {}
+        sections: dict[str, dict[str, Any]] = {}
         for name, value in sorted(self.settings.items()):
             section, _, key = name.partition(".")
-            # A JSON string is a TOML string, except that TOML also requires DEL to be escaped.
-            text = json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")
-            sections.setdefault(section, [f"[{section}]"]).append(f"{key} = {text}")
-        comments = ["# Not converted:", *(f"# {remark}" for remark in self.remarks)] if self.remarks else []
-        return "\n\n".join("\n".join(lines) for lines in (*sections.values(), comments) if lines) + "\n"
+            sections.setdefault(section, {})[key] = value
+        text = sections_as_toml(sections, {})
+        if self.remarks:
+            text += "\n# Not converted:\n" + "".join(f"# {remark}\n" for remark in self.remarks)
+        return text.lstrip()
 
 
 def convert(path: Path, users_file: Path | None = None) -> Conversion:

@@ -1,7 +1,7 @@
 """Settings: their declarations, and how they are read from files, the environment and options.
 
 `load_settings` parses a TOML string. `read_settings` reads all sources for a process, records the origin of each value, and reports
-all errors at once.
+all invalid values at once.
 """
 
 from hypercache.config.bounds import Spec

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import tomllib
 from collections.abc import Mapping
 from operator import attrgetter
 from pathlib import PurePath
@@ -18,7 +19,7 @@ from hypercache.config._timeouts import derive_timeouts
 from hypercache.config.choices import did_you_mean
 from hypercache.config.saved_text import read_text
 from hypercache.config.sections import Settings, secret_names, setting_names, setting_specs
-from hypercache.config.toml import statements
+from hypercache.config.toml import assignments
 from hypercache.config.values import typed
 from hypercache.errors import ConfigurationError
 from hypercache.masking import masked_in
@@ -36,6 +37,8 @@ _NO_SETTINGS: Final = frozenset((_FILE, "HYPERCACHE_URL", "HYPERCACHE_SECRET", "
 
 _KUBERNETES_VARIABLE: Final = re.compile(r"HYPERCACHE_(\w+_)?(SERVICE_(HOST|PORT\w*)|PORT(_\d+_(TCP|UDP|SCTP)\w*)?)")
 """Variables that Kubernetes sets in every container if a service is named hypercache."""
+
+_ERRORS_OF_UNQUOTED_TEXT: Final = ("Invalid value", "Expected newline or end of document after a statement")
 
 _MIN_SIMILARITY: Final = 0.8
 _IN_FILE, _IN_ENVIRONMENT, _OPTION = range(3)
@@ -172,15 +175,24 @@ class _Collector:
             self.add_text(text, path)
 
     def add_text(self, text: str, source: str) -> None:
-        found, faults = statements(text)
-        for fault in faults:
-            self._add_error(_place(source, fault.line), fault.reason, fault.name)
-        for each in found:
-            place = _place(source, each.line)
-            if "." in each.name:
-                self.add(each.name, Written(each.value, place, _IN_FILE))
+        try:
+            found = assignments(text)
+        except tomllib.TOMLDecodeError as error:
+            # The line is not quoted, because it may have a secret.
+            hint = '; put text in double quotes, as in "64mb"' if error.msg in _ERRORS_OF_UNQUOTED_TEXT else ""
+            self._add_error(_place(source, error.lineno), f"column {error.colno} is not valid TOML: {error.msg}{hint}")
+            self._misread.update(setting_names())
+            return
+        seen: set[str] = set()
+        for name, value, line in found:
+            place = _place(source, line)
+            if "." not in name:
+                self._add_error(place, f"{name!r} is outside of any section{_suggestion(name)}")
+            elif name in seen:
+                self._add_error(place, f"{name} is set again in another spelling; remove one of them")
             else:
-                self._add_error(place, f"{each.name!r} is outside of any section{_suggestion(each.name)}")
+                self.add(name, Written(value, place, _IN_FILE))
+            seen.add(name)
 
     def add_environment(self, environment: Mapping[str, str]) -> None:
         """Add the environment variables. Empty ones are ignored."""

@@ -9,6 +9,7 @@ from click.testing import CliRunner
 
 from hypercache.cli import main
 from hypercache.config import Reading, as_toml, load_settings, read_settings, setting_names
+from hypercache.config.toml import as_toml_value
 from hypercache.errors import ConfigurationError
 
 
@@ -50,21 +51,18 @@ def test_unambiguous_spellings_are_accepted(text: str, name: str, value: object)
 @pytest.mark.parametrize(
     ("text", "said"),
     [
-        ("[memory]\npolicy = lru\n", "line 2: 'policy = lru' is not valid TOML: Invalid value; did you mean policy = \"lru\"?"),
-        ("[memory]\nmaxmemory = 64mb\n", 'did you mean maxmemory = "64mb"?'),
-        ("[memory]\npolicy = “lru”\n", 'did you mean policy = "lru"?'),
-        ("[memory]\npolicy: lru\n", 'did you mean policy = "lru"?'),
-        ("[security]\ninsecure = True\n", "did you mean insecure = true?"),
+        ("[memory]\npolicy = lru\n", "line 2: column 10 is not valid TOML: Invalid value; put text in double quotes"),
+        ("[memory]\nmaxmemory = 64mb\n", 'put text in double quotes, as in "64mb"'),
+        ("[memory]\npolicy = “lru”\n", "put text in double quotes"),
+        ("[memory]\npolicy: lru\n", "line 2: column 7 is not valid TOML: Expected '=' after a key"),
         (
             '[persistence]\nmode = "lgo"\n',
             "line 2: persistence.mode = 'lgo' is unknown; known are: log, none, snapshot, storage; did you",
         ),
-        ("[resp]\nlisten = 1\n\nlisten = 2\n", "line 4: resp.listen is already in line 2; remove one of them"),
-        ("[resp]\nlisten = 1\n[resp]\ndatabases = 2\n", "line 3: [resp] is already in line 1; put its settings there"),
-        (
-            '[cluster]\njoin = [\n  "a:1",\n  b:2,\n]\n',
-            "line 2: 'join = [' is not valid TOML: Invalid value; it does not end, or line 4 is wrong",
-        ),
+        ("[resp]\nlisten = 1\n\nlisten = 2\n", "line 4: column 11 is not valid TOML: Cannot overwrite a value"),
+        ("[resp]\nmax_clients = 1\nMax-Clients = 2\n", "line 2: resp.max_clients is set again in another spelling"),
+        ("[resp]\nlisten = 1\n[resp]\ndatabases = 2\n", "line 3: column 6 is not valid TOML: Cannot declare ('resp',) twice"),
+        ('[cluster]\njoin = [\n  "a:1",\n  b:2,\n]\n', "line 4: column 3 is not valid TOML: Invalid value"),
         ("[tracing]\nsample = 2.0\n", "line 2: tracing.sample = 2.0: must be at most 1"),
         ("[cluster]\nmax_frame = '8gb'\n", "must be at most 4294967295"),
         ("[memory]\nsamples = 99999999999999999999999\n", "must be at most 2147483647"),
@@ -75,13 +73,27 @@ def test_errors_have_a_line_and_a_suggestion(text: str, said: str) -> None:
     assert said in refusal(text)
 
 
-def test_all_errors_are_reported_at_once() -> None:
-    text = "[memory]\npolicy = lru\nsamples = 0\n[rsep]\nlisten = 5\n[resp]\ndatabases = 'x'\nvalue_max = 1\n"
+@pytest.mark.parametrize(
+    ("text", "line"),
+    [
+        ("[memory]\n# samples = 1\n\n  'Samples' = 0\n", 4),
+        ("[resp]\nsamples = 1\n[ memory ]  # ours\nsamples = 0\n", 4),
+        ("memory.policy = 'lru'\nmemory . samples = 0\n", 2),
+        ("\nmemory = {policy = 'lru', samples = 0}\n", 2),
+        ("[memory]\nother = [\n  ['a'],\n]\nsamples = 0\n", 5),
+    ],
+)
+def test_line_of_a_setting_is_found_in_each_toml_form(text: str, line: int) -> None:
+    assert f"line {line}: memory.samples = 0" in refusal(text)
+
+
+def test_all_invalid_values_are_reported_at_once() -> None:
+    text = "[memory]\nmaxmemory = 'lots'\nsamples = 0\n[rsep]\nlisten = 5\n[resp]\ndatabases = 'x'\nvalue_max = 1\n"
     lines = refusal(text, "memory.maxmemry=1").splitlines()
     assert [line.partition(": ")[0] for line in lines] == [
-        "line 2",
         "line 5",
         "unknown setting memory.maxmemry; did you mean memory.maxmemory?",
+        "line 2",
         "line 3",
         "line 7",
         "line 8",
@@ -103,6 +115,15 @@ def test_secrets_are_in_no_error() -> None:
         said = refusal(text)
         assert "geheim" not in said
         assert "7777777" not in said
+
+
+def test_written_settings_load_to_the_same_values() -> None:
+    settings = load_settings("", ['resp.password=a"\\\x1b\x7f\n😀b', "cluster.join=a:1,b:2", "tracing.sample=1e-9"])
+    assert load_settings(as_toml(settings)) == settings
+
+
+def test_value_is_written_inline_and_without_null() -> None:
+    assert as_toml_value([{1: Path("a"), "b": None}, None]) == '[{1 = "a"}, "null"]'
 
 
 def test_tilde_expands_to_home_unless_such_a_path_exists(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

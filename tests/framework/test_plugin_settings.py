@@ -68,6 +68,7 @@ def errors_of(reading, role="node"):
         {"text": f"[plugins]\nstrict = true\n[Plugins.My-Shop]\n{LINES}"},
         {"text": "[plugins]\n" + "".join(f"my_shop.{line}\n" for line in LINES.splitlines())},
         {"text": "".join(f"plugins.my_shop.{line}\n" for line in LINES.splitlines())},
+        {"text": "[plugins.my_shop]\n" + LINES.replace("prices = {Tea-Pot = 3}", "") + "[plugins.my_shop.prices]\nTea-Pot = 3"},
         {"overrides": [f"plugins.my-shop.{key}={value}" for key, value in TEXTS.items()]},
         {f"HYPERCACHE_PLUGINS_MY_SHOP_{key.upper()}": value for key, value in TEXTS.items()},
     ],
@@ -77,6 +78,11 @@ def test_every_source_gives_the_same_values_also_in_a_worker(read, source):
     assert (errors_of(reading), reading.remarks, validation_warnings(reading, "node")) == ([], (), [])
     assert MyShop.settings_in(reading.settings) == EXPECTED
     assert MyShop.settings_in(from_text(as_text(reading.settings), type(reading.settings))) == EXPECTED
+
+
+def test_an_option_cannot_set_one_key_of_a_table(read):
+    [found] = errors_of(read('[plugins.my_shop]\ntoken = "t"', ["plugins.my_shop.prices.a=1"]))
+    assert found.startswith("--set: plugins.my_shop.prices.a cannot be set alone; write")
 
 
 def test_options_override_the_environment_which_overrides_the_file(read):
@@ -97,7 +103,7 @@ def test_options_override_the_environment_which_overrides_the_file(read):
             "[plugins.myshop]\na = 1",
             "node.toml:4: plugins.myshop.a is set, but no plug-in named myshop is loaded; did you mean my_shop?",
         ),
-        ("[plugins.my_shop.prices]\nA = 1", "node.toml:4: plugins.my_shop.prices.a cannot be set alone; write"),
+        ("\n[plugins.my_shop.prices]\nA = []", "node.toml:4: plugins.my_shop.prices = {'A': []}: Expected"),
     ],
 )
 def test_a_bad_setting_gets_one_line_with_its_place(read, lines, error):
