@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+import io
 import json
-from itertools import chain
 from pathlib import Path
-from typing import TYPE_CHECKING, BinaryIO, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.config.choices import did_you_mean
 from hypercache.config.pipes import PIPES
@@ -13,9 +13,6 @@ from hypercache.errors import ConfigurationError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
-
-_LEGACY: Final = "cp1252"
-"""The Western Windows "ANSI" encoding. Almost any bytes are valid in it, so it is only suggested, never detected."""
 
 _MIN_SIMILARITY: Final = 0.7
 
@@ -34,51 +31,34 @@ def read_bytes(path: str, what: str) -> bytes:
         raise ConfigurationError(f"{what} {path} cannot be read: {error.strerror}{did_you_mean_file(path)}") from None
 
 
-def lines_of(file: BinaryIO, source: str) -> Iterator[str]:
-    """Yield the lines of a file as it is read. Raises ConfigurationError, naming ``source``, for an unknown encoding."""
-    first = file.readline()
-    if b"\0" in first[:4]:
-        # In UTF-16 and UTF-32, a 0x0A byte is not necessarily a line ending.
-        yield from decoded(first + file.read(), source).split("\n")
-        return
-    for number, line in enumerate(chain([first], file), 1):
-        # Yields several lines if they end with a lone CR.
-        yield from decoded(line, source, number).removesuffix("\n").split("\n")
+def lines_of(file: Any, source: str, errors: str = "strict") -> Iterator[str]:
+    r"""Yield the lines of a binary file as it is read, with ``\n`` as their ending, and close it.
 
-
-def decoded(data: bytes, source: str, line: int = 1) -> str:
-    r"""Decode UTF-8, UTF-16 or UTF-32, with or without a byte order mark, and normalize line endings to ``\n``.
-
-    ``source`` names the file in errors, and ``line`` is the number of its first line. Raises ConfigurationError for any other
-    encoding; the text names the line, the byte and the fix.
+    The file is in UTF-8, UTF-16 or UTF-32, with or without a byte order mark. For any other encoding, this raises a
+    ConfigurationError that names ``source`` and the line. ``errors`` is as for `bytes.decode`.
     """
-    data = in_utf8(data, source)
+    buffered = file if isinstance(file, io.BufferedReader) else io.BufferedReader(file)
+    # This looks only at the byte order mark, or at the zeros around the first character, so it never guesses a secret.
+    encoding = json.detect_encoding(buffered.peek())
+    number = 1
     try:
-        text = data.decode("utf-8-sig")
+        with io.TextIOWrapper(buffered, encoding, errors) as text:
+            for line in text:
+                yield line
+                number += 1
     except UnicodeDecodeError as error:
-        line += data.count(b"\n", 0, error.start)
-        wrong = data[error.start : error.start + 1]
-        character = wrong.decode(_LEGACY, "ignore")
-        guess = f" ({character!r} in {_LEGACY}, Windows' own)" if character else ""
-        raise ConfigurationError(
-            f"{source}, line {line}: byte 0x{wrong.hex()} is not UTF-8{guess}; save the file as UTF-8"
-        ) from None
-    return text.replace("\r\n", "\n").replace("\r", "\n")
+        number += error.object.count(b"\n", 0, error.start)
+        raise ConfigurationError(f"{source}, line {number}: invalid {error.encoding.upper()}; save the file as UTF-8") from None
+
+
+def decoded(data: bytes, source: str, errors: str = "strict") -> str:
+    """Return the text of a file's content; see `lines_of`."""
+    return "".join(lines_of(io.BytesIO(data), source, errors))
 
 
 def in_utf8(data: bytes, source: str) -> bytes:
-    """Return the data converted from UTF-16 or UTF-32 if necessary. Raises ConfigurationError if it is invalid."""
-    # JSON's detection uses the byte order mark or the zeros around the first character. It works for any text that starts with
-    # ASCII.
-    encoding = json.detect_encoding(data)
-    if encoding.startswith("utf-8"):
-        return data
-    try:
-        return data.decode(encoding).encode()
-    except UnicodeError:
-        raise ConfigurationError(
-            f"{source} begins as {encoding.upper()}, but is not valid in that encoding; save it as UTF-8"
-        ) from None
+    """Return a PEM file's content in UTF-8. Its comments may have any encoding."""
+    return decoded(data, source, "replace").encode()
 
 
 def at_home(path: str) -> str:

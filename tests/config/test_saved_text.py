@@ -50,8 +50,8 @@ def test_json_lines_and_hex_are_read_however_they_were_saved(tmp_path: Path, enc
     assert "Heartbeat" in runner.invoke(main, ["inspect", "--hex", str(saved)]).stdout
 
 
-def test_undetectable_encoding_is_reported_in_one_line(tmp_path: Path) -> None:
-    said = "line 2: byte 0xe9 is not UTF-8 ('é' in cp1252, Windows' own); save the file as UTF-8"
+def test_other_encoding_is_reported_in_one_line(tmp_path: Path) -> None:
+    said = "line 2: invalid UTF-8; save the file as UTF-8"
     file = tmp_path / "saved"
     file.write_bytes('# settings\nname = "né"\n'.encode("cp1252"))
     assert read_settings(str(file)).faults == (f"{file}, {said}",)
@@ -61,5 +61,7 @@ def test_undetectable_encoding_is_reported_in_one_line(tmp_path: Path) -> None:
     file.write_bytes('\n{"name": "é"}\n'.encode("cp1252"))
     refused = CliRunner().invoke(main, ["encode", str(file)])
     assert refused.output == f"Error: the input, {said}\n"
-    with pytest.raises(ConfigurationError, match=r"^keys begins as UTF-16.*; save it as UTF-8$"):
+    with pytest.raises(ConfigurationError, match=r"^keys, line 1: invalid UTF-16-LE; save the file as UTF-8$"):
         decoded("né".encode("utf-16") + b"x", "keys")
+    with pytest.raises(ConfigurationError, match=r"^keys, line 5001: invalid UTF-8"):
+        decoded(b"# comment\r\n" * 5000 + b"\xe9\n", "keys")

@@ -13,7 +13,7 @@ from typing import Final
 from twisted.logger import Logger
 
 from hypercache.config.pipes import PIPES
-from hypercache.config.saved_text import did_you_mean_file, in_utf8
+from hypercache.config.saved_text import decoded, did_you_mean_file
 from hypercache.errors import ConfigurationError
 from hypercache.limits import CREDENTIALS_CHECK_SECONDS, MIB
 from hypercache.net._limits import CREDENTIALS_FILE_MAX_BYTES
@@ -144,7 +144,7 @@ def add_key(path: Path, credential: NodeCredential) -> Keyring:
         # Replace the target of a symbolic link, not the link.
         path = path.resolve()
         old, status = _contents(path) if path.exists() else (b"", None)
-        old = in_utf8(old, str(path))
+        old = decoded(old, str(path)).encode()
         end = b"\n" if old and not old.endswith(b"\n") else b""
         data = old + end + key_line(credential)
         keys = parse_keys(data, str(path))
