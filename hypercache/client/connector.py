@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from hypercache.client.tls import ClientTLS
     from hypercache.net.reactor.interfaces import IReactor
 
-_KEEP_ALIVE: Final = {"TCP_KEEPIDLE": 15, "TCP_KEEPINTVL": 5, "TCP_KEEPCNT": 3}
+_KEEP_ALIVE: Final = {socket.TCP_KEEPIDLE: 15, socket.TCP_KEEPINTVL: 5, socket.TCP_KEEPCNT: 3}
 
 
 class Handshake(msgspec.Struct, frozen=True):
@@ -168,9 +168,8 @@ def _configure_keepalive(transport: Any) -> None:
     """Enable TCP keepalive, so that the kernel detects a dead server on an idle connection."""
     handle = getattr(transport, "transport", transport).getHandle()
     if handle.family != socket.AF_UNIX:
-        for name, value in _KEEP_ALIVE.items():
-            if hasattr(socket, name):
-                handle.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+        for option, value in _KEEP_ALIVE.items():
+            handle.setsockopt(socket.IPPROTO_TCP, option, value)
 
 
 def _on_timeout(address: Address, _: object, timeout: float) -> Any:

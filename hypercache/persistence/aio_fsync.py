@@ -31,7 +31,7 @@ class KernelSync:
 
     def __init__(self) -> None:
         numbers = _NUMBERS.get(platform.machine())
-        if not sys.platform.startswith("linux") or numbers is None or sys.maxsize < 1 << 32:
+        if numbers is None or sys.maxsize < 1 << 32:
             raise OSError(errno.ENOSYS, os.strerror(errno.ENOSYS))
         setup, destroy, get_events, submit = map(ctypes.c_long, numbers)
         self._call: Any = ctypes.CDLL(None, use_errno=True).syscall

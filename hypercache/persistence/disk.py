@@ -20,9 +20,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-# macOS has neither.
-_sync_data: Final = getattr(os, "fdatasync", os.fsync)
-_reserve: Final = getattr(os, "posix_fallocate", None)
 _CREATE: Final = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC
 _CONTINUE: Final = os.O_WRONLY | os.O_CLOEXEC
 
@@ -215,7 +212,7 @@ class _DescriptorFile:
             remaining = remaining[written:]
 
     def sync(self) -> None:
-        _sync_data(self._descriptor)
+        os.fdatasync(self._descriptor)
 
     def descriptor(self) -> int:
         return self._descriptor
@@ -229,8 +226,7 @@ class _DescriptorFile:
             return
         # Ignore an unsupported call or a full disk: appends will report that. The length can still be set.
         with suppress(OSError):
-            if _reserve is not None:
-                _reserve(self._descriptor, self._end, size - self._end)
+            os.posix_fallocate(self._descriptor, self._end, size - self._end)
         with suppress(OSError):
             os.ftruncate(self._descriptor, size)
         self._length = os.fstat(self._descriptor).st_size

@@ -99,7 +99,7 @@ def test_file_is_extended_if_preallocation_is_unsupported(disk: DirectoryDisk, m
     def refuse(*_: int) -> None:
         raise OSError(errno.EOPNOTSUPP, os.strerror(errno.EOPNOTSUPP))
 
-    monkeypatch.setattr("hypercache.persistence.disk._reserve", refuse)
+    monkeypatch.setattr(os, "posix_fallocate", refuse)
     file = disk.create("a", 100)
     file.append(b"abc")
     assert disk.read("a", 0, 200) == b"abc" + bytes(97)

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import select
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from hypercache.net._limits import LOOP_CONNECTIONS_SECONDS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
-
-_CLOSED: Final = getattr(select, "EPOLLRDHUP", 0)  # some platforms have no epoll
 
 
 def paced(events: Iterable[tuple[int, int]], sockets: Mapping[int, Any], now: Callable[[], float]) -> Iterator[tuple[int, int]]:
@@ -21,7 +19,7 @@ def paced(events: Iterable[tuple[int, int]], sockets: Mapping[int, Any], now: Ca
     expensive, ports = [], []
     for event in events:
         selectable = sockets.get(event[0])
-        if event[1] & _CLOSED or getattr(selectable, "is_opening", False):
+        if event[1] & select.EPOLLRDHUP or getattr(selectable, "is_opening", False):
             expensive.append(event)
         elif hasattr(selectable, "factory"):
             # A listening port, or the socket on which a worker receives connections.

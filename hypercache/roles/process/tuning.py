@@ -61,7 +61,7 @@ def keep_free_memory() -> None:
 
 def use_monotonic_clock(reactor: IReactor) -> None:
     """Make a reactor's timers follow a monotonic clock. It includes suspended time, so that a lease ends during sleep."""
-    clock = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+    clock = time.CLOCK_BOOTTIME
     # Existing timers were scheduled by the wall clock, so continue from its current value.
     offset = reactor.seconds() - time.clock_gettime(clock)
     reactor.seconds = partial(seconds_by, clock, offset)  # type: ignore[method-assign]

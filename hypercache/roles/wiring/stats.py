@@ -315,14 +315,12 @@ def cpu_info() -> Mapping[str, str | int | float]:
     """Return the cpu section of INFO."""
     own = resource.getrusage(resource.RUSAGE_SELF)
     children = resource.getrusage(resource.RUSAGE_CHILDREN)
-    stats = {
+    main = resource.getrusage(resource.RUSAGE_THREAD)
+    return {
         "used_cpu_sys": f"{own.ru_stime:.6f}",
         "used_cpu_user": f"{own.ru_utime:.6f}",
         "used_cpu_sys_children": f"{children.ru_stime:.6f}",
         "used_cpu_user_children": f"{children.ru_utime:.6f}",
+        "used_cpu_sys_main_thread": f"{main.ru_stime:.6f}",
+        "used_cpu_user_main_thread": f"{main.ru_utime:.6f}",
     }
-    if hasattr(resource, "RUSAGE_THREAD"):
-        main = resource.getrusage(resource.RUSAGE_THREAD)
-        stats["used_cpu_sys_main_thread"] = f"{main.ru_stime:.6f}"
-        stats["used_cpu_user_main_thread"] = f"{main.ru_utime:.6f}"
-    return stats

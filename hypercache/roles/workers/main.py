@@ -6,7 +6,6 @@ import ctypes
 import signal
 import socket
 import sys
-from contextlib import suppress
 from typing import Final
 
 from twisted.logger import Logger, globalLogBeginner, globalLogPublisher
@@ -28,9 +27,8 @@ _SET_PARENT_DEATH_SIGNAL: Final = 1
 
 def run_worker() -> int:
     """Run the worker that standard input describes, and return its exit status."""
-    # A killed proxy must free its ports and directories at once. Without prctl, the worker stops when its channel closes.
-    with suppress(AttributeError):
-        ctypes.CDLL(None).prctl(_SET_PARENT_DEATH_SIGNAL, signal.SIGKILL)
+    # A killed proxy must free its ports and directories at once.
+    ctypes.CDLL(None).prctl(_SET_PARENT_DEATH_SIGNAL, signal.SIGKILL)
     assignment = from_text(sys.stdin.read(), Assignment)
     PIPES.delivered, PIPES.may_wait = assignment.piped, False
     settings, reactor = assignment.settings, installed_reactor()
