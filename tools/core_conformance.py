@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from hypercache.net.reactor.epoll import DirectServer, EpollReactor
     from hypercache.net.resp_server.protocol import ClientProtocol
     from hypercache.net.streams.fragments import Fragmenter
-    from hypercache.net.tls.transport import CompiledTLSTransport
+    from hypercache.net.tls.transport import TLSTransport
     from hypercache.persistence.stores.fsync_guard import LogGuard
     from hypercache.proxy.forwarding import ProxyForwarding
     from hypercache.proxy.reads import ProxyReads
@@ -186,9 +186,9 @@ if TYPE_CHECKING:
     transport: list[contracts.TransportLike] = [
         cast("DirectServer", ...),
         cast("DirectClient", ...),
-        cast("CompiledTLSTransport", ...),
+        cast("TLSTransport", ...),
     ]
-    tls_transport: list[contracts.TLSTransportLike] = [cast("CompiledTLSTransport", ...)]
+    tls_transport: list[contracts.TLSTransportLike] = [cast("TLSTransport", ...)]
     link_settings: list[contracts.LinkSettingsLike] = [cast("LinkSettings", ...)]
     peer_factory: list[contracts.PeerFactoryLike] = [cast("PeerFactory", ...)]
     link: list[contracts.LinkLike[Message]] = [cast("PeerLink", ...)]

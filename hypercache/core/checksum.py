@@ -1,4 +1,4 @@
-"""CRC-32 (IEEE), using isal for large inputs if it is installed.
+"""CRC-32 (IEEE), using isal for large inputs.
 
 For 64 KiB, isal takes 1 µs and zlib 18 µs. For small inputs they are equally fast, but isal leaves the upper halves of the vector
 registers dirty. That slows later code until they are cleared: an HMAC of 100 bytes goes from 0.9 to 1.3 µs, and a message on a
@@ -11,10 +11,7 @@ from hashlib import sha512
 from typing import TYPE_CHECKING, Final
 from zlib import crc32 as crc32_of_short
 
-try:
-    from isal.isal_zlib import crc32 as crc32_of_long
-except ImportError:
-    from zlib import crc32 as crc32_of_long
+from isal.isal_zlib import crc32 as crc32_of_long
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

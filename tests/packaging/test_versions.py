@@ -6,6 +6,7 @@ import os
 import subprocess
 import sys
 import tomllib
+from importlib import metadata
 from typing import TYPE_CHECKING
 
 import pytest
@@ -35,7 +36,13 @@ RUNS = [Requirement(line) for line in PROJECT["dependencies"] + EXTRAS["redis"] 
 def test_a_release_that_is_broken_is_not_allowed(name: str, version: str) -> None:
     (requirement,) = (each for each in RUNS if each.name == name)
     assert version not in requirement.specifier
-    assert requirement.specifier.contains("99")
+    assert requirement.specifier.contains(metadata.version(name))
+
+
+@pytest.mark.parametrize("name", ["Twisted", "pyOpenSSL"])
+def test_a_library_whose_private_attributes_are_used_has_an_upper_bound(name: str) -> None:
+    (requirement,) = (each for each in RUNS if each.name == name)
+    assert not requirement.specifier.contains("99")
 
 
 @pytest.mark.ecosystem

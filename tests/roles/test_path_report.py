@@ -10,7 +10,6 @@ from twisted.logger import capturedLogs, formatEvent
 from hypercache import Node
 from hypercache.admin.prometheus import Exposition
 from hypercache.cluster.control.control_plane import ControlPlane
-from hypercache.net.tls import transport
 from tests.certificates import CLUSTER, TestAuthority
 from tests.net.sockets import until
 from tests.roles.test_compiled_paths import FEW, FREQUENT, in_python, write_and_read  # noqa: F401 - a fixture
@@ -100,14 +99,6 @@ async def test_batch_delay_is_reported_once_there_is_a_replica(start):
     assert await fallbacks(first) == {"replication": "cluster.batch_delay is set"}
 
 
-@pytest_twisted.ensureDeferred
-async def test_tls_fallback_is_reported_with_its_reason(start, tmp_path, monkeypatch):
-    monkeypatch.setattr(transport, "load_binding", lambda: (None, "a=b\nfailed"))
-    node, line = await start(tls(TestAuthority(tmp_path).node(1), "resp_tls"))
-    assert line == "commands, forwarding, links, replication; in Python: clients (TLS on resp.listen: a b failed)"
-    assert await fallbacks(node) == {"clients": "TLS on resp.listen: a b failed"}
-
-
 @pytest.mark.filterwarnings("ignore:Passing pyOpenSSL (X509|PKey) objects:DeprecationWarning")
 @pytest_twisted.ensureDeferred
 async def test_ssl_endpoint_is_reported(start, tmp_path):
@@ -127,6 +118,13 @@ async def test_report_follows_changes_at_run_time(start):
     assert "compiled_scripts" not in node._running.paths.info()
     await node.execute("EVAL", "return 1", 0)
     assert node._running.paths.info()["compiled_scripts"] == "yes"
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_reason_is_one_line_without_an_equals_sign(start):
+    node, _ = await start({})
+    node._running.paths._add_scripts("a=b\nfailed")
+    assert await fallbacks(node) == {"scripts": "a b failed"}
 
 
 @pytest_twisted.ensureDeferred

@@ -39,7 +39,7 @@ from hypercache.net.reactor._loop_monitor import LoopMonitor
 from hypercache.net.reactor._socket_wait import seconds_since_data
 from hypercache.net.reactor.direct_send import DirectConnector, DirectSend
 from hypercache.net.reactor.idle import IdleDetector
-from hypercache.net.reactor.twisted_internals import internal_readers, warn_of_missing_internals
+from hypercache.net.reactor.twisted_internals import check_internals, internal_readers
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -130,7 +130,7 @@ class EpollReactor:
     ends_turns = True
 
     def __init__(self, reactor: IReactor, *, alone: bool = False) -> None:
-        warn_of_missing_internals(reactor)
+        check_internals(reactor)
         self._reactor = reactor
         self.alone = alone
         # Bound here because it is called per request, and `__getattr__` would dominate the cost of the call.
@@ -591,7 +591,7 @@ def _notify_lost(selectable: Any, reason: Failure) -> None:
 
 
 def epoll_reactor(reactor: IReactor, *, alone: bool = False) -> IReactor:
-    """Wrap a reactor in a `EpollReactor`, unless it is one already or the platform lacks epoll."""
-    if isinstance(reactor, EpollReactor) or not hasattr(select, "epoll"):
+    """Wrap a reactor in a `EpollReactor`, unless it is one already."""
+    if isinstance(reactor, EpollReactor):
         return reactor
     return cast("IReactor", EpollReactor(reactor, alone=alone))

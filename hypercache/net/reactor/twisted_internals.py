@@ -1,21 +1,18 @@
-"""Checks that the installed Twisted version has the private attributes that the fast paths use.
-
-Each fast path falls back to public interfaces if one is missing, and `warn_of_missing_internals` logs that at start-up.
-"""
+"""The private attributes of Twisted that the event loop and the TLS transport use."""
 
 from __future__ import annotations
 
-from collections.abc import Collection
 from typing import TYPE_CHECKING, Final
 
 from twisted.internet import tcp
-from twisted.internet.posixbase import PosixReactorBase
-from twisted.logger import Logger
 from twisted.protocols.tls import TLSMemoryBIOProtocol
 
+from hypercache.errors import ConfigurationError
 from twisted import __version__ as twisted_version
 
 if TYPE_CHECKING:
+    from collections.abc import Collection
+
     from hypercache.net.reactor.interfaces import IReactor
 
 _TLS_ATTRIBUTES: Final = (
@@ -35,37 +32,23 @@ _TLS_ATTRIBUTES: Final = (
 _SELF_CONTAINED_REACTORS: Final = tuple(f"twisted.internet.{name}reactor" for name in ("epoll", "poll", "select"))
 """Modules of the reactors that know all their sockets and timers. One that runs on asyncio or GLib does not."""
 
-_log = Logger()
-
-
-def missing_tls_internals() -> list[str]:
-    """Return the attributes that the optimized TLS transport needs and Twisted lacks."""
-    return [f"TLSMemoryBIOProtocol.{name}" for name in _TLS_ATTRIBUTES if not hasattr(TLSMemoryBIOProtocol, name)]
-
 
 def internal_readers(reactor: IReactor) -> Collection[object] | None:
     """Return the live collection of a reactor's own readers; None if it is not known whether the reactor has other work."""
-    if type(reactor).__module__ not in _SELF_CONTAINED_REACTORS or _missing_reactor_internals(reactor):
+    if type(reactor).__module__ not in _SELF_CONTAINED_REACTORS:
         return None
     readers: Collection[object] = reactor._internalReaders  # type: ignore[attr-defined]
     return readers
 
 
-def warn_of_missing_internals(reactor: IReactor) -> None:
-    """Log which fast paths this version of Twisted turns off."""
-    missing = [*missing_tls_internals(), *_missing_reactor_internals(reactor)]
-    if not hasattr(tcp.Connector, "_makeTransport"):
-        missing.append("Connector._makeTransport")
-    if missing:
-        _log.warn(
-            "Twisted {version} lacks {names}: using its public interfaces instead, which is slower",
-            version=twisted_version,
-            names=", ".join(missing),
+def check_internals(reactor: IReactor) -> None:
+    """Raise ConfigurationError if the installed Twisted lacks one of the attributes."""
+    required: list[tuple[object, str]] = [(TLSMemoryBIOProtocol, name) for name in _TLS_ATTRIBUTES]
+    required.append((tcp.Connector, "_makeTransport"))
+    if type(reactor).__module__ in _SELF_CONTAINED_REACTORS:
+        required += [(reactor, "_internalReaders"), (reactor, "waker")]
+    if missing := [name for owner, name in required if not hasattr(owner, name)]:
+        raise ConfigurationError(
+            f"Twisted {twisted_version} is not supported (it lacks {', '.join(missing)}); "
+            "install the version that hypercache-server requires"
         )
-
-
-def _missing_reactor_internals(reactor: IReactor) -> list[str]:
-    if not isinstance(reactor, PosixReactorBase):
-        return []
-    missing = [] if isinstance(getattr(reactor, "_internalReaders", None), Collection) else ["reactor._internalReaders"]
-    return missing if hasattr(getattr(reactor, "waker", None), "fileno") else [*missing, "reactor.waker"]

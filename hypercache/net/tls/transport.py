@@ -1,8 +1,4 @@
-"""TLS transports, which wrap any protocol, and the limit on unfinished handshakes.
-
-`TLSFactory` uses the fastest transport that the installed libraries allow: `CompiledTLSTransport`, `TLSTransport` or
-`BasicTLSTransport`. Each extends the next.
-"""
+"""The TLS transport, which wraps any protocol, and the limit on unfinished handshakes."""
 
 from __future__ import annotations
 
@@ -19,7 +15,6 @@ from zope.interface.declarations import Provides
 
 from hypercache.limits import TLS_WRITE_BYTES
 from hypercache.net.reactor.direct_send import DirectSend, event_loop_of
-from hypercache.net.reactor.twisted_internals import missing_tls_internals
 from hypercache.net.tls.binding import load_binding, raise_read_error
 from hypercache.net.tls.errors import CLOSED_IN_HANDSHAKE, TLSRefusedError, explain, plain_text
 
@@ -43,8 +38,14 @@ def _keep_declarations(wrapper: Any, provided: Any) -> list[object]:
     return [Provides(wrapper, *interfaces) for interfaces in (*zip(provided), (provided,))]
 
 
-class BasicTLSTransport(TLSMemoryBIOProtocol):
-    """TLS between a socket and the wrapped protocol. It uses only Twisted's public interface.
+class TLSTransport(TLSMemoryBIOProtocol):
+    """TLS between a socket and the wrapped protocol. It overrides private methods (`hypercache.net.reactor.twisted_internals`).
+
+    All records of one read reach the protocol in one `dataReceived` call, and each write is sent immediately. Twisted's class makes
+    one call per 16 KiB record, or waits for the next reactor iteration.
+
+    The compiled core encrypts and decrypts the records from the end of the handshake until the shutdown. If the wrapped protocol
+    has a compiled side, the event loop serves the socket without calling this class (`direct_socket`).
 
     A wrapped protocol that provides `IHandshakeListener` times out its own handshake and logs its own failures. For all other
     protocols this class does both.
@@ -54,11 +55,23 @@ class BasicTLSTransport(TLSMemoryBIOProtocol):
     transport: Any
     _first_read = True
     _is_established = False
-    _refusal: Failure | None = None
+    _is_ending = False
+    _has_buffered_writes = False
+    _unread: bytes | memoryview = b""  # the part of the current read that OpenSSL does not have yet
 
     def __init__(self, factory: TLSFactory, wrapped: Any, connect_wrapped: bool = True) -> None:
         super().__init__(factory, wrapped, connect_wrapped)
         self._self_managed = IHandshakeListener.providedBy(wrapped)
+
+    @cached_property
+    def records(self) -> TLSRecords:
+        """The compiled side of the connection."""
+        return self.factory.binding.records(self.getHandle())
+
+    @property
+    def is_drained(self) -> bool:
+        """Whether nothing is queued, so that the core may write to the socket."""
+        return self.records.is_open and self.transport.is_drained
 
     @property
     def bufferSize(self) -> int:
@@ -79,10 +92,21 @@ class BasicTLSTransport(TLSMemoryBIOProtocol):
             self.factory.handshakes.begin(self)
 
     def dataReceived(self, data: bytes) -> None:
-        """Decrypt received bytes. Reject the connection if its first bytes are not TLS."""
-        if self._is_established:
+        """Decrypt received bytes and deliver them."""
+        records = self.records
+        if records.is_open:
+            if plaintext := records.read(data):
+                self.wrappedProtocol.dataReceived(plaintext)
+        elif self._is_established:
+            # OpenSSL gets the bytes in pieces, because its memory BIO never shrinks.
+            if len(data) > _BIO_PIECE_BYTES:
+                data, self._unread = data[:_BIO_PIECE_BYTES], memoryview(data)[_BIO_PIECE_BYTES:]
             super().dataReceived(data)
-            return
+        else:
+            self._receive_handshake(data)
+
+    def _receive_handshake(self, data: bytes) -> None:
+        """Continue the handshake. Reject the connection if its first bytes are not TLS."""
         if self._first_read:
             self._first_read = False
             plain = plain_text(data, dialled=self.factory.dialled)
@@ -90,76 +114,49 @@ class BasicTLSTransport(TLSMemoryBIOProtocol):
                 self.refuse(plain)
                 return
         super().dataReceived(data)
-        if self._has_finished_handshake():
+        if self._handshakeDone:
             self._is_established = True
-            self._on_established()
+            self.factory.handshakes.end(self)
+            if not self._lostTLSConnection:
+                # A peer that has started to send early is still waiting for the last handshake message.
+                self._flushSendBIO()
         elif isinstance(self.transport, DirectSend):
             self.transport.is_opening = not self.factory.dialled
-
-    def _has_finished_handshake(self) -> bool:
-        connection = self.getHandle()
-        return bool(connection.get_finished() and connection.get_peer_finished())
-
-    def _on_established(self) -> None:
-        self.factory.handshakes.end(self)
-
-    def refuse(self, text: str) -> None:
-        """Abort the connection, with ``text`` as the reason."""
-        self._refusal = Failure(TLSRefusedError(text))
-        self.failVerification(self._refusal)
-
-    def connectionLost(self, reason: Failure) -> None:  # type: ignore[override]
-        """Report the reason if TLS caused the loss."""
-        factory = self.factory
-        factory.handshakes.end(self)
-        if not self._self_managed:
-            text = explain(self._cause(reason))
-            if text is not None:
-                factory.report(self.getPeer(), text)
-        super().connectionLost(reason)
-
-    def _cause(self, reason: Failure) -> Failure:
-        """Return the TLS-level reason for the loss if there is one, otherwise the socket's."""
-        return self._refusal or reason
-
-
-class TLSTransport(BasicTLSTransport):
-    """Faster variant that overrides private Twisted methods (listed in `hypercache.net.reactor.twisted_internals`).
-
-    All records of one read reach the protocol in one `dataReceived` call, and each write is sent immediately. Twisted's class makes
-    one call per 16 KiB record, or waits for the next reactor iteration.
-    """
-
-    _unread: bytes | memoryview = b""  # the part of the current read that OpenSSL does not have yet
-
-    def dataReceived(self, data: bytes) -> None:
-        """Decrypt received bytes and deliver them. OpenSSL gets them in pieces, because its memory BIO never shrinks."""
-        if self._is_established and len(data) > _BIO_PIECE_BYTES:
-            data, self._unread = data[:_BIO_PIECE_BYTES], memoryview(data)[_BIO_PIECE_BYTES:]
-        super().dataReceived(data)
-
-    def _has_finished_handshake(self) -> bool:
-        return self._handshakeDone
 
     def _checkHandshakeStatus(self) -> None:
         # A server has nothing to do before the client's first message.
         if self.factory.dialled or not self._first_read:
             super()._checkHandshakeStatus()
 
-    def _on_established(self) -> None:
-        super()._on_established()
-        if not self._lostTLSConnection:
-            # A peer that has started to send early is still waiting for the last handshake message.
-            self._flushSendBIO()
+    def refuse(self, text: str) -> None:
+        """Abort the connection, with ``text`` as the reason."""
+        self.failVerification(Failure(TLSRefusedError(text)))
 
     def connectionLost(self, reason: Failure) -> None:  # type: ignore[override]
-        """Name the likely cause if a server hangs up during the handshake."""
-        if self.factory.dialled and not self._handshakeDone and self._reason is None and not self._aborted:
+        """Release the compiled side, and report the reason if TLS caused the loss."""
+        self._end_records()
+        # Twisted stores this transport there. The cycle would keep OpenSSL's buffers until a garbage collection.
+        self.getHandle().set_app_data(None)
+        factory = self.factory
+        if factory.dialled and not self._handshakeDone and self._reason is None and not self._aborted:
             self._reason = Failure(TLSRefusedError(CLOSED_IN_HANDSHAKE))
+        factory.handshakes.end(self)
+        if not self._self_managed:
+            text = explain(self._reason or reason)
+            if text is not None:
+                factory.report(self.getPeer(), text)
         super().connectionLost(reason)
 
-    def _cause(self, reason: Failure) -> Failure:
-        return self._reason or reason
+    def finish_read(self, plaintext: bytes, result: int) -> None:
+        """Finish a read in which the core met a close, an error, or a message that needs a response.
+
+        Args:
+            plaintext: what the core decrypted before that.
+            result: what SSL_read returned last.
+        """
+        self._read_records([plaintext] if plaintext else [], result)
+        if plaintext and not self._lostTLSConnection:
+            self._flushSendBIO()
 
     def _flushReceiveBIO(self) -> None:
         """Deliver all decrypted data in one `dataReceived` call."""
@@ -199,9 +196,24 @@ class TLSTransport(BasicTLSTransport):
             self._flushSendBIO()
 
     def _before_delivery(self) -> None:
-        """Do nothing. It is called when Python has decrypted a read."""
+        if self.records.is_open:
+            # The protocol returns to the event loop if its replies fit in the socket.
+            self._leave_event_loop()
+        elif not (self._is_ending or self._has_buffered_writes):
+            self.records.open(self, self.transport)
+
+    def _leave_event_loop(self) -> None:
+        """Make the event loop send the replies that it has buffered, and pass the socket's events to Python."""
+        event_loop = event_loop_of(self.transport)
+        if event_loop is not None and self.transport.connected:
+            event_loop.close(self.transport.fileno())
 
     def _write(self, data: bytes) -> None:
+        taken = self.records.write(data)
+        if taken < len(data):
+            self._write_in_python(data[taken:])
+
+    def _write_in_python(self, data: bytes) -> None:
         """Encrypt and send data in steps of `TLS_WRITE_BYTES`, which limits memory use."""
         if self._lostTLSConnection:
             return
@@ -230,64 +242,6 @@ class TLSTransport(BasicTLSTransport):
         except Error:
             self._tlsShutdownFinished(Failure())
 
-
-class CompiledTLSTransport(TLSTransport):
-    """Variant whose records the compiled core encrypts and decrypts, from the end of the handshake until the shutdown.
-
-    If the wrapped protocol has a compiled side, the event loop serves the socket without calling this class (`direct_socket`).
-    """
-
-    _is_ending = False
-    _has_buffered_writes = False
-
-    @cached_property
-    def records(self) -> TLSRecords:
-        """The compiled side of the connection."""
-        assert self.factory.binding is not None
-        return self.factory.binding.records(self.getHandle())
-
-    @property
-    def is_drained(self) -> bool:
-        """Whether nothing is queued, so that the core may write to the socket."""
-        return self.records.is_open and self.transport.is_drained
-
-    def dataReceived(self, data: bytes) -> None:
-        """Decrypt received bytes and deliver them."""
-        records = self.records
-        if not records.is_open:
-            super().dataReceived(data)
-        elif plaintext := records.read(data):
-            self.wrappedProtocol.dataReceived(plaintext)
-
-    def finish_read(self, plaintext: bytes, result: int) -> None:
-        """Finish a read in which the core met a close, an error, or a message that needs a response.
-
-        Args:
-            plaintext: what the core decrypted before that.
-            result: what SSL_read returned last.
-        """
-        self._read_records([plaintext] if plaintext else [], result)
-        if plaintext and not self._lostTLSConnection:
-            self._flushSendBIO()
-
-    def _before_delivery(self) -> None:
-        if self.records.is_open:
-            # The protocol returns to the event loop if its replies fit in the socket.
-            self._leave_event_loop()
-        elif not (self._is_ending or self._has_buffered_writes):
-            self.records.open(self, self.transport)
-
-    def _leave_event_loop(self) -> None:
-        """Make the event loop send the replies that it has buffered, and pass the socket's events to Python."""
-        event_loop = event_loop_of(self.transport)
-        if event_loop is not None and self.transport.connected:
-            event_loop.close(self.transport.fileno())
-
-    def _write(self, data: bytes) -> None:
-        taken = self.records.write(data)
-        if taken < len(data):
-            super()._write(data[taken:])
-
     def _bufferedWrite(self, octets: bytes) -> None:
         # Later writes must not overtake this one.
         self._has_buffered_writes = True
@@ -308,13 +262,6 @@ class CompiledTLSTransport(TLSTransport):
         self._end_records()
         super()._tlsShutdownFinished(reason)
 
-    def connectionLost(self, reason: Failure) -> None:  # type: ignore[override]
-        """Release the compiled side."""
-        self._end_records()
-        # Twisted stores this transport there. The cycle would keep OpenSSL's buffers until a garbage collection.
-        self.getHandle().set_app_data(None)
-        super().connectionLost(reason)
-
     def _end_records(self) -> None:
         self._is_ending = True
         self.records.close()
@@ -327,7 +274,7 @@ def direct_socket(transport: Any) -> tuple[DirectSend | None, TLSRecords | None]
     """
     if isinstance(transport, DirectSend):
         return transport, None
-    if isinstance(transport, CompiledTLSTransport) and isinstance(transport.transport, DirectSend):
+    if isinstance(transport, TLSTransport) and isinstance(transport.transport, DirectSend):
         return transport.transport, transport.records
     return None, None
 
@@ -347,13 +294,13 @@ class Handshakes:
         self._clock = clock
         self._limit = limit
         self._seconds = seconds
-        self._open: OrderedDict[BasicTLSTransport, Any] = OrderedDict()
+        self._open: OrderedDict[TLSTransport, Any] = OrderedDict()
         self.dropped = 0
 
     def __len__(self) -> int:
         return len(self._open)
 
-    def begin(self, transport: BasicTLSTransport) -> None:
+    def begin(self, transport: TLSTransport) -> None:
         """Start tracking a connection's handshake."""
         self._open[transport] = self._clock.callLater(self._seconds, self._on_timeout, transport)
         if len(self._open) > self._limit:
@@ -362,13 +309,13 @@ class Handshakes:
             self.dropped += 1
             oldest.refuse(f"more than {self._limit} TLS handshakes are in progress, and this is the oldest")
 
-    def end(self, transport: BasicTLSTransport) -> None:
+    def end(self, transport: TLSTransport) -> None:
         """Stop tracking a connection."""
         timer = self._open.pop(transport, None)
         if timer is not None and timer.active():
             timer.cancel()
 
-    def _on_timeout(self, transport: BasicTLSTransport) -> None:
+    def _on_timeout(self, transport: TLSTransport) -> None:
         del self._open[transport]
         transport.refuse(f"it did not finish its TLS handshake within {self._seconds:g} s")
 
@@ -383,11 +330,13 @@ class TLSFactory(TLSMemoryBIOFactory):
         report: called with the peer's address and the reason when TLS fails for such a protocol.
 
     Attributes:
-        binding: the compiled core's access to OpenSSL; None if Python handles the records.
-        fallback_reason: why ``binding`` is None; otherwise empty.
+        binding: the compiled core's access to OpenSSL.
+
+    Raises:
+        ConfigurationError: the core cannot use the installed pyOpenSSL.
     """
 
-    protocol: type[BasicTLSTransport] = TLSTransport
+    protocol = TLSTransport
     noisy = False
     accepted_max_count = 6  # per iteration. More would only wait for their handshakes, with their timeouts running
 
@@ -402,11 +351,7 @@ class TLSFactory(TLSMemoryBIOFactory):
         report: Callable[[Any, str], None],
     ) -> None:
         super().__init__(creator, dialled, wrapped, clock)
-        self.binding, self.fallback_reason = load_binding()
-        if missing_tls_internals():
-            self.protocol = BasicTLSTransport
-        elif self.binding is not None:
-            self.protocol = CompiledTLSTransport
+        self.binding = load_binding()
         self.dialled = dialled
         self.handshakes = handshakes
         self.report = report

@@ -82,10 +82,7 @@ def _sockets(ports: Ports, *sections: str) -> Iterator[str]:
         if port is None:
             continue
         factory, transport = getattr(port, "factory", None), getattr(port, "transport", object)
-        if isinstance(factory, TLSFactory):
-            if factory.fallback_reason:
-                yield f"TLS on {section}.listen: {factory.fallback_reason}"
-        elif isinstance(factory, WrappingFactory):
+        if isinstance(factory, WrappingFactory) and not isinstance(factory, TLSFactory):
             yield f"the endpoint of {section}.listen wraps its connections; for TLS, use a certificate setting instead"
         if not issubclass(transport, DirectSend) or getattr(port.reactor, "event_loop", None) is None:
             yield f"the event loop does not own the sockets of {section}.listen"

@@ -17,7 +17,7 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from hypercache.net.reactor import epoll as epoll_module
-from hypercache.net.reactor.epoll import EpollReactor, epoll_reactor
+from hypercache.net.reactor.epoll import EpollReactor
 from tests.net.sockets import Remote, Sockets, turns, until, write_certificate
 
 if TYPE_CHECKING:
@@ -447,11 +447,6 @@ async def test_reactor_shutdown_notifies_every_connection(sockets: Sockets, epol
     epoll_loop.connectionLost(Failure(ConnectionError()))
     assert all(near.lost for near in made)
     await until(lambda: all(remote.lost for remote in remotes))
-
-
-def test_without_epoll_the_reactor_itself_is_used(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delattr(select, "epoll")
-    assert epoll_reactor(reactor) is reactor
 
 
 @pytest.mark.parametrize("is_overdue", [True, False])

@@ -1,4 +1,4 @@
-"""TLS in the compiled event loop: split, damaged and closing records, back pressure, and the fallback to Python."""
+"""TLS in the compiled event loop: split, damaged and closing records, back pressure, and unsupported libraries."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ import pytest_twisted
 from OpenSSL import SSL
 from twisted.internet.task import Clock
 
+from hypercache.errors import ConfigurationError
 from hypercache.net.tls import binding, transport
 from hypercache.net.tls.port import PortTLS
 from hypercache.net.tls.transport import TLSTransport
@@ -136,7 +137,7 @@ async def test_requests_after_the_first_do_not_enter_python(connect: Connect, mo
     calls: list[Any] = []
     with monkeypatch.context() as patch:
         for name in ("dataReceived", "finish_read", "_write"):
-            patch.setattr(transport.CompiledTLSTransport, name, lambda *args: calls.append(args))
+            patch.setattr(TLSTransport, name, lambda *args: calls.append(args))
         for number in range(1, 10):
             await client.send(client.records(request(b"INCR", b"n")))
             assert await client.take(4) == b":%d\r\n" % number
@@ -280,25 +281,19 @@ def test_randomly_split_delayed_and_damaged_records_never_give_a_wrong_reply(tmp
         assert server.clients.bytes_in > server.clients.python_received_bytes, "the event loop has read some of the requests"
 
 
-def test_installed_libraries_allow_compiled_tls() -> None:
-    assert binding.load_binding()[1] == ""
-
-
 @pytest.mark.parametrize(
     ("change", "reason"),
     [
         (lambda patch: patch.delattr(SSL.Connection, "_raise_ssl_error"), "_raise_ssl_error"),
         (lambda patch: patch.setitem(binding._FUNCTIONS, "SSL_renamed", "int(*)()"), "SSL_renamed"),
         (lambda patch: patch.setitem(binding._FUNCTIONS, "SSL_read", "int(*)(SSL *, void *, size_t)"), "expected int(*)(SSL *"),
-        (lambda patch: patch.setattr(binding, "raise_read_error", lambda *_: None), "did not detect a replayed record"),
     ],
 )
-def test_changed_library_falls_back_to_python_with_the_reason(
+def test_changed_library_is_refused_with_the_reason(
     change: Callable[[pytest.MonkeyPatch], None], reason: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     change(monkeypatch)
     monkeypatch.setattr(transport, "load_binding", binding.load_binding.__wrapped__)
-    factory = PortTLS(TestAuthority(tmp_path).node(1).settings(), "resp_tls", clock=Clock()).server(client_factory())
-    assert factory.protocol is TLSTransport
-    assert factory.fallback_reason.startswith("the core cannot call OpenSSL through pyOpenSSL ")
-    assert reason in factory.fallback_reason
+    with pytest.raises(ConfigurationError, match=r"^pyOpenSSL \S+ with cryptography \S+ is not supported") as caught:
+        PortTLS(TestAuthority(tmp_path).node(1).settings(), "resp_tls", clock=Clock()).server(client_factory())
+    assert reason in str(caught.value)

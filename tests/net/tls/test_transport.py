@@ -17,7 +17,6 @@ from twisted.internet.testing import StringTransport
 
 from hypercache.limits import REPORTS_SECONDS, TLS_WRITE_BYTES
 from hypercache.net._limits import REPORTS_MAX_COUNT
-from hypercache.net.tls import transport
 from hypercache.net.tls._limits import TLS_HANDSHAKE_SECONDS
 from hypercache.net.tls.port import PortTLS
 from tests.certificates import TestAuthority
@@ -35,13 +34,6 @@ if TYPE_CHECKING:
 @pytest.fixture
 def files(tmp_path: Path) -> Files:
     return TestAuthority(tmp_path).node(1)
-
-
-@pytest.fixture(autouse=True, params=["compiled", "python"])
-def records(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Run each test with the core's records, if there is a core, and with pyOpenSSL's."""
-    if request.param == "python":
-        monkeypatch.setattr(transport, "load_binding", lambda: (None, "disabled"))
 
 
 class Sink(StringTransport):
