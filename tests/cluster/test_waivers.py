@@ -26,7 +26,7 @@ NEWS = (CHANNEL, b"news")
 class Link:
     """One end of a link. Its messages stay in `sent` until the test delivers them."""
 
-    conn, usable = None, True
+    conn, usable, extended = None, True, False
     greeting = SimpleNamespace(node_type=NodeType.CACHE)
 
     def __init__(self) -> None:
@@ -43,7 +43,6 @@ class Member:
         self.pubsub = ClusterPubSub(
             self.channels, clock, on_prefix_interest=print, on_tracked_keys=print, is_in_doubt=lambda: self.is_in_doubt
         )
-        self.pubsub._deliveries.sent = lambda *_: None  # these links confirm no messages; see test_deliveries.py
         self.subscriber = Session(2, self.client.keyspace, self.client.server, self.client.now_ms)
         self.subscriber.push = self.received.append
         self.links: dict[Member, Link] = {}

@@ -118,6 +118,8 @@ class Deliveries:
         """Count a Publish of ``size`` bytes. ``is_published``: it is a client's, whose next commands must not overtake it."""
         recipient, channels = self._recipients.get(link), self._channels
         if recipient is None:
+            if not link.extended:
+                return
             recipient = self._recipients[link] = _Recipient(link, _BARRIER)
         self._count(recipient)
         if is_published:

@@ -283,6 +283,8 @@ class ClusterPubSub:
         if self._granted.links:
             return 0, None
         counts = {link: count for link in self._interests if (count := self._count(link, kind, channel)) and link.usable}
+        if not all(link.extended for link in counts):
+            return 0, None
         for link in counts:
             self._deliveries.sent(link)
         return sum(counts.values()), list(counts)
