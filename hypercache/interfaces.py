@@ -307,7 +307,7 @@ class IStorageBackend(Interface):
     that the backend cannot write does not block the others.
 
     A value that is not a string is an `Encoded` of `hypercache.store.types`, and must be returned as one. A storage node checks
-    this at start-up; if the check fails, the cluster accepts only strings.
+    this at start-up, and does not start if the check fails.
 
     Several storage nodes may share one server. Each then reads the writes of the others.
     """

@@ -27,11 +27,11 @@ from hypercache.roles.wiring.login_guard import LoginGuard
 from hypercache.roles.wiring.stats import identity_stats, peer_link_stats
 from hypercache.storage_tier.backends.registry import backend_named, built_in_backends
 from hypercache.storage_tier.server.reads import ReadHandler
-from hypercache.storage_tier.server.type_probe import holds_typed_values
+from hypercache.storage_tier.server.type_probe import require_typed_values
 from hypercache.storage_tier.server.units import UnitHandler
 from hypercache.storage_tier.server.writes import WriteHandler
 from hypercache.store import Keyspace
-from hypercache.wire import Capability, NodeType
+from hypercache.wire import NodeType
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterator
@@ -130,7 +130,8 @@ class StorageService(Role):
                 if not is_open:
                     await self.backend.open()
                     is_open = True
-                await self._check_backend()
+                if all(self.backend.name != each.name for each in built_in_backends()):
+                    await require_typed_values(self.backend, self.identity.node_id, time.time())
             except BackendError as error:
                 if not error.retryable:
                     raise
@@ -145,20 +146,6 @@ class StorageService(Role):
             await self._check_health()
         except BackendError as error:
             self._maintenance.failed(error)
-
-    async def _check_backend(self) -> None:
-        """Have the cluster refuse values that a backend plug-in cannot hold."""
-        if any(self.backend.name == each.name for each in built_in_backends()):
-            return
-        if await holds_typed_values(self.backend, self.identity.node_id, time.time()):
-            return
-        _log.warn(
-            "storage backend {backend} did not return a test hash as hypercache.values.Encoded; the cluster refuses writes of "
-            "data types other than strings until the plug-in is upgraded",
-            backend=self.backend.name,
-        )
-        self.writes.strings_only = True
-        self.cluster_port.withheld_capabilities = int(Capability.TYPES | Capability.FIELDS | Capability.FIELD_OPTIONS)
 
     # Running
 

@@ -1,4 +1,4 @@
-"""Real clusters that contain an older release, or a storage backend written for one."""
+"""Real clusters that contain an older release."""
 
 from __future__ import annotations
 
@@ -27,33 +27,6 @@ FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, FOURTH_RELEASE, FIFTH_RELEASE, SIX
 SEVENTH_RELEASE = released_source.COMMITS[6]
 HELD = "cluster.max_feature_level=3"
 """Lets older releases join a cluster that this one has founded."""
-
-STRINGS_ONLY_BACKEND = """
-from msgspec.structs import replace
-from twisted.plugin import IPlugin
-from zope.interface import implementer
-
-import released_surface
-from hypercache.interfaces import IStorageBackendFactory
-
-
-class Backend(released_surface.MemoryBackend):
-    name = "strings-only"
-
-    def write(self, records):
-        return super().write([replace(each, value=each.value and bytes(bytearray(each.value))) for each in records])
-
-
-@implementer(IPlugin, IStorageBackendFactory)
-class Factory:
-    name = "strings-only"
-
-    def backend(self, settings, reactor):
-        return Backend()
-
-
-factory = Factory()
-"""
 
 BLOCKING_COMMAND = """
 from hypercache.resp.replies import bulk, nil
@@ -128,20 +101,6 @@ def test_new_types_are_refused_until_the_last_node_is_upgraded(
     until(lambda: in_sync(new, 2))
     with new.client() as client:
         assert [until(lambda number=number: client("HSET", f"h{number}", "f", "v")) for number in range(20)] == [1] * 20
-
-
-def test_a_backend_plugin_that_drops_the_type_makes_the_cluster_refuse_hashes(start: Callable[..., Node], tmp_path: Path) -> None:
-    plugins = tmp_path / "site" / "hypercache" / "plugins"
-    plugins.mkdir(parents=True)
-    (plugins / "strings_only.py").write_text(STRINGS_ONLY_BACKEND)
-    path = os.pathsep.join((str(tmp_path / "site"), str(ROOT / "tests" / "released" / "plugin")))
-    cache = start("cache", settings=["persistence.mode=storage"])
-    start("tier", role="storage", join=[cache], settings=["storage.backend=strings-only"], environment={"PYTHONPATH": path})
-    until(lambda: len(cache.json("/status")["members"]) == 2)
-    with cache.client() as client:
-        until(lambda: client("SET", "s", "v"))
-        until(lambda: client("EXISTS", "h") == 0)
-        assert "upgrade the node or its storage backend plug-in" in str(client.ask("HSET", "h", "f", "v"))
 
 
 def test_an_unsharded_store_is_sharded_while_an_older_node_is_a_member(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
 from pathlib import Path
@@ -11,6 +12,25 @@ import pytest
 from tests.conftest import PATIENCE_SECONDS
 
 pytestmark = pytest.mark.process
+
+STRINGS_ONLY_PLUGIN = """
+from twisted.plugin import IPlugin
+from zope.interface import implementer
+
+from hypercache.interfaces import IStorageBackendFactory
+from tests.storage_tier.test_type_probe import DropsType
+
+
+@implementer(IPlugin, IStorageBackendFactory)
+class Factory:
+    name = "strings"
+
+    def backend(self, settings, reactor):
+        return DropsType()
+
+
+factory = Factory()
+"""
 
 
 def run(directory: Path, *options: str) -> str:
@@ -39,3 +59,14 @@ def test_unusable_backend_stops_the_node(tmp_path: Path) -> None:
     result = run(tmp_path, "--join", "127.0.0.1:1", "--set", f"storage.path={tmp_path / 'file'}")
     assert "cannot start" in result
     assert "cannot be opened" in result
+
+
+@pytest.mark.medium
+def test_backend_that_holds_only_strings_stops_the_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    plugins = tmp_path / "site" / "hypercache" / "plugins"
+    plugins.mkdir(parents=True)
+    (plugins / "strings.py").write_text(STRINGS_ONLY_PLUGIN)
+    monkeypatch.setenv("PYTHONPATH", f"{tmp_path / 'site'}{os.pathsep}{Path(__file__).parents[2]}", prepend=os.pathsep)
+    result = run(tmp_path, "--join", "127.0.0.1:1", "--set", "storage.backend=strings")
+    assert "cannot start: the storage backend strings did not return a test hash" in result
+    assert "Traceback" not in result

@@ -124,11 +124,3 @@ def test_backend_errors_are_reported_to_the_sender(storage: StorageNode, fault: 
     assert tell(storage, Operation.APPLY, b"", FLUSH_COMMAND) == [status]
     assert storage.intake.records == 0
     assert storage.intake.put_off == 1
-
-
-def test_a_backend_that_holds_only_strings_is_sent_no_other_value(storage: StorageNode) -> None:
-    storage.intake.strings_only = True
-    answers = [tell(storage, Operation.SET_TYPED, b"h", b"\x04\x90"), tell(storage, Operation.SET, b"s", b"v")]
-    storage.intake.schedule_flush()
-    assert answers == [[Status.ERROR], [Status.SUCCESS]]
-    assert [key for _, key in storage.backend.records] == [b"s"]

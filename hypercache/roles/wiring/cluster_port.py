@@ -120,7 +120,6 @@ class ClusterPort:
         if replication is not None:
             links.watch(replication.replicator)
         self._role_capabilities = capabilities
-        self.withheld_capabilities = 0  # not announced, although this release has them; set before `join`
         self._endpoint_for = endpoint_for
         self.metrics = MessageMetrics(plugins.schema)
         self._router = Router(plugins.schema, [HeartbeatHandler(on_peer_clock, self._promise), SchemaHandler(plugins.schema)])
@@ -380,7 +379,7 @@ class ClusterPort:
         return restricted(services, plugin_name)
 
     def _capabilities(self) -> int:
-        capabilities = configured_capabilities(int(CAPABILITIES) & ~self.withheld_capabilities, self._settings)
+        capabilities = configured_capabilities(int(CAPABILITIES), self._settings)
         if self._may_relay:
             capabilities |= int(Capability.RELAY)
         return capabilities | self._role_capabilities | self._plugins.capabilities

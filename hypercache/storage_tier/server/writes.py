@@ -11,7 +11,7 @@ from hypercache.changes.apply import NOT_A_MEMBER, REFUSED, RETRY_LATER
 from hypercache.changes.message_builder import FLUSH_COMMAND
 from hypercache.changes.record_codec import SETS, value_set
 from hypercache.changes.stamps import deadline_of, is_too_far_ahead
-from hypercache.errors import BackendError, BackendRefusedError
+from hypercache.errors import BackendError
 from hypercache.net.outage_log import Outage
 from hypercache.storage_tier._limits import STORAGE_BATCH_MAX_BYTES
 from hypercache.storage_tier.records import StoredRecord
@@ -28,7 +28,6 @@ if TYPE_CHECKING:
 
 _log = Logger()
 _DEFAULT_STORE: Final = "default"
-_SET: Final = int(Operation.SET)
 _DELETE: Final = int(Operation.DELETE)
 _EXPIRE: Final = int(Operation.EXPIRE)
 _APPLY: Final = int(Operation.APPLY)
@@ -51,7 +50,6 @@ class WriteHandler:
         self._backend = BatchBisector(backend, node_id=node_id, wall=wall)
         self._batch = batch  # record count that triggers a write before the socket read ends
         self._skew_max_ms = skew_max_ms
-        self.strings_only = False  # the backend would return other values as strings
         self._buffered: list[tuple[StoredRecord, Answer]] = []
         self._pending_bytes = 0
         self._in_flight: set[Deferred[Any]] = set()
@@ -81,8 +79,6 @@ class WriteHandler:
         operation = message.operation
         store = message.store or _DEFAULT_STORE
         if operation in SETS:
-            if self.strings_only and operation != Operation.SET:
-                return self._on_rejection(f"{message.key[:64]!r} in {store}", BackendRefusedError("the backend holds only strings"))
             return self._enqueue(_record_of(message, stamp))
         if operation == _DELETE:
             if extension.more is not None and extension.more.follows:
@@ -101,7 +97,7 @@ class WriteHandler:
         if is_too_far_ahead(max([part.extension.stamp for part in parts], default=0), now_ms, self._skew_max_ms):
             self.skewed += 1
             return RETRY_LATER
-        accepted = (_DELETE, _SET) if self.strings_only else (_DELETE, *SETS)
+        accepted = (_DELETE, *SETS)
         floors: list[tuple[str, int]] = []
         records: list[StoredRecord] = []
         for message, extension in parts:
