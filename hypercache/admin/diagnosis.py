@@ -15,9 +15,8 @@ from hypercache.admin._losses import store_list
 from hypercache.admin._memory import limit_of, maxmemory_for, sizing_advice
 from hypercache.admin.health import NOTICE, WARNING, blocked_reasons, member_name, reasons_of_members, serving_of
 from hypercache.admin.remotes import grouped, is_copied, remotes_of, store_names
-from hypercache.cluster_state.sharding import is_numbered
 from hypercache.config._timeouts import DERIVED_SETTINGS
-from hypercache.limits import CLIENTS_MAX_COUNT, DATABASES_COUNT, MIB
+from hypercache.limits import CLIENTS_MAX_COUNT, MIB
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -53,7 +52,6 @@ def diagnose(cluster: dict[str, Any]) -> Iterator[Reason]:
     yield from _placement(cluster, nodes)
     yield from _partitions(nodes)
     yield from forwarding_findings(nodes)
-    yield from _unsharded_by_backup(cluster)
     yield from _remotes(cluster)
     yield from _differing_settings([each for each in nodes if each["report"]])
     yield from reasons_of_members(cluster["members"], _member_findings)
@@ -111,20 +109,6 @@ def _partitions(nodes: list[dict[str, Any]]) -> Iterator[Reason]:
     if scripted:
         text += f"; in {store_list(scripted)}, scripts can write only on the side of the majority"
     yield NOTICE, text, f"{_PARTITION_RISK}. For locks and queues, {_PAIR_ADVICE if len(nodes) == 2 else _ONE_PRIMARY_ADVICE}"
-
-
-def _unsharded_by_backup(cluster: dict[str, Any]) -> Iterator[Reason]:
-    """Find the trace of a backup or an export by release 4654dcb1, which recorded a cross-slot use of the databases."""
-    recorded = [each["name"] for each in cluster.get("unsharded", ()) if each.get("sharding") == "auto" and each.get("cross_slot")]
-    counts = (each["report"]["settings"].get("resp.databases") for each in cluster["members"] if each["report"])
-    databases = min((int(count) for count in counts if count), default=DATABASES_COUNT)
-    # The cause is not recorded, but applications rarely use several slots at once in most databases.
-    if sum(map(is_numbered, recorded)) > max(1, databases // 2):
-        yield (
-            NOTICE,
-            f"a backup or an export by release 4654dcb1 has probably unsharded these stores: {', '.join(recorded)}",
-            "for each that needs no cross-slot commands, run HYPERCACHE.STORE SET <store> SHARDING on, and then SHARDING auto",
-        )
 
 
 def _remotes(cluster: dict[str, Any]) -> Iterator[Reason]:

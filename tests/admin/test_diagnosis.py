@@ -85,15 +85,6 @@ def test_unsharded_store_is_reported_if_it_leaves_nodes_unused():
     assert "uses only 3 of 4 nodes" in findings(*map(member, range(4)), unsharded=unsharded)[0]
 
 
-def test_databases_that_a_backup_has_unsharded_are_listed():
-    names = ["default", *(f"db{number}" for number in range(1, 16))]
-    unsharded = [{"name": name, "sharding": "auto", "cross_slot": True, "nodes": 3} for name in names]
-    (finding,) = findings(*map(member, range(3)), unsharded=unsharded)
-    assert finding.endswith(f"has probably unsharded these stores: {', '.join(names)}")
-    assert findings(*map(member, range(3)), unsharded=unsharded[:2]) == []
-    assert findings(*map(member, range(3)), unsharded=[each | {"sharding": "off"} for each in unsharded]) == []
-
-
 def test_reported_settings_exist_and_are_not_secret():
     assert len(attrgetter(*SHARED_SETTINGS)(Settings())) == len(SHARED_SETTINGS)
     assert not set(SHARED_SETTINGS) & set(secret_names())
