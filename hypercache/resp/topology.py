@@ -109,12 +109,12 @@ def format_node_id(node_id: int, *, plain: bool = False) -> bytes:
 
 
 def node_of(hex_id: bytes) -> int:
-    """Parse a 40-digit node ID, including the zero-padded form of the first release. Returns 0 if it is invalid."""
+    """Parse a 40-digit node ID. Returns 0 if it is invalid."""
     try:
         node_id = int(hex_id[_HALF_DIGITS:], 16)
     except ValueError:
         return 0
-    return node_id if hex_id.lower() in (format_node_id(node_id), b"%0*x" % (_ID_DIGITS, node_id)) else 0
+    return node_id if hex_id.lower() == format_node_id(node_id) else 0
 
 
 def slot_ranges(primaries: Sequence[int]) -> list[tuple[int, int, int]]:

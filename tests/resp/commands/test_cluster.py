@@ -156,7 +156,6 @@ def test_node_ids_are_40_hex_digits_with_a_distinct_8_digit_prefix(client: Engin
     assert len({each[:8] for each in shown}) == len(shown)
     assert shown[4][16:] == b"0" * 21 + b"abc"
     assert [node_of(each) for each in shown] == [1, 0, 2, 0, 0xABC, 0, (1 << 64) - 1, 0]
-    assert node_of(b"0" * 37 + b"abc") == 0xABC, "so ids began in the first release"
     assert node_of(b"x") == node_of(b"") == node_of(b"f" * 40) == 0
     assert decode(client.run("cluster", "myid")) == decode(client.run("cluster", "myshardid")) == ONE
 
