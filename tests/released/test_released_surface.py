@@ -257,6 +257,10 @@ def test_a_cluster_with_plugins_serves_and_its_tools_and_names_are_those_of_the_
         then = json.loads((HERE / "surface.json").read_text())
         # What depends on what happened to be exchanged.
         then["stats"]["messages"] = None
+        # These commands have the flags of Redis now.
+        then["commands"]["hello"][1] = ["allow_busy", "fast", "loading", "no_auth", "noscript", "stale"]
+        then["commands"]["save"][1] = ["admin", "no_multi", "noscript"]
+        then["commands"]["wait"][1] = []
         assert not gone_from(then, surface_of(one, client))
         start(proxy)
         with proxy.client() as through:

@@ -9,8 +9,6 @@ from hypercache.resp.metadata import traits
 
 COMMANDS = [each for entry in built_in_commands().commands.values() for each in (entry, *entry.subcommands.values())]
 EXPECTED = {
-    "ALLOW_BUSY": "hello",
-    "ALLOW_SCRIPT": "wait",
     "ALLOW_SUBSCRIBED": "ping subscribe ssubscribe unsubscribe sunsubscribe psubscribe punsubscribe quit reset",
     "ALLOW_PAUSED": "auth client|pause client|unpause replconf sentinel|ckquorum",
     "DISCOVERY": (
@@ -22,7 +20,7 @@ EXPECTED = {
     "READS_STORE": "cluster|countkeysinslot cluster|getkeysinslot hypercache.snapshot|open hypercache.snapshot|read",
     "RUNS_IN_MULTI": "exec discard multi watch quit reset",
     "READS_ALL_STORES": "psync sync",
-    "NO_MULTI": "replconf save",
+    "NO_MULTI": "replconf",
     "RUNS_TRANSACTION": "exec",
     "IS_BATCH": "hypercache.batch",
     "JOINS_BATCH": "select script|load",

@@ -16,7 +16,6 @@ from hypercache.resp.execution.internal_request import call_here
 from hypercache.resp.execution.pause import is_paused
 from hypercache.resp.execution.read_only import request_refusal
 from hypercache.resp.metadata.traits import (
-    ALLOW_BUSY,
     ALLOW_SUBSCRIBED,
     IS_BATCH,
     NO_MULTI,
@@ -129,7 +128,7 @@ class Executor:
             session.last_command = entry.name
             session.server.users.denials.add(session, denial.reason, denial.name)
             return self._refuse(entry, denial.line())
-        if session.server.halts and ALLOW_BUSY not in entry.traits and "allow_busy" not in entry.flags:
+        if session.server.halts and "allow_busy" not in entry.flags:
             if session.server.scripting.is_busy:
                 return self._refuse(entry, session.server.scripting.busy_error)
             if not session.forwarded and (busy := session.server.admission.busy_primaries.errors.get(session.store.name)):

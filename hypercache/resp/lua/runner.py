@@ -27,7 +27,7 @@ from hypercache.resp.lua.cache import FunctionCache, Script, ScriptCache
 from hypercache.resp.lua.environment import ScriptEnvironment
 from hypercache.resp.lua.optimistic_run import Draft, KeyLocks, OptimisticRun
 from hypercache.resp.lua.shebang import ScriptFlag
-from hypercache.resp.metadata.traits import ALLOW_SCRIPT, COUNTS_AS_WRITE, SELECTS_STORE
+from hypercache.resp.metadata.traits import COUNTS_AS_WRITE, SELECTS_STORE
 from hypercache.resp.parser import RequestParser
 from hypercache.resp.placement import key_positions, pattern_slot, spread_error
 from hypercache.resp.replies import Pieces, error
@@ -428,7 +428,7 @@ class Scripting:
             return "Unknown Redis command called from script"
         if not entry.accepts(len(request)):
             return "Wrong number of args calling Redis command from script"
-        if "noscript" in entry.flags and not (self.allows_noscript or ALLOW_SCRIPT in entry.traits):
+        if "noscript" in entry.flags and not self.allows_noscript:
             return _NOT_ALLOWED
         rights = run.caller.account.permissions
         denial = None if rights is None else rights.denial(entry, request, run.store.name)

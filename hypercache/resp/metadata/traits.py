@@ -10,12 +10,6 @@ Trait = NewType("Trait", str)
 
 # Admission
 
-ALLOW_BUSY: Final = Trait("allow_busy")
-"""Gets no BUSY error during a long script, although it lacks the flag ``allow_busy``."""
-
-ALLOW_SCRIPT: Final = Trait("allow_script")
-"""May be called by scripts, although it keeps the flag ``noscript`` of earlier releases."""
-
 ALLOW_SUBSCRIBED: Final = Trait("allow_subscribed")
 """Allowed for a subscribed RESP2 client, which cannot distinguish replies from messages."""
 

@@ -24,8 +24,6 @@ FLAGS = {
 }
 """Flags that control when a command may run. These may differ from Redis."""
 
-# These keep their released flags. They are still refused in transactions.
-RELEASED = {"save"}
 NEWER = {"restore", "set", "hscan", "zrank", "zrevrank", "client|kill", "client|list", "command|getkeys", "command|getkeysandflags"}
 NEWER |= {"bitop", "xadd", "xreadgroup", "xtrim", "zscan"}
 """Commands whose syntax or documentation has changed since Redis 7.0."""
@@ -67,7 +65,7 @@ def test_commands_are_described_as_redis_does(redis: SocketClient) -> None:
         mine, other = ours[name], theirs[name]
         same = {
             "arity": mine[1] == other[1] or name in NEWER,
-            "flags": set(mine[2]) ^ set(other[2]) <= FLAGS or name in RELEASED,
+            "flags": set(mine[2]) ^ set(other[2]) <= FLAGS,
             "range": mine[3:6] == other[3:6],
             "categories": sorted(mine[6]) == sorted(other[6]),
             "tips": sorted(mine[7]) == sorted(other[7]),

@@ -10,7 +10,7 @@ from hypercache.levels import RAFT, level_of
 from hypercache.limits import WAIT_RESPONSE_SECONDS
 from hypercache.resp._limits import WAIT_REPEATED_RESPONSE_SECONDS
 from hypercache.resp.arguments import parse_int
-from hypercache.resp.metadata.traits import ALLOW_SCRIPT, WAITS
+from hypercache.resp.metadata.traits import WAITS
 from hypercache.resp.replies import ONE, ZERO, error, integer
 from hypercache.resp.session import Session
 from hypercache.resp.table import command
@@ -45,7 +45,7 @@ _command = partial(command, group="generic")
 @_command(
     "wait",
     3,
-    "noscript",
+    "",
     "Waits until writes have reached replicas.",
     since="3.0.0",
     belongs="connection",
@@ -53,7 +53,7 @@ _command = partial(command, group="generic")
     tips="request_policy:all_shards response_policy:agg_min",
     direct="quiet",
     complexity="O(N) messages for the N nodes that ran the writes, shared by concurrent clients",
-    traits={ALLOW_SCRIPT, WAITS},
+    traits={WAITS},
 )
 def wait(session: Session, args: list[bytes]) -> bytes | None:
     """Wait for replicas: ``WAIT numreplicas milliseconds``. Replies with their number, at once if there can be none."""

@@ -13,7 +13,6 @@ from hypercache.resp.commands.server.client import check_name
 from hypercache.resp.commands.server.role import modules_reply
 from hypercache.resp.execution.confirmation import confirmed
 from hypercache.resp.metadata.traits import (
-    ALLOW_BUSY,
     ALLOW_PAUSED,
     ALLOW_SUBSCRIBED,
     DISCOVERY,
@@ -115,13 +114,12 @@ def auth(session: Session, args: list[bytes]) -> bytes | None:
 @_command(
     "hello",
     -1,
-    "noscript loading stale fast no_auth",
+    "noscript loading stale fast no_auth allow_busy",
     "Handshakes with the server.",
     since="6.0.0",
     syntax="[arguments={#protover [AUTH:username_password={username password}] [SETNAME:clientname]}]",
     direct="reload",
     complexity="O(1)",
-    traits={ALLOW_BUSY},
 )
 def hello(session: Session, args: list[bytes]) -> bytes | None:
     """Choose the protocol version: ``HELLO [2|3 [AUTH user password] [SETNAME name]]``."""

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from hypercache.errors import CommandError
 from hypercache.resp.arguments import SYNTAX_ERROR
-from hypercache.resp.metadata.traits import NO_MULTI
 from hypercache.resp.replies import OK, error, integer, simple
 from hypercache.resp.table import command
 
@@ -74,10 +73,9 @@ _command = partial(command, group=_GROUP)
 @_command(
     "save",
     1,
-    _ADMIN,
+    f"{_ADMIN} no_multi",
     "Synchronously saves the stores to disk.",
     complexity="O(N) for N keys, in steps between other commands",
-    traits={NO_MULTI},
 )
 def save(session: Session, args: list[bytes]) -> None:
     """Write a snapshot and reply when it is complete. Other clients are served meanwhile."""
