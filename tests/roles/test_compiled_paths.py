@@ -140,6 +140,6 @@ async def test_large_values_are_forwarded_and_replicated_by_the_core(pair, in_py
     )
 
 
-def test_a_node_replaces_the_function_of_no_built_in_command_because_the_core_would_not_run_it():
+def test_a_node_replaces_the_function_of_no_built_in_command_because_the_core_would_ignore_that():
     table, built_in = SimulatedCluster(1).node(1).server.table, built_in_commands()
     assert [name for name, entry in built_in.commands.items() if table.commands[name].function is not entry.function] == []

@@ -166,11 +166,11 @@ cdef class SharedState:
         free(self.spare.ptr)
         free(self.scratch)
 
-    def serve(self, own, commands, simple, quiet):
+    def serve(self, compiled, commands, simple, quiet):
         """Register the commands.
 
         Args:
-            own: the built-in commands by name; a plug-in may have replaced some.
+            compiled: the commands that may use their fixed opcodes, by name.
             commands: all commands.
             simple: names of commands that have no keys but, like data commands, reply at once.
             quiet: those of them that do not affect how later commands run.
@@ -180,7 +180,7 @@ cdef class SharedState:
         for index in range(NAME_BUCKETS_COUNT):
             self.ops[index] = -1
         for index, name in enumerate(NAMES):
-            entry = own.get(name.decode().lower())
+            entry = compiled.get(name.decode().lower())
             if entry is not None:
                 self.register(index, entry, entry.only_runs)
         self.known = OPS_COUNT
@@ -188,7 +188,7 @@ cdef class SharedState:
         self.wait_op = self.copied_op = -2
         for entry in commands:
             # In scripts, TIME is an ordinary command.
-            is_usual = entry.only_runs or entry.name in simple or (own.get(entry.name) is entry and entry.name in SPECIAL_COMMANDS)
+            is_usual = entry.only_runs or entry.name in simple or entry.name in SPECIAL_COMMANDS
             if (
                 is_usual
                 and not any(each is entry for each in self.entries)
@@ -196,7 +196,7 @@ cdef class SharedState:
                 and len(entry.name) <= NAME_MAX_BYTES
             ):
                 self.register(self.known, entry, True)
-                self.enable_subcommand(self.known, entry, own.get(entry.name) is entry)
+                self.enable_subcommand(self.known, entry)
                 if entry.name == "time":
                     self.time_op = self.known
                 elif entry.name == "multi":
@@ -211,11 +211,11 @@ cdef class SharedState:
                     self.select_op = self.known
                 elif entry.name == "hypercache.batch":
                     self.batch_op = self.known
-                elif entry.name == "wait" and own.get(entry.name) is entry:
+                elif entry.name == "wait":
                     self.wait_op = self.known
                     self.write_marks[self.known] = 0
                 self.known += 1
-            elif entry.name == "hypercache.copied" and own.get(entry.name) is entry and self.known < COMMANDS_MAX_COUNT:
+            elif entry.name == "hypercache.copied" and self.known < COMMANDS_MAX_COUNT:
                 self.copied_op = self.known
                 self.register(self.known, entry, False)
                 self.known += 1
@@ -227,13 +227,13 @@ cdef class SharedState:
                 for word, part in entry.subcommands.items():
                     if (part.only_runs or part.name in simple) and self.known < COMMANDS_MAX_COUNT:
                         self.describe(self.known, part, True)
-                        self.enable_subcommand(self.known, part, own.get(entry.name) is entry)
+                        self.enable_subcommand(self.known, part)
                         self.subcommand_ops[op][word] = self.known
                         self.known += 1
 
-    cdef int enable_subcommand(self, int op, entry, bint is_own) except -1:
+    cdef int enable_subcommand(self, int op, entry) except -1:
         """Enable the compiled implementation of a command that has no fixed opcode."""
-        if is_own and entry.name in SUBCOMMAND_NAMES:
+        if entry.built_in and entry.name in SUBCOMMAND_NAMES:
             self.subcommand_id[op] = SUBCOMMAND_NAMES.index(entry.name)
         return 0
 

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-from functools import cache
 from typing import TYPE_CHECKING, Any
 
 from hypercache.core import _compiled
 from hypercache.resp.acl._audit import is_audited
-from hypercache.resp.built_in import built_in_commands
 from hypercache.resp.execution._limits import FORWARD_REPLIES_SLICE_BYTES, REPLIES_PER_READ_MAX_BYTES
 from hypercache.resp.execution.call import explain
 from hypercache.resp.execution.engine import Engine
@@ -18,7 +16,7 @@ if TYPE_CHECKING:
     from hypercache.resp.context import ServerContext
     from hypercache.resp.parser import RequestParser
     from hypercache.resp.session import Session
-    from hypercache.resp.table import CommandFunction, CommandTable
+    from hypercache.resp.table import CommandTable
 
 
 def engine_for(
@@ -42,24 +40,17 @@ def engine_for(
     return compiled
 
 
-@cache
-def _built_in_functions() -> dict[str, CommandFunction]:
-    """Return the functions of the built-in commands by name."""
-    return {name: entry.function for name, entry in built_in_commands().commands.items()}
-
-
 def _core_for(server: ServerContext) -> Any:
-    """Create the state shared by a node's compiled engines. They accelerate only unmodified built-in commands."""
-    built_in = _built_in_functions()
-    served = {name: entry for name, entry in server.table.commands.items() if entry.function is built_in.get(name)}
+    """Create the state shared by a node's compiled engines."""
+    compiled = dict(server.table.commands)
     if server.local.fill_leases is None:
-        served.pop("hypercache.fetch", None)
+        compiled.pop("hypercache.fetch", None)
     core = _compiled.SharedState(server, server.keyspace, getattr(server.keyspace, "memory", None), explain)
     entries = [each for entry in server.table.commands.values() for each in (entry, *entry.subcommands.values())]
     # Only the Python engine reports commands to the audit log.
     audited = {each.name for each in entries if is_audited(each)} if server.users.audit.on_event else set()
     direct = frozenset(each.name for each in entries if each.direct) - audited
     quiet = frozenset(each.name for each in entries if each.direct == "quiet")
-    core.serve(served, [each for each in server.table.commands.values() if each.name not in audited], direct, quiet)
+    core.serve(compiled, [each for each in server.table.commands.values() if each.name not in audited], direct, quiet)
     server.channels.fan_out = core.fan_out
     return core

@@ -275,13 +275,13 @@ def test_a_bug_in_a_traced_command_is_answered_with_the_trace() -> None:
         seen.append(current_trace())
         raise RuntimeError("the-secret")
 
-    client.server.table.commands["echo"].function = broken
+    client.server.table.commands["lolwut"].function = broken
     # The compiled core has already cached the function.
     client.server.core = None
     client.connect()
-    assert client.run("ECHO", "x") == b"-ERR internal error, see the node's log\r\n"
+    assert client.run("LOLWUT") == b"-ERR internal error, see the node's log\r\n"
     client.run("HYPERCACHE.TRACE", TRACEPARENT)
-    reply = client.run("ECHO", "x")
+    reply = client.run("LOLWUT")
     (span,) = tracer.spans
     assert reply == f"-ERR internal error, see the node's log {label(span.trace)}\r\n".encode()
     assert span.error == "ERR"
