@@ -39,8 +39,6 @@ _MODULES = {
 def __getattr__(name: str) -> Any:
     if name in __all__:
         return getattr(import_module(_MODULES.get(name, ".decorator"), __name__), name)
-    if name in ("decorator", "fill", "keys", "transports"):
-        return import_module(f".{name}", __name__)
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
 
 

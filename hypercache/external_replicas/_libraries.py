@@ -29,12 +29,11 @@ class CheckedLibraries:
         checking_since: when the running check began; None if there is none.
     """
 
-    def __init__(self, check: LibraryCheck, now: Callable[[], float], reactor: IReactor | None, replica: str) -> None:
+    def __init__(self, check: LibraryCheck, reactor: IReactor, replica: str) -> None:
         self.codes: dict[str, bytes] = {}
         self.errors: dict[str, str] = {}
         self.checking_since: float | None = None
         self._check = check
-        self._now = now
         self._reactor = reactor
         self._replica = replica
         self.known: Mapping[str, Library] | None = None
@@ -46,18 +45,20 @@ class CheckedLibraries:
         """
         if libraries is self.known or self.checking_since is not None:
             return
-        self.known, self.checking_since = libraries, self._now()
+        self.known, self.checking_since = libraries, self._reactor.seconds()
         codes = {name: each.code for name, each in libraries.items()}
-        if codes and (reactor := self._reactor) is not None:
-            reactor.callInThread(lambda: reactor.callFromThread(self._finish, codes, self._errors_of(codes), on_checked))
+        if codes:
+            self._reactor.callInThread(self._run_check, codes, on_checked)
         else:
-            self._finish(codes, self._errors_of(codes), on_checked)
+            self._finish({}, {}, on_checked)
 
-    def _errors_of(self, codes: dict[str, bytes]) -> dict[str, str]:
+    def _run_check(self, codes: dict[str, bytes], on_checked: Callable[[], None]) -> None:
+        """Run in a thread."""
         try:
-            return self._check.errors(codes) if codes else {}
+            errors = self._check.errors(codes)
         except Exception as cause:  # noqa: BLE001 - the replica must not wait forever
-            return dict.fromkeys(codes, f"the trial in Lua 5.1 failed: {cause!r}")
+            errors = dict.fromkeys(codes, f"the trial in Lua 5.1 failed: {cause!r}")
+        self._reactor.callFromThread(self._finish, codes, errors, on_checked)
 
     def _finish(self, codes: dict[str, bytes], errors: dict[str, str], on_checked: Callable[[], None]) -> None:
         for name, reason in sorted(errors.items() - self.errors.items()):

@@ -149,7 +149,6 @@ class Gateway:
             import_index=0 if position is None else self._source.import_index(address_of(client.session, handshake), position[0]),
             settings=self._settings,
             rng=self._rng,
-            now=self._clock.seconds,
             on_copy=self._on_copy,
             reactor=self._clock,
         )

@@ -70,7 +70,7 @@ class Replica(OutputProducer):
         replication_id: names its stream; empty for SYNC, whose client acknowledges nothing and cannot continue.
         import_index: `hypercache.cluster_state.state.Import.index` of its import when it sent PSYNC; 0 if there was none.
         on_copy: called when its full copy begins.
-        reactor: has the threads that wait for the trial loads of libraries. Without one, they block.
+        reactor: has the threads that wait for the trial loads of libraries.
     """
 
     def __init__(
@@ -83,9 +83,8 @@ class Replica(OutputProducer):
         import_index: int = 0,
         settings: Settings,
         rng: random.Random,
-        now: Callable[[], float],
         on_copy: Callable[[Replica], None],
-        reactor: IReactor | None = None,
+        reactor: IReactor,
     ) -> None:
         self.phase = Phase.CHECKING
         self.client: ClientProtocol | None = client
@@ -96,11 +95,11 @@ class Replica(OutputProducer):
         self._source = source
         self._settings = settings
         self._rng = rng
-        self._now = now
+        self._now = reactor.seconds
         self._on_copy = on_copy
         self._lineage, self._databases = source.lineage, source.databases()
         check = LibraryCheck(_dialect_of(handshake, is_tool=not replication_id and not handshake.port))
-        self._libraries = CheckedLibraries(check, now, reactor, self.name)
+        self._libraries = CheckedLibraries(check, reactor, self.name)
         self._sent_libraries = self._libraries.codes
         self.stream = ReplicationStream(self._databases.names, {}, settings.resp.replica_backlog)
         self._subscriber: Subscriber | None = None

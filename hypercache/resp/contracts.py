@@ -132,7 +132,7 @@ class StoreSnapshot(Protocol):
     def held_bytes(self) -> int:
         """The memory that only this snapshot needs."""
 
-    def read(self, size: int, timer: Callable[[], float] = ...) -> tuple[int, bytes]:
+    def read(self, size: int, timer: Callable[[], float]) -> tuple[int, bytes]:
         """Return a number of keys, and up to ``size`` further bytes of their RDB entries, within a time slice."""
 
 

@@ -72,7 +72,7 @@ def has_complete_key_groups(entry: Command, count: int) -> bool:
     return not first or ((count + last if last < 0 else last) - first + 1) % step == 0
 
 
-def may_split(entry: Command, request: Sequence[bytes] = ()) -> bool:
+def may_split(entry: Command, request: Sequence[bytes]) -> bool:
     """Return True if a request may be split across nodes."""
     return entry.joiner is not None and not (entry.is_indivisible is not None and entry.is_indivisible(request))
 

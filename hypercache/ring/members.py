@@ -51,6 +51,6 @@ def tokens_of(member: Weighted) -> list[int]:
     return [digest(head + number.to_bytes(4, "big")) for number in range(member.vnodes)]
 
 
-def slot_position(slot: int, placement: int = Placement.SCATTERED) -> int:
+def slot_position(slot: int, placement: int) -> int:
     """Return a slot's ring position: xxh64 of the slot as u16, seed 0, or evenly spaced for `Placement.IN_ORDER`."""
     return slot * _SLOT_WIDTH if placement == Placement.IN_ORDER else xxhash.xxh64_intdigest(slot.to_bytes(2, "big"))

@@ -953,7 +953,7 @@ class Store:
 
     # Snapshots
 
-    def blank(self, now_ms: int = 0) -> Store:
+    def blank(self, now_ms: int) -> Store:
         """Return an empty scratch store for drafting changes to this one.
 
         Its time is ``now_ms``, since the time of the last log entry may be long ago. It is capped just before this store's next

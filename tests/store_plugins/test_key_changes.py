@@ -149,7 +149,7 @@ def test_replicated_writes_deletions_flushes_and_dropped_slots_are_seen(node):
 def test_replaced_content_is_scanned(node):
     node.run("SET", "a:old", 1)
     assert node.state().current()
-    other = node.session.store.blank()
+    other = node.session.store.blank(0)
     other.put(b"a:new", b"2")
     node.session.store.become(other)
     assert node.state().current() == {b"a:new": b"2"}
