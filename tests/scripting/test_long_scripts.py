@@ -70,6 +70,22 @@ def test_waiting_client_gets_busy_and_can_kill_the_script() -> None:
     assert other.run("SCRIPT", "KILL").startswith(b"-NOTBUSY ")
 
 
+def test_a_client_can_connect_with_hello_during_a_busy_script() -> None:
+    node = busy_node()
+    one, other = node.client(), node.client()
+    node.server.scripting.busy_after = 5.0
+    one.send(request("EVAL", ENDLESS, 0))
+    node.net.clock.advance(5)
+    assert other.run("GET", "a") == BUSY
+    assert other.run("HELLO", 3).startswith(b"%")
+    assert other.run("SCRIPT", "KILL") == OK
+    finish(node, one)
+
+
+def test_a_script_can_call_wait() -> None:
+    assert busy_node().client().run("EVAL", "return redis.call('wait', 0, 0)", 0) == integer(0)
+
+
 def test_first_script_after_script_flush_can_run_long() -> None:
     node = busy_node()
     client = node.client()
