@@ -97,9 +97,7 @@ def _section_metrics(section: Section, stats: Mapping[str, Any]) -> Iterator[Met
             yield HistogramMetricFamily(spec.name, spec.help, list(stats["within"].items()), stats[spec.key])
             continue
         if not section.label:
-            # Statistics in the form of an earlier release lack the newer keys.
-            if spec.key in stats:
-                yield _family(spec, value=stats[spec.key])
+            yield _family(spec, value=stats[spec.key])
             continue
         family = _family(spec, *section.labels)
         for name, values in stats.items():

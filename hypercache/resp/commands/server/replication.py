@@ -99,9 +99,6 @@ def _attach(session: Session, position: tuple[str, int] | None) -> bytes:
     gateway, handshake = _gateway(session), session.replica or Handshake()
     if handshake.is_attached:
         return b""
-    if handshake.valkey_version and not handshake.port:
-        # The importer of release 0.4.0 introduces itself that way. After a refusal it uses DUMP, which leaves nothing out.
-        raise CommandError("ERR a replica that sends REPLCONF version must also send its listening-port")
     if not (handshake.has_keys or handshake.is_snapshot_only):
         raise CommandError("ERR Filtered replica connections must be RDB-only")
     gateway.attach(session, handshake, position)
