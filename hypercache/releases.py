@@ -5,22 +5,32 @@ from typing import Final
 from hypercache.version import __version__
 
 RELEASES: Final = {
-    1: "0.1.0 at commit 7382932",
-    2: "0.1.0 at commit c86b21b",
-    3: "0.1.0 at commit 4654dcb1",
+    0: "0.1.0",
     4: "0.4.0",
     5: "0.5.0",
     6: "0.6.0",
     7: "0.7.0",
     8: "0.8.0",
 }
-"""The first release of each feature level. A release adds a level if older members could not understand it."""
+"""The first release of each feature level. A release adds a level if older members could not understand it.
+
+0.1.0 neither announces nor commits one. The levels 1 to 3 name the formats of its three builds.
+"""
 
 FEATURE_LEVEL: Final = max(RELEASES)
 """The feature level of this release."""
 
+LOWEST_LEVEL: Final = FEATURE_LEVEL - 1
+"""The lowest level at which a cluster runs. One with older data first raises itself (`hypercache.cluster.control.level_raise`)."""
+
+UPGRADE_PATH: Final = (
+    f"release {RELEASES[FEATURE_LEVEL]} does not run with older members below feature level {LOWEST_LEVEL}; "
+    f"upgrade through {RELEASES[LOWEST_LEVEL]} without a hold, or stop all nodes and start them on {RELEASES[FEATURE_LEVEL]}"
+)
+"""Why this release refuses a running cluster below `LOWEST_LEVEL`."""
+
 FIRST_COMMITTED_LEVEL: Final = 4
-"""Releases below this level cannot read the entry that commits a level, so a lower level is only derived from capability bits."""
+"""The first level that a Raft log or a data directory can record."""
 
 COPY_HISTORIES_LEVEL: Final = 6
 """From this level on, the history of each copy of a slot decides which one wins (docs/internals/copies.md)."""

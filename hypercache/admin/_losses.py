@@ -38,7 +38,7 @@ def loss_messages(section: Mapping[str, Mapping[str, Any]]) -> list[LossMessage]
 
 
 def _messages(row: Mapping[str, Any]) -> Iterator[LossMessage]:
-    advice = _REFILL + _DISMISS * row["is_recorded"] + _PREVENT
+    advice = _REFILL + _DISMISS + _PREVENT
     restarted_at = row["restarted_at"]
     at, is_expected = restarted_at or row["lost_at"], bool(restarted_at)
     if is_expected:

@@ -24,6 +24,7 @@ from hypercache.serving.reasons import (
     FORKED,
     LAST_SICK_DISK,
     LOG_BLOCKED,
+    OLD_DATA,
     SCRIPT_REMEDY,
     SICK_DISK,
 )
@@ -52,6 +53,7 @@ _FAULT_ADVICE: Final = {
     LAST_SICK_DISK.name: _DISK_ADVICE,
     BUSY_SCRIPT.name: SCRIPT_REMEDY,
     FORKED.name: "stop it, empty its data directory, and start it with --join",
+    OLD_DATA.name: "start all cache nodes on this release (docs/guide/upgrading.md)",
     DUPLICATE.name: _DUPLICATE_ADVICE,
     DUPLICATE_MEMBER.name: _DUPLICATE_ADVICE,
     CLOCK_AHEAD.name: "synchronize the clocks with NTP",

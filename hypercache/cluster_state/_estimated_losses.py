@@ -3,8 +3,7 @@
 The rules do not follow each slot or store. An *outage* is a state in which the ring members that are down or have restarted could
 hold all copies of a slot. Release 0.5.0 applies the same log, so the results of `track` must never change.
 
-At level 6, this applies only until the members that were out of sync at the raise have returned. Delete the module, its callers'
-branches, `LossMonitor._find_locally` and `Absence.in_outage` once no log from below level 6 needs to be replayed.
+It applies to the replay of old logs, and until the members that were out of sync at the raise to level 6 have returned.
 """
 
 from __future__ import annotations
@@ -17,13 +16,11 @@ from hypercache.cluster_state._holders import sources_among
 from hypercache.cluster_state.commands import AcceptLoss, BeginPlan, MemberLevel
 from hypercache.cluster_state.failovers import in_sync
 from hypercache.cluster_state.plans import target_of
-from hypercache.cluster_state.state import Absence, Level, Loss, LossKind, MemberState
-from hypercache.slots import to_bitmap, without
+from hypercache.cluster_state.state import Absence, Level, MemberState
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping
+    from collections.abc import Collection
 
-    from hypercache.cluster_state._holders import Holders
     from hypercache.cluster_state.commands import Command
     from hypercache.cluster_state.state import ControlState
 
@@ -32,20 +29,6 @@ def is_settled(state: ControlState) -> bool:
     """Return False while a member that is back from an outage has yet to report whether it still has its data."""
     members = (state.members.get(node_id) for node_id, absence in state.absences.items() if absence.in_outage)
     return all(each is None or each.is_in_sync or each.gone or each.state is MemberState.DOWN for each in members)
-
-
-def found_locally(state: ControlState, node_id: int, groups: Mapping[Holders, list[str]], *, has_files: bool) -> list[Loss]:
-    """Return what a node can tell that gets in sync after ``state``, without its data: the slots that have had no source.
-
-    Another holder that has restarted too may still have had them, and its own files may have an older copy.
-    """
-    sources, found = sources_among(state) - {node_id}, []
-    for holders, names in groups.items():
-        total = 0 if has_files else holders.held_only_by((node_id,))
-        partial = without(holders.held_by((node_id,)), holders.held_by(sources) | total)
-        kinds = ((LossKind.TOTAL, total), (LossKind.PARTIAL, partial))
-        found += [Loss(kind, tuple(names), to_bitmap(slots)) for kind, slots in kinds if slots]
-    return found
 
 
 def track(before: ControlState, after: ControlState, command: Command) -> ControlState:

@@ -1,4 +1,4 @@
-"""The cluster's feature level: how it is derived, held back and raised (docs/internals/formats.md).
+"""The cluster's feature level: how it is held back and raised (docs/internals/formats.md).
 
 The members' levels are not in the log. An older leader would not record them, and older followers would count the state's version
 differently. So each node knows them only from the Hellos on its current links, and a member without a link has announced nothing.
@@ -6,25 +6,19 @@ differently. So each node knows them only from the Hellos on its current links, 
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 import msgspec
 
 from hypercache.cluster_state.commands import Code, RaiseFeatureLevel
 from hypercache.cluster_state.effects import Effect, refused
-from hypercache.releases import COPY_HISTORIES_LEVEL, FIRST_COMMITTED_LEVEL, describe_level
+from hypercache.cluster_state.state import MemberState
+from hypercache.releases import COPY_HISTORIES_LEVEL, LOWEST_LEVEL, describe_level
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from hypercache.cluster_state.state import ControlState, Member
-
-# Bits of `hypercache.wire.Capability`. None of them depends on a setting.
-_TYPES: Final = 1 << 7
-_FIELDS: Final = 1 << 8
-_USERS: Final = 1 << 9
-_FEATURE_BITS: Final = {2: _TYPES | _FIELDS | _USERS, 3: 1 << 14}
-"""The bits that gate the features of each level."""
 
 
 class Announcement(msgspec.Struct, frozen=True):
@@ -41,33 +35,6 @@ class Announcement(msgspec.Struct, frozen=True):
         return min(self.level, self.hold or self.level)
 
 
-def level_of_bits(capabilities: int) -> int:
-    """Return the level of a node that announces none."""
-    if not capabilities & _USERS:
-        return 1
-    # Since level 3, a storage node withholds the other bits if its backend plug-in holds only strings.
-    return 3 if capabilities & _FEATURE_BITS[3] or not capabilities & _TYPES else 2
-
-
-def cluster_level(state: ControlState) -> int:
-    """Return the committed level or, while there is none, the lowest level of the members' bits; 0 without members."""
-    return state.feature_level or min((level_of_bits(each.capabilities) for each in _counted(state)), default=0)
-
-
-def recorded_capabilities(announced: Announcement, level: int) -> int:
-    """Return the bits to record for a node in a cluster of this level.
-
-    A hold below 3 hides the bits of later levels, so that all members, older ones too, keep those features disabled.
-    """
-    allowed = max(announced.allowed, level)
-    return announced.capabilities & ~sum(bits for since, bits in _FEATURE_BITS.items() if announced.hold and since > allowed)
-
-
-def loses_features(recorded: int, reported: int) -> bool:
-    """Return whether a member's new bits lack one that gates features. Other bits come and go with its settings."""
-    return any(recorded & ~reported & bits for bits in _FEATURE_BITS.values())
-
-
 def level_refusal(level: int, required: int) -> str:
     """Return why a node of a level cannot be a member of a cluster of the ``required`` level; empty if it can."""
     if level >= required:
@@ -81,15 +48,30 @@ def next_raise(state: ControlState, announced: Mapping[int, Announcement], *, fo
     if len(members) < len(_counted(state)):
         return None
     level = min((each.level if forced else each.allowed for each in members.values()), default=0)
-    if state.feature_level < COPY_HISTORIES_LEVEL and _catching_up(state):
-        level = min(level, COPY_HISTORIES_LEVEL - 1)
-    if level < FIRST_COMMITTED_LEVEL or level <= state.feature_level:
+    if level <= state.feature_level:
         return None
     return RaiseFeatureLevel(level, tuple((node_id, each.boot, each.capabilities) for node_id, each in members.items()))
 
 
+def raise_of_old_data(state: ControlState, announced: Mapping[int, Announcement]) -> RaiseFeatureLevel | None:
+    """Return the next step towards `LOWEST_LEVEL`, or None. It names the boots of the old release, which the state still has."""
+    if state.feature_level >= LOWEST_LEVEL or absent_nodes(state, announced):
+        return None
+    # Only a raise to exactly that level applies in spite of a failover record.
+    level = COPY_HISTORIES_LEVEL if state.feature_level < COPY_HISTORIES_LEVEL else LOWEST_LEVEL
+    return RaiseFeatureLevel(level, tuple((each.node_id, each.boot, each.capabilities) for each in _counted(state)))
+
+
+def absent_nodes(state: ControlState, announced: Mapping[int, Announcement]) -> list[int]:
+    """Return the cache nodes that `raise_of_old_data` waits for. Each may still serve on its old release, or have the only copy."""
+    staying = (each for each in _counted(state) if each.state not in (MemberState.LEAVING, MemberState.REJOINING))
+    return [each.node_id for each in staying if each.may_vote and each.node_id not in announced]
+
+
 def obstacles(state: ControlState, announced: Mapping[int, Announcement], *, forced: bool = False) -> dict[int, str]:
     """Return the members that keep the cluster below the highest announced level, each with the reason."""
+    if state.feature_level < LOWEST_LEVEL:
+        return dict.fromkeys(absent_nodes(state, announced), "is down or runs an older release")
     highest = max((each.level for node_id, each in announced.items() if node_id in state.members), default=0)
     if highest <= state.feature_level:
         return {}
@@ -102,8 +84,6 @@ def obstacles(state: ControlState, announced: Mapping[int, Announcement], *, for
             reasons[member.node_id] = f"has {describe_level(each.level)}"
         elif each.allowed < highest and not forced:
             reasons[member.node_id] = f"has cluster.max_feature_level = {each.hold}"
-        elif state.feature_level < COPY_HISTORIES_LEVEL <= highest and member.node_id in _catching_up(state):
-            reasons[member.node_id] = "is catching up"
     return reasons
 
 
@@ -111,7 +91,7 @@ def raise_level(state: ControlState, command: RaiseFeatureLevel) -> Effect:
     """Commit a level, unless a member has joined, restarted or failed since the proposer saw the announcements. It never falls."""
     if command.level <= state.feature_level:
         return Effect(state)
-    # 0.6.0 does not check this, and may apply or have applied an entry for its own level. The leader checks before it appends one.
+    # Old logs replay with this rule, which 0.6.0 did not have for its own level.
     if state.feature_level < COPY_HISTORIES_LEVEL < command.level and (failed := _catching_up(state)):
         return refused(state, Code.STALE, f"node {min(failed)} has just failed; try again once it is in sync")
     bits = {(node_id, boot): capabilities for node_id, boot, capabilities in command.members}

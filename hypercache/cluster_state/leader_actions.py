@@ -21,16 +21,14 @@ from hypercache.cluster_state.commands import (
     RemoveMember,
     SetMemberState,
 )
-from hypercache.cluster_state.failovers import in_sync
 from hypercache.cluster_state.feature_level import Announcement, next_raise
 from hypercache.cluster_state.former_rings import next_forgetting
 from hypercache.cluster_state.plans import target_of
 from hypercache.cluster_state.ring_actions import PlanProgress, RingView, next_ring_action
-from hypercache.cluster_state.state import UNITS, MemberState, NodeKind
+from hypercache.cluster_state.state import MemberState, NodeKind
 from hypercache.cluster_state.worker_ids import workers_among
 from hypercache.cluster_state.zones import choose_voters
 from hypercache.limits import DATABASES_COUNT, RAFT_OUT_AFTER_SECONDS, RAFT_VOTERS_MAX_COUNT
-from hypercache.releases import FAST_FAILOVER_LEVEL, FIRST_COMMITTED_LEVEL
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -126,7 +124,7 @@ def _update_member_state(state: ControlState, view: GroupView, policy: Policy) -
             command = mark_down(member, f"{reason}; its port is closed" if node_id in view.refusals else reason)
             return msgspec.structs.replace(command, unfenced=_needs_fence(state, node_id))
         may_return = _may_resume_leaving(state, member) if leaves else member.state is not MemberState.UP
-        if not suspected and may_return and _serves(view, policy, member) and not _must_wait(state, view, policy, member):
+        if not suspected and may_return and _serves(view, policy, member):
             if _must_catch_up(state, member):
                 return MemberLevel(node_id, member.boot, level=False)
             return SetMemberState(node_id, MemberState.LEAVING if leaves else MemberState.UP, "it is reachable", member.state)
@@ -140,38 +138,20 @@ def mark_down(member: Member, reason: str) -> SetMemberState:
 
 
 def _may_resume_leaving(state: ControlState, member: Member) -> bool:
-    """Return True for a leaving member that was taken for dead and still has slots. It may have their only copy.
-
-    Releases below level 4 would apply the command without effect.
-    """
-    return member.gone and state.in_ring(member.node_id) and state.feature_level >= FIRST_COMMITTED_LEVEL
-
-
-def _must_wait(state: ControlState, view: GroupView, policy: Policy, member: Member) -> bool:
-    """Return True if a failed member must stay down while its successors get in sync from their logs.
-
-    Some slots have no replica in sync, so its stale writes would be merged (consistency.md, rule 21).
-    """
-    record = state.failovers.get(member.node_id)
-    if record is None or not record.is_agreed or view.down_seconds.get(member.node_id, 0.0) >= policy.out_after_seconds:
-        return False
-    ring = {each.node_id for each in state.ring}
-    absent = ring - in_sync(state).intersection(view.reachable)
-    is_recovering = any(node in absent and node in view.reachable for node, _ in record.logged)
-    return is_recovering and len(absent) >= min(state.replicas, len(ring))
+    """Return True for a leaving member that was taken for dead and still has slots. It may have their only copy."""
+    return member.gone and state.in_ring(member.node_id)
 
 
 def _must_catch_up(state: ControlState, member: Member) -> bool:
     """Return True if a member returns without a restart, and must not be a primary before it has caught up.
 
-    It has missed writes, and may have some that must be discarded (consistency.md, rules 6 and 21). An older release reports that
-    it is in sync even while it is down, which would set the mark again.
+    It has missed writes, and may have some that must be discarded (consistency.md, rules 6 and 21).
     """
     has_successor = any(each.may_be_primary or each.synced_until > member.synced_until for each in state.members.values())
     was_replaced = not member.is_alive and has_successor
     # A member that has lost its slots after `raft.out_after` still has their old copies.
-    has_data = state.in_ring(member.node_id) or bool(member.synced_until) or member.node_id in state.failovers
-    return was_replaced and member.is_in_sync and has_data and bool(member.capabilities & UNITS)
+    has_data = state.in_ring(member.node_id) or bool(member.synced_until)
+    return was_replaced and member.is_in_sync and has_data
 
 
 def _majority_suspects(state: ControlState, view: GroupView, node_id: int) -> bool:
@@ -186,7 +166,7 @@ def _reporters(view: GroupView, node_id: int) -> set[int]:
 
 def _needs_fence(state: ControlState, node_id: int) -> bool:
     """Return True if a member may go on serving an unsharded store. Reports prove nothing: a firewall or a delay can cause them."""
-    return bool(state.layout.unsharded) and state.in_ring(node_id) and state.feature_level >= FAST_FAILOVER_LEVEL
+    return bool(state.layout.unsharded) and state.in_ring(node_id)
 
 
 def _serves(view: GroupView, policy: Policy, member: Member) -> bool:

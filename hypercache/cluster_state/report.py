@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from hypercache.cluster_state.feature_level import Announcement, cluster_level, obstacles
+from hypercache.cluster_state.feature_level import Announcement, obstacles
 from hypercache.cluster_state.plans import target_of
 from hypercache.cluster_state.ring_actions import PlanProgress
 from hypercache.cluster_state.sharding import is_async, mode_of, sharding_of
@@ -72,7 +72,7 @@ def status_report(state: ControlState, status: GroupStatus) -> dict[str, Any]:
         **({"recovered": sorted(status.recovered)} if status.recovered else {}),
         "version": state.version,
         "ring_version": state.ring_version,
-        "feature_level": cluster_level(state),
+        "feature_level": state.feature_level,
         "feature_level_held_by": [
             {"id": node_id, "reason": reason}
             for node_id, reason in obstacles(state, status.announced).items()

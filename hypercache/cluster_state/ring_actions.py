@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from hypercache.cluster_state.commands import BeginPlan, EndPlan
-from hypercache.cluster_state.plans import LASTING_PLANS_LEVEL, PlanData, encode_plan, reported_view, target_layout_of, target_of
+from hypercache.cluster_state.plans import PlanData, encode_plan, reported_view, target_layout_of, target_of
 from hypercache.cluster_state.remotes import missing_holder
 from hypercache.cluster_state.sharding import changed_stores, desired_layout, is_async, is_held_by_all
 from hypercache.cluster_state.state import Level, MemberState, RingMember
@@ -159,8 +159,7 @@ def _is_awaited(state: ControlState, view: RingView, member: Member) -> bool:
     A new node is not awaited, because the next plan can begin without it at once. With quorum stores no node is: their writes also
     need a majority of the target's replicas.
     """
-    is_lasting = state.feature_level >= LASTING_PLANS_LEVEL and not state.has_quorum
-    return is_lasting and state.in_ring(member.node_id) and _stays(view, member)
+    return not state.has_quorum and state.in_ring(member.node_id) and _stays(view, member)
 
 
 def _end(state: ControlState, view: RingView, target: Sequence[RingMember]) -> EndPlan | None:

@@ -23,6 +23,7 @@ from hypercache.config.toml import assignments
 from hypercache.config.values import typed
 from hypercache.errors import ConfigurationError
 from hypercache.masking import masked_in
+from hypercache.releases import LOWEST_LEVEL
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -242,6 +243,9 @@ class _Collector:
                 content[key] = value
             else:
                 content["sections"] = (*content.get("sections", ()), (key, value))
+        if 0 < (hold := sections.get("cluster", {}).get("max_feature_level", 0)) < LOWEST_LEVEL:
+            reason = f"cluster.max_feature_level = {hold} must be at least {LOWEST_LEVEL}; raise it, or remove the setting"
+            self._add_error(self._written["cluster.max_feature_level"].place, reason)
         try:
             derive_timeouts(sections)
         except ConfigurationError as error:

@@ -17,7 +17,7 @@ from hypercache.persistence.clone_lock import lock_clone_token
 from hypercache.persistence.data_directory import prepare_directory
 from hypercache.persistence.directory_probe import owner_of
 from hypercache.private_files import private_opener
-from hypercache.releases import FEATURE_LEVEL, describe_level
+from hypercache.releases import FEATURE_LEVEL, LOWEST_LEVEL, describe_level
 from hypercache.serving import reasons
 
 if TYPE_CHECKING:
@@ -153,6 +153,7 @@ class Identity:
         """
         self.cluster_id = cluster_id
         self.clustered = self.clustered or joined
+        self.feature_level = max(self.feature_level, LOWEST_LEVEL)
         self._write()
 
     def leave_cluster(self) -> None:
@@ -173,6 +174,11 @@ class Identity:
         """Durably close the directory to releases below a level. Raises ConfigurationError if the write fails."""
         self.feature_level = level
         self._write()
+
+    @property
+    def needs_raise(self) -> bool:
+        """Whether an older release has left the directory in a cluster below `LOWEST_LEVEL`."""
+        return bool(self.cluster_id) and self.feature_level < LOWEST_LEVEL
 
     @property
     def write_refusal(self) -> str:

@@ -91,6 +91,7 @@ class Gateway:
         clock: IReactorTime,
         *,
         unsupported: Callable[[], Mapping[str, str]] = dict,
+        read_refusal: Callable[[], str] = str,
         write_refusal: Callable[[], str] = str,
         decide: Callable[[float], Verdict] | None = None,
         wall: Callable[[], float] = float,
@@ -100,6 +101,7 @@ class Gateway:
         self._notify = notify
         # Returns the error reply for each feature that some member lacks: a member that cannot apply a write would diverge.
         self.unsupported = unsupported
+        self._read_refusal = read_refusal
         self.write_refusal = write_refusal  # returns the error for all writes; empty if writes are accepted
         self._clock = clock
         self._decide = decide
@@ -193,7 +195,10 @@ class Gateway:
                 self._gather_timer = self._clock.callLater(RAFT_GATHER_SECONDS, self._end_gathering)
         if self._readers:
             readers, self._readers = self._readers, []
-            self._read_barrier.wait(partial(_end_reads, readers))
+            if refusal := self._read_refusal():
+                _notify_all(refusal, readers)
+            else:
+                self._read_barrier.wait(partial(_end_reads, readers))
         self._log.turn()
 
     @property

@@ -49,6 +49,8 @@ class Event(Enum):
     LOG_WRITABLE = "log writable"
     SCRIPT_OVERDUE = "script overdue"  # a script has exceeded the busy threshold. The detail names the script
     SCRIPT_ENDED = "script ended"
+    OLD_DATA_FOUND = "old data found"  # its cluster is below the lowest feature level. The detail is what the raise waits for
+    LEVEL_RAISED = "level raised"
     FORK_FOUND = "fork found"
     STOPPING = "stopping"  # it has begun to close its clients, because it shuts down or leaves the cluster
     # These two set no reason. They concern only the commands that were in progress.
@@ -128,6 +130,14 @@ FORKED: Final = Reason(
     set_by=(Event.FORK_FOUND,),
     cleared_by=(),
     rules=(Rule(_REFUSE, _COMMANDS, _STORES), _NOT_READY),
+)
+OLD_DATA: Final = Reason(
+    "old data",
+    "it has data of an older release, and the raise of the feature level waits for {}",
+    set_by=(Event.OLD_DATA_FOUND,),
+    cleared_by=(Event.LEVEL_RAISED,),
+    rules=(Rule(_REFUSE, _COMMANDS, _STORES), _NOT_READY),
+    code="LOADING",
 )
 DUPLICATE: Final = Reason(
     "duplicate",
@@ -249,6 +259,7 @@ MINORITY_WRITES: Final = Reason(
 
 REASONS: Final = (
     FORKED,
+    OLD_DATA,
     DUPLICATE,
     DUPLICATE_MEMBER,
     CLOCK_AHEAD,

@@ -2,20 +2,15 @@
 
 import pytest
 
-from hypercache.cluster.control.control_plane import ControlPlane
 from hypercache.cluster_state.losses import lineage_of
 from tests.harness.simulated import SimulatedCluster
 
 
-@pytest.fixture(params=[5, 6], ids="level {}".format)
-def filled(request):
-    def make(size, *settings):
-        cluster = SimulatedCluster(size, f"cluster.max_feature_level={request.param}", *settings)
-        cluster.fill()
-        cluster.run(0.2)
-        return cluster
-
-    return make
+def filled(size, *settings):
+    cluster = SimulatedCluster(size, *settings)
+    cluster.fill()
+    cluster.run(0.2)
+    return cluster
 
 
 def settled_losses(cluster):
@@ -27,7 +22,7 @@ def settled_losses(cluster):
 @pytest.mark.parametrize("durable", [False, True])
 @pytest.mark.parametrize("size", [1, 3])
 @pytest.mark.parametrize("end", ["kill", "stop"])
-def test_a_restart_of_all_nodes_counts_unless_they_keep_their_data(filled, end, size, durable):
+def test_a_restart_of_all_nodes_counts_unless_they_keep_their_data(end, size, durable):
     cluster = filled(size, "replication.last_copy_wait=0")
     numbers, before = cluster.running(), lineage_of(cluster.state)
     getattr(cluster, end)(*numbers, durable=durable)
@@ -40,7 +35,7 @@ def test_a_restart_of_all_nodes_counts_unless_they_keep_their_data(filled, end, 
 
 @pytest.mark.medium
 @pytest.mark.parametrize("pause", [0.0, 0.02, 0.1, 0.4])
-def test_restarts_in_quick_succession_count_if_they_lose_keys(filled, pause):
+def test_restarts_in_quick_succession_count_if_they_lose_keys(pause):
     cluster = filled(3)
     for number in (3, 2, 1):
         cluster.kill(number)
@@ -51,7 +46,7 @@ def test_restarts_in_quick_succession_count_if_they_lose_keys(filled, pause):
 
 @pytest.mark.medium
 @pytest.mark.parametrize(("size", "replicas"), [(2, 3), (3, 3), (4, 2)])
-def test_a_rolling_restart_without_persistence_does_not_count(filled, size, replicas):
+def test_a_rolling_restart_without_persistence_does_not_count(size, replicas):
     cluster = filled(size, f"replication.replicas={replicas}")
     for number in cluster.running():
         cluster.stop(number)
@@ -59,7 +54,7 @@ def test_a_rolling_restart_without_persistence_does_not_count(filled, size, repl
         assert settled_losses(cluster) == 0
 
 
-def test_a_crash_of_fewer_nodes_than_copies_does_not_count(filled):
+def test_a_crash_of_fewer_nodes_than_copies_does_not_count():
     cluster = filled(3)
     cluster.kill(1, 2)
     cluster.start(1, 2)
@@ -67,7 +62,7 @@ def test_a_crash_of_fewer_nodes_than_copies_does_not_count(filled):
 
 
 @pytest.mark.parametrize(("durable", "losses"), [(False, 1), (True, 0)])
-def test_the_restart_of_the_only_replica_counts_unless_it_keeps_its_data(filled, durable, losses):
+def test_the_restart_of_the_only_replica_counts_unless_it_keeps_its_data(durable, losses):
     cluster = filled(3)
     assert cluster.ask(1, "HYPERCACHE.STORE", "CREATE", "single", "REPLICAS", 1) == b"OK"
     cluster.kill(3, durable=durable)
@@ -76,7 +71,7 @@ def test_the_restart_of_the_only_replica_counts_unless_it_keeps_its_data(filled,
 
 
 @pytest.mark.medium
-def test_joins_and_planned_removals_of_the_only_replica_do_not_count(filled):
+def test_joins_and_planned_removals_of_the_only_replica_do_not_count():
     cluster = filled(2, "replication.replicas=1")
     cluster.world.add(0.0)
     cluster.wait(lambda: len(cluster.state.ring) == 3)
@@ -87,23 +82,8 @@ def test_joins_and_planned_removals_of_the_only_replica_do_not_count(filled):
 
 @pytest.mark.medium
 @pytest.mark.parametrize(("replicas", "losses"), [(1, 1), (2, 0)])
-def test_a_dead_node_that_is_rebalanced_out_counts_if_it_had_the_only_copy(filled, replicas, losses):
+def test_a_dead_node_that_is_rebalanced_out_counts_if_it_had_the_only_copy(replicas, losses):
     cluster = filled(3, f"replication.replicas={replicas}", "raft.out_after=2")
     cluster.kill(3)
     cluster.wait(lambda: len(cluster.state.ring) == 2)
     assert cluster.state.data_losses == losses
-
-
-@pytest.mark.medium
-@pytest.mark.parametrize("shares_slots", [False, True])
-def test_missing_links_count_at_level_5_only_to_members_that_share_a_slot(shares_slots, monkeypatch):
-    cluster = SimulatedCluster(6, "replication.replicas=2", "cluster.vnodes=1", "cluster.max_feature_level=5", vnodes=1)
-    neighbors = {node for order in cluster.world.table().orders if 6 in order for node in order}
-    hidden = neighbors if shares_slots else set(cluster.running()) - neighbors
-    links = ControlPlane._linked_members
-    monkeypatch.setattr(ControlPlane, "_linked_members", lambda own: [each for each in links(own) if each.node_id not in hidden])
-    cluster.kill(6)
-    cluster.start(6)
-    monkeypatch.setattr(cluster.node(6).control._reconciler, "_is_linked", lambda node_id: node_id == 6 or node_id not in hidden)
-    cluster.wait(lambda: cluster.state.members[6].synced_boot == 2)
-    assert (len(hidden), settled_losses(cluster)) == (3, shares_slots)

@@ -7,7 +7,6 @@ import random
 from typing import TYPE_CHECKING, Any
 
 import pytest
-from msgspec.structs import replace
 from twisted.internet.defer import ensureDeferred
 
 from hypercache.cli.status import feature_level_lines
@@ -16,9 +15,7 @@ from hypercache.cluster.control import features
 from hypercache.cluster.control.features import FEATURES, Feature, FeatureGate
 from hypercache.cluster.nodes.members import CAPABILITIES
 from hypercache.cluster_state.apply import apply
-from hypercache.cluster_state.commands import AddMember, Code, MemberLevel, RaiseFeatureLevel, decode_outcome, proposal
-from hypercache.cluster_state.failovers import in_sync
-from hypercache.cluster_state.feature_level import cluster_level, level_of_bits
+from hypercache.cluster_state.commands import AddMember, Code, RaiseFeatureLevel
 from hypercache.cluster_state.state import (
     ControlState,
     FailoverRecord,
@@ -32,14 +29,14 @@ from hypercache.cluster_state.state import (
 from hypercache.config import load_settings
 from hypercache.errors import ConfigurationError
 from hypercache.persistence.identity import Identity, check_directory
-from hypercache.releases import FEATURE_LEVEL, describe_level
+from hypercache.releases import FEATURE_LEVEL, LOWEST_LEVEL, describe_level
 from hypercache.resp import Session, built_in_commands
 from hypercache.resp.replies import OK
 from hypercache.resp.table import command
 from hypercache.wire import Capability, NodeType, Status
 from hypercache.wire.messages import NodeJoinRequest, NodeJoinResponse
 from tests.cluster.network import connect_raw
-from tests.cluster.test_consensus import cluster, leader_of, outcome_of, settle
+from tests.cluster.test_consensus import cluster, leader_of, settle
 from tests.cluster.test_member_commands import reply_to
 from tests.resp.exchange import EngineClient
 
@@ -50,13 +47,10 @@ if TYPE_CHECKING:
     from tests.cluster.nodes import Node
 
 NEXT = FEATURE_LEVEL + 1
-SECOND_BITS = int(CAPABILITIES & ~Capability.DRAINING)
-OLD = {"feature_level": 0}
-"""A node that announces no level, and has the bits of level 3."""
-HELD = {"max_feature_level": 3}
-REFUSAL = (
-    f"the cluster requires {describe_level(FEATURE_LEVEL)}, but the node has feature level 3 (release 0.1.0 at commit 4654dcb1)"
-)
+OLD = {"feature_level": LOWEST_LEVEL}
+HELD = {"max_feature_level": LOWEST_LEVEL}
+HELD_BACK = f"feature level {LOWEST_LEVEL}, held back because"
+REFUSAL = f"the cluster requires {describe_level(FEATURE_LEVEL)}, but the node has {describe_level(LOWEST_LEVEL)}"
 
 
 def restarted(net: Network, node: Node, seed: Node, announces: dict[str, int] | None = None, **options: Any) -> Node:
@@ -74,30 +68,9 @@ def raise_level(net: Network, node: Node) -> bytes:
     return reply_to(net, MemberCommands(node.control, node.clock).raise_feature_level)
 
 
-def stored(node: Node) -> dict[str, Any]:
-    return dict(json.loads((node.net.directory / f"node{node.number}" / "identity.json").read_text()))
-
-
-def assert_open_to_older_releases(*nodes: Node) -> None:
+def assert_open_to_the_previous_release(*nodes: Node) -> None:
     for node in nodes:
-        assert node.cluster_state.feature_level == 0
-        assert set(stored(node)) == {"node_id", "boot", "cluster_id", "clustered"}
-
-
-@pytest.mark.parametrize(
-    ("bits", "level"),
-    [
-        (Capability.STAMPS | Capability.COMPRESSION | Capability.TLS, 1),
-        (SECOND_BITS, 2),
-        (SECOND_BITS & ~Capability.SEALS & ~Capability.SIGNING, 2),
-        (CAPABILITIES, 3),
-        (CAPABILITIES & ~Capability.SEALS & ~Capability.SIGNING, 3),
-        (CAPABILITIES & ~(Capability.TYPES | Capability.FIELDS | Capability.FIELD_OPTIONS), 3),
-    ],
-    ids=["first", "second", "second without options", "third", "third without options", "storage node with a strings-only backend"],
-)
-def test_a_node_without_a_level_has_that_of_its_bits(bits: int, level: int) -> None:
-    assert level_of_bits(bits) == level
+        assert node.cluster_state.feature_level == node.identity.feature_level == LOWEST_LEVEL
 
 
 def test_a_new_cluster_has_the_level_of_its_founder(net: Network) -> None:
@@ -113,9 +86,9 @@ def test_the_level_rises_when_the_last_member_is_upgraded(net: Network) -> None:
     one, two, three = cluster(net, 3, announces=OLD)
     one = restarted(net, one, two)
     two = restarted(net, two, one)
-    assert_open_to_older_releases(one, two, three)
-    reason = "has feature level 3 (release 0.1.0 at commit 4654dcb1)"
-    assert held_by(one) == ["feature level 3, held back because", f"  n3 {reason}"]
+    assert_open_to_the_previous_release(one, two, three)
+    reason = f"has {describe_level(LOWEST_LEVEL)}"
+    assert held_by(one) == [HELD_BACK, f"  n3 {reason}"]
     assert raise_level(net, one).endswith(f"cannot be raised: member n3 ({three.identity.node_id}) {reason}\r\n".encode())
     three = restarted(net, three, one)
     assert [each.identity.feature_level for each in (one, two, three)] == [FEATURE_LEVEL] * 3
@@ -129,7 +102,7 @@ def test_a_member_that_is_down_holds_the_level_whatever_it_announced_before(net:
     two = restarted(net, two, one)
     net.until(lambda: one.cluster_state.members[three.identity.node_id].state is MemberState.DOWN)
     net.run(2)
-    assert_open_to_older_releases(one, two)
+    assert_open_to_the_previous_release(one, two)
     assert held_by(one)[1:] == ["  n3 is down or restarting, so its release is unknown"]
     assert raise_level(net, one).startswith(b"-ERR the feature level cannot be raised: member n3")
     one.control.admission.leave(three.identity.node_id)
@@ -144,9 +117,8 @@ def test_proxies_and_storage_nodes_count_and_base_peers_do_not(net: Network, kin
     base.send(NodeJoinRequest(77, 7379, NodeType.CACHE, 0, "10.9.9.9"))
     net.until(lambda: len(node.cluster_state.members) == 3 and other.cluster_state.version)
     node = restarted(net, node, other)
-    assert_open_to_older_releases(node, other)
-    # Missing bits do not make a node old if it announces its level.
-    other = restarted(net, other, node, {"capabilities": int(CAPABILITIES & ~Capability.TYPES & ~Capability.TAGS)}, follows=kind)
+    assert_open_to_the_previous_release(node, other)
+    other = restarted(net, other, node, follows=kind)
     assert node.identity.feature_level == other.identity.feature_level == FEATURE_LEVEL
     base = connect_raw(net, node, "10.9.9.8:5000")
     base.send(NodeJoinRequest(78, 7379, NodeType.CACHE, 0, "10.9.9.8"))
@@ -159,12 +131,12 @@ def test_one_member_holds_the_level_until_an_operator_raises_it(net: Network) ->
     one, two = cluster(net, 2, announces=OLD)
     two = restarted(net, two, one, HELD)
     one = restarted(net, one, two)
-    assert_open_to_older_releases(one, two)
-    assert held_by(one) == ["feature level 3, held back because", "  n2 has cluster.max_feature_level = 3"]
+    assert_open_to_the_previous_release(one, two)
+    assert held_by(one) == [HELD_BACK, f"  n2 has cluster.max_feature_level = {LOWEST_LEVEL}"]
     follower = one if leader_of(net, [one, two]) is two else two
     assert raise_level(net, follower) == b":%d\r\n" % FEATURE_LEVEL
     # The setting that remains neither lowers the level nor keeps the node out.
-    two = restarted(net, two, one, {"max_feature_level": 1})
+    two = restarted(net, two, one, HELD)
     settle(net, [one, two])
     assert held_by(two) == [f"feature level {FEATURE_LEVEL}"]
 
@@ -200,28 +172,9 @@ def test_a_link_to_an_older_node_is_closed_when_the_level_rises(net: Network) ->
     assert node.linked() == set()
 
 
-@pytest.mark.parametrize("dropped", [0, int(Capability.COMPRESSION)], ids=["same settings", "compression turned off"])
-def test_a_new_leader_records_a_hold_before_the_upgrade_that_would_end_it(
-    net: Network, monkeypatch: pytest.MonkeyPatch, dropped: int
-) -> None:
-    (node,) = cluster(net, 1, announces={**OLD, "capabilities": SECOND_BITS | dropped})
-    with monkeypatch.context() as older_leader:
-        older_leader.setattr(
-            "hypercache.cluster.nodes.admission.recorded_capabilities", lambda announced, _: announced.capabilities
-        )
-        proxy = net.replica(8, follows=NodeKind.PROXY, join=(node,), announces={"max_feature_level": 2})
-        net.until(lambda: proxy.cluster_state.version)
-        proxy = restarted(net, proxy, node, {"max_feature_level": 2}, follows=NodeKind.PROXY)
-    assert node.cluster_state.members[proxy.identity.node_id].capabilities == CAPABILITIES
-    node.membership.facts = replace(node.membership.facts, capabilities=int(CAPABILITIES), feature_level=FEATURE_LEVEL)
-    net.run(2)
-    assert node.cluster_state.members[node.identity.node_id].capabilities == CAPABILITIES
-    assert cluster_level(node.cluster_state) == 2
-
-
 def test_a_client_that_only_sends_hello_keeps_its_link(net: Network) -> None:
     (node,) = cluster(net, 1)
-    client = net.node(9, announces={**OLD, "capabilities": int(Capability.MULTIPLEXING)}, join=("10.0.0.99:1",))
+    client = net.node(9, announces={"feature_level": 0, "capabilities": int(Capability.MULTIPLEXING)}, join=("10.0.0.99:1",))
     opening = ensureDeferred(client.dialer.open(node.address, 0, base_peer=False))
     links: list[Any] = []
     opening.addBoth(links.append)
@@ -260,7 +213,7 @@ def test_the_level_survives_a_restart_before_the_log_is_replayed(net: Network) -
     one, two = cluster(net, 2)
     one.kill()
     two.kill()
-    assert net.node(2).control.admission.feature_level == FEATURE_LEVEL
+    assert net.node(2).identity.feature_level == FEATURE_LEVEL
 
 
 def test_a_raise_is_refused_after_a_join_or_restart_and_never_lowers_the_level() -> None:
@@ -280,37 +233,6 @@ def test_a_raise_past_level_6_is_refused_after_a_failure_but_the_entries_of_earl
     members, ring = {1: Member(1, "", boot=1), 2: Member(2, "", boot=1)}, (RingMember(1, 1), RingMember(2, 1))
     state = ControlState(members=members, ring=ring, feature_level=5, failovers={2: FailoverRecord(2, 1, 1, (1,))})
     assert apply(state, RaiseFeatureLevel(level, ((1, 1, 0), (2, 1, 0))), 1, 0).outcome.code is code
-
-
-@pytest.mark.medium
-@pytest.mark.parametrize("leader_changes", [False, True])
-def test_a_raise_to_level_6_never_follows_a_failure_in_the_log(
-    net: Network, monkeypatch: pytest.MonkeyPatch, leader_changes: bool
-) -> None:
-    nodes = cluster(net, 3, announces={"max_feature_level": 5})
-    net.until(lambda: all(sum(map(each.cluster_state.in_ring, in_sync(each.cluster_state))) == 3 for each in nodes), 30)
-    net.run(2)
-    leader = leader_of(net, nodes)
-    successor, failed = (each for each in nodes if each is not leader)
-    step_down = proposal(MemberLevel(failed.identity.node_id, failed.identity.boot, level=False))
-    records = []
-
-    def note_raise(before: ControlState, after: ControlState) -> None:
-        if before.feature_level < after.feature_level:
-            records.append(before.failovers)
-
-    leader.control.machine.on_control.subscribe(note_raise)
-    if leader_changes:
-        # Both proposals then wait for the next leader.
-        leader.control.transfer(successor.identity.node_id)
-    outcomes = outcome_of((successor if leader_changes else leader).control.propose(step_down))
-    announced = {node_id: replace(each, hold=6) for node_id, each in leader.membership.announcements().items()}
-    monkeypatch.setattr(leader.control._reconciler, "_announced", lambda: announced)
-    leader.control._reconciler._lead()
-    net.run(5)
-    assert decode_outcome(outcomes[0]).ok
-    # Only the first leader has seen the holds change.
-    assert records == ([] if leader_changes else [{}])
 
 
 @pytest.mark.medium
@@ -337,7 +259,7 @@ def test_one_row_gates_a_new_feature_until_the_cluster_has_its_level(net: Networ
     assert "WIDGETS" not in FeatureGate(NEXT).unsupported
 
 
-@pytest.mark.parametrize("value", ["-1", "256", "0.4.0"])
+@pytest.mark.parametrize("value", ["-1", "1", str(LOWEST_LEVEL - 1), "256", "0.4.0"])
 def test_an_invalid_hold_gets_one_line(value: str) -> None:
     with pytest.raises(ConfigurationError, match=r"\A[^\n]*cluster\.max_feature_level[^\n]*\Z"):
         load_settings(overrides=[f"cluster.max_feature_level={value}"])

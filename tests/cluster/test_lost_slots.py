@@ -9,15 +9,13 @@ from hypercache.admin.health import assess
 from hypercache.cli.status import health_lines
 from hypercache.cluster_state.losses import lineage_of
 from hypercache.limits import LOSS_REPORT_SECONDS, LOSS_WARNING_SECONDS
-from hypercache.releases import FEATURE_LEVEL
 from hypercache.slots import SLOTS, slot_of
 from tests.admin.test_cluster_report import HEALTHY
 from tests.external_replicas.simulated import SimulatedReplica
-from tests.harness.regions import LISTEN, Region, regions
+from tests.harness.regions import LISTEN, regions
 from tests.harness.simulated import SimulatedCluster
 from tests.remote.pairs import ask, catch_up, remote, status, wait_for
 
-HELD_AT_5 = "cluster.max_feature_level=5"
 FIGURES = ("lost_slots", "outdated_slots", "awaiting_slots")
 
 
@@ -59,9 +57,8 @@ def report_of(cluster, number, age=0):
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("settings", [(), (HELD_AT_5,)])
-def test_the_restart_of_the_only_replica_is_logged_and_shown_with_its_store_and_slots(settings):
-    cluster = with_store(SimulatedCluster(3, *settings))
+def test_the_restart_of_the_only_replica_is_logged_and_shown_with_its_store_and_slots():
+    cluster = with_store(SimulatedCluster(3))
     cluster.fill()
     count = held_only_by(cluster, 1, 3)
     with capturedLogs() as events:
@@ -71,26 +68,15 @@ def test_the_restart_of_the_only_replica_is_logged_and_shown_with_its_store_and_
     assert losses(cluster, 3) == {"single": (count, 0, 0)}
     verdict, reason, advice = map(str, health_lines(report_of(cluster, 3)))
     assert (verdict, text in reason, "restore a backup" in advice) == ("health: degraded", True, True)
-    assert ("ACCEPT-LOSS" in advice) is (not settings)
+    assert "ACCEPT-LOSS" in advice
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("settings", [(), (HELD_AT_5,)])
 @pytest.mark.parametrize("numbers", [(3,), (1, 2, 3)])
-def test_a_restart_with_the_data_is_no_loss(numbers, settings):
-    cluster = with_store(SimulatedCluster(3, *settings))
+def test_a_restart_with_the_data_is_no_loss(numbers):
+    cluster = with_store(SimulatedCluster(3))
     restart(cluster, *numbers, durable=True)
     assert ([losses(cluster, each) for each in (1, 2, 3)], cluster.state.data_losses) == ([{}] * 3, 0)
-
-
-@pytest.mark.medium
-@pytest.mark.parametrize("durable", [False, True])
-def test_keys_from_before_level_6_count_after_the_raise(durable):
-    cluster = with_store(SimulatedCluster(3, HELD_AT_5))
-    assert ask(cluster, "HYPERCACHE.NODE", "RAISE-FEATURE-LEVEL") == FEATURE_LEVEL
-    cluster.run(0.2)
-    restart(cluster, 1, 2, 3, durable=durable)
-    assert losses(cluster) == ({} if durable else {"single": (SLOTS, 0, 0)})
 
 
 @pytest.mark.medium
@@ -112,10 +98,9 @@ def test_only_the_stores_that_had_held_a_key_are_shown(size):
     assert (losses(cluster), cluster.state.data_losses) == ({"default": (SLOTS, 0, 0)}, 1)
 
 
-@pytest.mark.parametrize("settings", [(), (HELD_AT_5,)])
 @pytest.mark.parametrize(("size", "severity"), [(1, "notice"), pytest.param(3, "warning", marks=pytest.mark.medium)])
-def test_a_restart_without_persistence_is_a_notice_only_on_a_single_node(size, severity, settings):
-    cluster = SimulatedCluster(size, *settings)
+def test_a_restart_without_persistence_is_a_notice_only_on_a_single_node(size, severity):
+    cluster = SimulatedCluster(size)
     for _ in range(2):
         cluster.fill()
         cluster.run(0.2)
@@ -138,9 +123,8 @@ def test_a_loss_is_total_only_once_the_last_holder_has_returned_empty():
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("settings", [(), (HELD_AT_5,)])
-def test_a_plan_that_ends_without_the_only_holder_is_shown(settings):
-    cluster = with_store(SimulatedCluster(3, "raft.out_after=2", *settings))
+def test_a_plan_that_ends_without_the_only_holder_is_shown():
+    cluster = with_store(SimulatedCluster(3, "raft.out_after=2"))
     count = held_only_by(cluster, 1, 3)
     cluster.kill(3)
     cluster.wait(lambda: len(cluster.state.ring) == 2)
@@ -182,13 +166,6 @@ def test_accepting_a_loss_or_dropping_the_store_ends_the_report(commands):
     restart(cluster, 1)
     assert [ask(cluster, "HYPERCACHE.STORE", *each) for each in commands] == [b"OK"] * len(commands)
     assert (losses(cluster), cluster.state.data_losses) == ({}, 1)
-
-
-def test_a_level_below_6_records_nothing_new_in_the_cluster_state():
-    cluster = with_store(SimulatedCluster(3, HELD_AT_5))
-    restart(cluster, 3)
-    state = cluster.state
-    assert (state.data_losses, state.used_stores, state.losses, state.unmapped_losses) == (1, (), (), 0)
 
 
 # Standbys
@@ -234,22 +211,6 @@ def test_a_restart_at_the_standby_compares_only_the_stores_without_another_copy(
     restart(standby, standby.running()[-1], durable=durable)
     catch_up(source)
     assert reset == compared
-
-
-@pytest.mark.parametrize("held", [0, 1], ids=["source", "standby"])
-def test_clusters_of_level_5_and_the_latest_form_a_pair(held):
-    one = Region(1, LISTEN, *[HELD_AT_5] * (held == 0))
-    source, standby = one, Region(1, LISTEN, *[HELD_AT_5] * (held == 1), neighbour=one)
-    source.run(1.0)
-    assert {source.state.feature_level, standby.state.feature_level} == {5, FEATURE_LEVEL}
-    assert remote(source, "ADD", "dr", *standby.addresses) == b"OK"
-    source.fill()
-    catch_up(source)
-    restart(standby, standby.first)
-    source.wait(lambda: standby.is_filled(standby.first))
-    catch_up(source)
-    assert remote(standby, "PROMOTE", "dr") == b"OK"
-    catch_up(standby)
 
 
 def serve_an_older_copy(cluster, write):

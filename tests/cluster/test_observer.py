@@ -19,6 +19,7 @@ from hypercache.limits import VNODES_COUNT
 from hypercache.net.auth.none import NoAuthProvider
 from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.persistence.identity import Identity as KeptIdentity
+from hypercache.releases import FEATURE_LEVEL
 from hypercache.wire import NodeType, Status
 from hypercache.wire.messages import ClusterState, HashRingUpdate, NodeJoinRequest, NodeJoinResponse
 from tests.cluster.network import connect_raw
@@ -197,7 +198,7 @@ class Identity:
 
 
 def state(version: int, **fields: Any) -> ControlState:
-    return ControlState(cluster_id=CLUSTER, version=version, ring_version=version, **fields)
+    return ControlState(cluster_id=CLUSTER, version=version, ring_version=version, feature_level=FEATURE_LEVEL, **fields)
 
 
 def push_state(observer: ClusterObserver, state: ControlState) -> None:

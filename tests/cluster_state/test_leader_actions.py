@@ -308,14 +308,14 @@ def test_unreachable_leaving_member_is_marked_gone_once() -> None:
     assert action_for("uul", "123", suspects={3: {1}}, reachable={1, 2}, changing=True) is None
 
 
-@pytest.mark.parametrize(("level", "in_ring", "returns"), [(4, True, True), (4, False, False), (0, True, False)])
-def test_leaving_member_that_was_marked_gone_returns_to_hand_over_its_slots(level: int, in_ring: bool, returns: bool) -> None:
+@pytest.mark.parametrize("in_ring", [True, False])
+def test_leaving_member_that_was_marked_gone_returns_to_hand_over_its_slots(in_ring: bool) -> None:
     state, view = cluster("uul", "123", changing=True)
     members = {**state.members, 3: msgspec.structs.replace(state.members[3], gone=True)}
     ring = tuple(RingMember(node_id, 128) for node_id in ((1, 2, 3) if in_ring else (1, 2)))
-    state = msgspec.structs.replace(state, members=members, ring=ring, feature_level=level)
+    state = msgspec.structs.replace(state, members=members, ring=ring)
     found = next_action(state, view, Policy())
-    assert isinstance(found, SetMemberState) is returns
+    assert isinstance(found, SetMemberState) is in_ring
     if isinstance(found, SetMemberState):
         member = set_state(state, found, 0).state.members[3]
         assert (member.state, member.is_alive) == (MemberState.LEAVING, True)

@@ -195,12 +195,11 @@ def test_a_long_reason_is_cut_between_characters() -> None:
         ("uul", "12", "123", "abort"),
         ("uu-", "12", "123", "abort"),
         ("uur", "12", "123", "abort"),
-        # The same for a node that stays in the ring.
-        ("udu", "12", "123", "abort"),
+        # A node that stays in the ring leaves or is removed.
         ("ulu", "12", "123", "abort"),
         ("u-u", "12", "123", "abort"),
         # Two die at once.
-        ("uddu", "123", "1234", "abort"),
+        ("udud", "123", "1234", "abort"),
         # A node that is being moved out may die or be removed.
         ("udu", "12", "13", None),
         ("u-u", "12", "13", None),
@@ -229,9 +228,7 @@ def test_a_death_in_the_target_aborts_a_plan(states: str, ring: str, plan: str, 
         ("uuu", 0, 8, None),
     ],
 )
-def test_from_level_5_a_plan_waits_for_a_ring_member_that_is_down(
-    states: str, down_seconds: float, view: int, what: str | None
-) -> None:
+def test_a_plan_waits_for_a_ring_member_that_is_down(states: str, down_seconds: float, view: int, what: str | None) -> None:
     progress = {node_id: PlanProgress(PLAN, 5, 7, 7, view=view) for node_id in (1, 2, 3)}
     state, ring_view = cluster(states, "12", "123", progress=progress, down_seconds={2: down_seconds})
     action = next_ring_action(msgspec.structs.replace(state, feature_level=5, ring_version=9), ring_view)

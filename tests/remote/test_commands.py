@@ -142,6 +142,20 @@ def test_add_recognizes_a_cluster_port(monkeypatch) -> None:
     assert "it is a cluster port" in str(remote(source, "ADD", "dr", *standby.addresses))
 
 
+def test_clusters_of_an_older_release_are_refused_in_both_directions(monkeypatch) -> None:
+    older, newer = regions(1, 1)
+    hello = LinkContext.hello
+
+    def older_hello(*arguments):
+        greeting = hello(*arguments)
+        return replace(greeting, clock=greeting.clock >> 16 << 16 | 6 << 8) if greeting.node_id == older.first else greeting
+
+    monkeypatch.setattr(LinkContext, "hello", older_hello)
+    for source, standby in ((older, newer), (newer, older)):
+        assert "upgrade the cluster that has feature level 6" in str(remote(source, "ADD", "dr", *standby.addresses))
+        assert not standby.state.remotes
+
+
 def test_restore_into_a_standby_does_not_advise_a_flush() -> None:
     _, standby = pair()
     with pytest.raises(TransferError, match=r"write to the other cluster$"):

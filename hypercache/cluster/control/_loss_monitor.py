@@ -10,16 +10,14 @@ from msgspec.structs import replace
 from twisted.logger import Logger
 
 from hypercache.admin._losses import LossMessage, loss_messages
-from hypercache.cluster_state._estimated_losses import found_locally
 from hypercache.cluster_state._holders import async_stores, by_holders
-from hypercache.cluster_state._loss_findings import Returning, found_on_return, lost_by_plan
+from hypercache.cluster_state._loss_findings import Returning, found_on_return
 from hypercache.cluster_state.commands import ReportKeys
 from hypercache.cluster_state.losses import are_losses_estimated
 from hypercache.cluster_state.sharding import is_async
 from hypercache.cluster_state.state import LossKind
-from hypercache.limits import LOSS_RECORDS_MAX_COUNT, LOSS_REPORT_SECONDS, LOSS_WARNING_SECONDS
+from hypercache.limits import LOSS_REPORT_SECONDS, LOSS_WARNING_SECONDS
 from hypercache.listeners import Listeners
-from hypercache.releases import COPY_HISTORIES_LEVEL
 from hypercache.slots import SLOTS, from_bitmap, without
 
 if TYPE_CHECKING:
@@ -44,6 +42,7 @@ class LossMonitor:
     Args:
         data_since: returns the first boot whose data this node has kept; 0 for this boot.
         has_unused_files: returns whether this boot has found saved keys, and has not loaded them.
+        has_old_files: whether the data directory is from below feature level 6.
         mode: the node's ``persistence.mode``. With a storage tier, lost copies are no lost data, and nothing is shown.
 
     Attributes:
@@ -61,6 +60,7 @@ class LossMonitor:
         is_linked: Callable[[int], bool],
         data_since: Callable[[], int],
         has_unused_files: Callable[[], bool],
+        has_old_files: bool,
         mode: str,
         wall: Callable[[], float],
     ) -> None:
@@ -74,10 +74,10 @@ class LossMonitor:
         self._data_since = data_since
         self._has_unused_files = has_unused_files
         self._mode = mode
+        self._has_old_files = has_old_files and mode in ("log", "snapshot")
         self._expected: set[int] = set()  # `Loss.when_ms` of the losses up to an ordinary restart without persistence
         self._wall = wall
         self._was_in_sync = False  # in this boot
-        self._local: list[Loss] = []  # the losses that this boot has found below feature level 6
         # `Returning.empty` and `Returning.reached`, since this node was last in sync.
         self._empty: dict[str, int] = {}
         self._reached: set[int] = set()
@@ -91,6 +91,9 @@ class LossMonitor:
         """Add what this node's slots have lost to its report, given the members and boots to which it has links."""
         state, copies = self._state(), self._copies
         if are_losses_estimated(state, report.node_id):
+            return report
+        if self._has_old_files and not self._was_in_sync:
+            # They have no histories, so each empty slot would count as lost.
             return report
         own = Returning(report.node_id, report.data_since or report.boot, running, copies.slots_with, self._empty, self._reached)
         findings = found_on_return(state, own, self._groups(state))
@@ -107,7 +110,7 @@ class LossMonitor:
     def keys_report(self) -> ReportKeys | None:
         """Return the command that records the stores with their first keys, if there are any."""
         state = self._state()
-        if state.feature_level < COPY_HISTORIES_LEVEL or self._mode == "storage":
+        if self._mode == "storage":
             return None
         filled = (name for name, store in self._keyspace.stores.items() if store.count)
         names = sorted(name for name in filled if name not in state.used_stores and is_async(state, name))
@@ -126,34 +129,19 @@ class LossMonitor:
 
     # Reports to the operator
 
-    def applied(self, before: ControlState, after: ControlState) -> None:
+    def applied(self, after: ControlState) -> None:
         """Follow a change of the cluster state, after the ring has."""
         own = after.members.get(self._ring.own_id)
         if own is None or own.boot != self._boot:
             # It is replaying its log.
             return
-        if self._mode != "storage":
-            self._find_locally(before, after, has_caught_up=own.is_in_sync and not self._was_in_sync)
         if own.is_in_sync and not self._was_in_sync and self._mode == "none" and not self._has_unused_files():
-            self._expected = {each.when_ms for each in (*after.losses, *self._local) if _is_of_single_node(after, each)}
+            self._expected = {each.when_ms for each in after.losses if _is_of_single_node(after, each)}
         if own.may_be_primary:
             self._empty = {}
         self._was_in_sync |= own.is_in_sync
-        if self._unlogged_since is None and (self._local or after.losses or after.awaited_copies or self._logged):
+        if self._unlogged_since is None and (after.losses or after.awaited_copies or self._logged):
             self._unlogged_since = self._wall()
-
-    def _find_locally(self, before: ControlState, after: ControlState, *, has_caught_up: bool) -> None:
-        """Stand in for the records of the cluster state, which has none below feature level 6."""
-        own_id, found = self._ring.own_id, []
-        if has_caught_up and before.in_ring(own_id) and are_losses_estimated(before, own_id):
-            if self._data_since() in (0, self._boot):
-                found += found_locally(before, own_id, self._groups(after), has_files=self._mode != "none")
-        elif self._was_in_sync and after.ring != before.ring and after.feature_level < COPY_HISTORIES_LEVEL:
-            found += lost_by_plan(before, after)
-        for each in found:
-            reported = set(each.stores).intersection(async_stores(after, self._keyspace.databases))
-            self._local.append(replace(each, when_ms=int(self._wall() * 1000), reported=tuple(sorted(reported))))
-        del self._local[:-LOSS_RECORDS_MAX_COUNT]
 
     def _log_new_losses(self, since: float) -> None:
         now = self._wall()
@@ -170,7 +158,7 @@ class LossMonitor:
         """Return the section ``losses`` of `/stats`: what each ``async`` store has lost, and which nodes it waits for."""
         state, oldest_ms = self._state(), (self._wall() - LOSS_REPORT_SECONDS) * 1000
         by_store: dict[str, list[Loss]] = {name: [] for name in self._keyspace.stores}
-        for each in (*state.losses, *self._local):
+        for each in state.losses:
             for name in each.reported if each.when_ms > oldest_ms else ():
                 by_store.setdefault(name, []).append(each)
         for each in state.awaited_copies:
@@ -200,7 +188,7 @@ def _row(state: ControlState, losses: list[Loss], expected: Collection[int]) -> 
         "lost_at": lost_ms // 1000,
         "restarted_at": restarted_ms // 1000,
         "awaited": sorted({state.name_of(each.holder) for each in losses if each.holder}),
-        "is_recorded": any(each.index for each in losses),
+        "is_recorded": any(each.index for each in losses),  # 0.7.0 reads it
     }
 
 

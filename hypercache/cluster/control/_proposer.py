@@ -34,7 +34,6 @@ from hypercache.cluster_state.commands import (
 )
 from hypercache.cluster_state.state import MemberState, format_node
 from hypercache.errors import HyperCacheError
-from hypercache.serving import Verdict
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -79,16 +78,12 @@ class Proposer:
         self._on_outcome = on_outcome
         self._last_warning = ""
 
-    def propose(self, command: Command, admit: Callable[[], Verdict] | None) -> None:
-        """Propose a command, unless the log is blocked. ``admit`` decides now, and again before each attempt."""
+    def propose(self, command: Command) -> None:
+        """Propose a command, unless the log is blocked."""
         if self._data.is_log_blocked():
             # The leader grants no lease while its log has a command that is not committed, so quorum stores would serve no reads.
             return
         propose = partial(self._group.propose, proposal(command))
-        if admit is not None:
-            if admit() is not Verdict.SERVE:
-                return
-            propose = partial(propose, admit)
         self.pending = command
         self.has_proposed_sync |= isinstance(command, FoundCluster) or (isinstance(command, MemberLevel) and command.level)
         result = self._data.hand_over(propose) if _may_move_primaries(command) else propose()

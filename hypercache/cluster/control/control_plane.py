@@ -20,6 +20,7 @@ from hypercache.cluster.control.boot_barrier import BootBarrier
 from hypercache.cluster.control.data_plane import DataPlane
 from hypercache.cluster.control.departure import Departure
 from hypercache.cluster.control.leader_log import LeaderLog, log_removal
+from hypercache.cluster.control.level_raise import LevelRaise
 from hypercache.cluster.control.raft_stats import group_status
 from hypercache.cluster.control.reconciler import Reconciler
 from hypercache.cluster.control.state_push import StatePusher
@@ -29,13 +30,13 @@ from hypercache.cluster.nodes.failure_detector import FailureDetector
 from hypercache.cluster.nodes.handlers import leave_handler, plan_handler
 from hypercache.cluster.nodes.history import founding_wait
 from hypercache.cluster_state.commands import AddMember, FoundCluster
-from hypercache.cluster_state.feature_level import level_refusal, recorded_capabilities
+from hypercache.cluster_state.feature_level import absent_nodes, level_refusal
 from hypercache.cluster_state.leader_actions import Policy
 from hypercache.cluster_state.members import former_selves
 from hypercache.cluster_state.plans import reported_view
 from hypercache.cluster_state.report import GroupStatus, status_report
 from hypercache.cluster_state.sharding import affects_sharding
-from hypercache.cluster_state.state import Sharding, format_node
+from hypercache.cluster_state.state import Sharding, decode_state, format_node
 from hypercache.errors import HyperCacheError, NotLeaderError, StorageError
 from hypercache.limits import FAILOVER_AFTER_SECONDS, HEARTBEAT_INTERVAL_SECONDS, JOIN_TIMEOUT_SECONDS
 from hypercache.listeners import Listeners
@@ -45,7 +46,7 @@ from hypercache.raft import Raft
 from hypercache.raft_driver.driver import Consensus, ConsensusLimits
 from hypercache.raft_driver.links import SENDERS, Links, RaftHandler
 from hypercache.raft_driver.settings import raft_options
-from hypercache.releases import FIRST_COMMITTED_LEVEL
+from hypercache.releases import LOWEST_LEVEL
 from hypercache.replication.quorum.lease_service import last_control_index
 from hypercache.slots import Placement
 from hypercache.wire import Message, NodeType
@@ -124,6 +125,7 @@ class ControlPlane:
         self._membership: Membership | None = None
         self._reconciler: Reconciler | None = None
         self._succession: Succession | None = None
+        self._level_raise: LevelRaise | None = None
         self._ended = False
         self._leader_log = LeaderLog()
         self._journals = journals  # write queues for the log and for snapshots
@@ -211,6 +213,8 @@ class ControlPlane:
         self._state_pusher.stop()
         self._departure.stop()
         self.boot_barrier.stop()
+        if self._level_raise is not None:
+            self._level_raise.stop()
         if self._reconciler is not None:
             self._reconciler.stop()
         if self._succession is not None:
@@ -229,8 +233,7 @@ class ControlPlane:
             OneWayHandler(Suspicion, self._suspected),
             OneWayHandler(ClosedPorts, self._suspected),
             plan_handler(self._reported),
-            # Ignored: this node gets the state from the log.
-            OneWayHandler(ClusterState),
+            OneWayHandler(ClusterState, self._check_pushed_level),
             leave_handler(self.admission),
         ]
 
@@ -268,7 +271,6 @@ class ControlPlane:
             # With "refuse", sharded stores stop when the leader is lost, which takes up to two election timeouts.
             failover_after=cluster.failover_seconds if cluster.on_partition == "serve" else 0.0,
             lease=settings.replication.lease,
-            is_state_final=lambda: self.last_control_index <= self.applied,
         )
         membership.port_closed.subscribe(reconciler.report_closed_port)
         consensus.changed.subscribe(self._changed)
@@ -277,7 +279,15 @@ class ControlPlane:
         consensus.start()
         if self.is_only_member:
             consensus.campaign()
-        reconciler.start()
+        self._level_raise = LevelRaise(
+            self._identity,
+            consensus,
+            state=lambda: self.state,
+            announced=membership.announcements,
+            done=reconciler.start,
+            clock=self._clock,
+        )
+        self._level_raise.start()
 
     def _open_group(self) -> Consensus:
         """Create the Raft driver from the recovered log."""
@@ -429,9 +439,14 @@ class ControlPlane:
         linked = {node for node in self.state.voters if self._link_to(node) is not None}
         return self._retirement.resign(self.consensus, linked, self.data.sick_members())
 
-    def propose(self, data: bytes, admit: Callable[[], Verdict] | None = None) -> Deferred[bytes]:
-        """Propose an entry (`Consensus.propose`). Fails with NotLeaderError if the node is in no Raft group."""
-        return fail(NotLeaderError(0)) if self.consensus is None else self.consensus.propose(data, admit)
+    def propose(self, data: bytes, admit: Callable[[], Verdict] | None = None, *, is_removal: bool = False) -> Deferred[bytes]:
+        """Propose an entry (`Consensus.propose`). Fails with NotLeaderError if the node is in no Raft group.
+
+        So does all but the removal of a member while the cluster is below `LOWEST_LEVEL`: the old release may read the log again.
+        """
+        if self.consensus is None or (self._identity.needs_raise and not is_removal):
+            return fail(NotLeaderError(0))
+        return self.consensus.propose(data, admit)
 
     def read(self, *, needs_majority: bool = False) -> Deferred[None]:
         """Wait until the applied state is safe for a linearizable read (`Consensus.read`)."""
@@ -444,6 +459,22 @@ class ControlPlane:
     def announcements(self) -> dict[int, Announcement]:
         """Return what this node and each linked member announce about their releases, by node id."""
         return {} if self._membership is None else self._membership.announcements()
+
+    def raise_obstacle(self) -> str:
+        """Return what a cluster below `LOWEST_LEVEL` waits for."""
+        absent = absent_nodes(self.state, self.announcements())
+        if not absent:
+            return "the Raft log"
+        return (
+            f"node {self.state.format_nodes(*absent)} to start on this release. "
+            f"If a node is gone for good, run: hypercache node remove {absent[0]} (without a majority: hypercache recover)"
+        )
+
+    def _check_pushed_level(self, link: PeerLink, message: ClusterState) -> None:
+        """Look at a member's state only until the log has shown that the cluster has `LOWEST_LEVEL`."""
+        assert self._membership is not None, "it has a link"
+        if self.state.feature_level < LOWEST_LEVEL and decode_state(message.state).feature_level < LOWEST_LEVEL:
+            self._membership.refuse_old_cluster(link.node_id)
 
     def _linked_members(self) -> list[AddMember]:
         return self.admission.describe_members(self._member_links())
@@ -643,7 +674,7 @@ class ControlPlane:
             identity.node_id,
             facts.cluster_address,
             NodeType.CACHE,
-            recorded_capabilities(announced, self.admission.feature_level),
+            announced.capabilities,
             facts.name,
             facts.client_address,
             identity.boot,
@@ -652,14 +683,13 @@ class ControlPlane:
             cluster_client_address=facts.cluster_client_address,
             feature_level=announced.level,
         )
-        level = announced.allowed if announced.allowed >= FIRST_COMMITTED_LEVEL else 0
         return FoundCluster(
             identity.cluster_id,
             founder,
             self._settings.replication.replicas,
             Placement.IN_ORDER,
             eager_sharding=True,
-            feature_level=level,
+            feature_level=announced.allowed,
         )
 
     def _changed(self) -> None:

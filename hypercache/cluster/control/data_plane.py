@@ -80,10 +80,6 @@ class DataPlane:
         """Return a confirmation that the cluster state lacks from this node, which is in sync."""
         return None
 
-    def has_tags(self) -> bool:
-        """Return whether the node holds tagged keys, which earlier releases cannot store."""
-        return False
-
     def hand_over(self, propose: Callable[[], Deferred[bytes]]) -> Deferred[bytes]:
         """Call ``propose``, which proposes a planned change of primaries, at a suitable moment, and return its result."""
         return propose()

@@ -17,6 +17,7 @@ from hypercache.cluster_state.state import ControlState, MemberState, NodeKind, 
 from hypercache.errors import MalformedMessageError
 from hypercache.listeners import Listeners
 from hypercache.net.peers.handlers import OneWayHandler
+from hypercache.releases import LOWEST_LEVEL
 from hypercache.wire import Status
 from hypercache.wire.messages import ClusterState, NodeJoinRequest, NodeJoinResponse
 
@@ -69,6 +70,10 @@ class ClusterObserver:
                 node=self.state.format_nodes(sender),
             )
             return
+        if state.feature_level < LOWEST_LEVEL:
+            if self._membership is not None:
+                self._membership.refuse_old_cluster(sender)
+            return
         before, self.state = self.state, state
         if self._membership is not None:
             self._membership.state_changed(state, before.members.keys() - state.members.keys())
@@ -103,10 +108,6 @@ class ClusterObserver:
     def admit(self, link: PeerLink, request: NodeJoinRequest, address: str) -> Deferred[NodeJoinResponse]:
         """Respond with RETRY_LATER. The joining node also tries other members."""
         return succeed(NodeJoinResponse(Status.RETRY_LATER, 0, 0))
-
-    def incompatibility(self, link: PeerLink) -> str | None:
-        """Return None, because an observer has no stores."""
-        return None
 
     def expelled(self) -> None:
         """Record that this node was removed from the cluster."""

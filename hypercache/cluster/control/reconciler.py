@@ -12,7 +12,6 @@ one in sync.
 
 from __future__ import annotations
 
-from functools import partial
 from math import ceil, inf
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
@@ -30,7 +29,6 @@ from hypercache.cluster_state.commands import (
     ConfirmFence,
     FoundCluster,
     MemberLevel,
-    RaiseFeatureLevel,
     ReportAnySlot,
     ReportPlugins,
     ReportTimeouts,
@@ -40,8 +38,6 @@ from hypercache.cluster_state.commands import (
     SetWeight,
     UpdateMember,
 )
-from hypercache.cluster_state.feature_level import loses_features, next_raise
-from hypercache.cluster_state.former_rings import FORMER_RINGS_LEVEL
 from hypercache.cluster_state.leader_actions import ChangeGroup, GroupView, Policy, mark_down, next_action
 from hypercache.cluster_state.losses import unconfirmed_sources
 from hypercache.cluster_state.sharding import is_supported
@@ -51,8 +47,6 @@ from hypercache.errors import HyperCacheError
 from hypercache.limits import HEARTBEAT_INTERVAL_SECONDS, SUSPICION_PAUSE_SECONDS
 from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.raft import ProgressState, Raft, State
-from hypercache.releases import COPY_HISTORIES_LEVEL, FAST_FAILOVER_LEVEL, FIRST_COMMITTED_LEVEL
-from hypercache.serving import Verdict
 from hypercache.wire import Capability
 from hypercache.wire.messages import ClosedPorts, Suspicion
 
@@ -83,8 +77,8 @@ class Group(Protocol):
     def raft(self) -> Raft:
         """The Raft core."""
 
-    def propose(self, data: bytes, admit: Callable[[], Verdict] | None = None) -> Deferred[bytes]:
-        """Propose an entry. The Deferred fires with its result. ``admit`` decides before each attempt."""
+    def propose(self, data: bytes) -> Deferred[bytes]:
+        """Propose an entry. The Deferred fires with its result."""
 
     def change_members(self, voters: Iterable[int], learners: Iterable[int]) -> None:
         """Start a configuration change. Raises RaftError or BusyError if that is not possible now."""
@@ -129,7 +123,6 @@ class Reconciler:
         closed_ports: Callable[[], Iterable[int]] = tuple,
         failover_after: float = 0.0,
         lease: float = 0.0,
-        is_state_final: Callable[[], bool] = lambda: True,
     ) -> None:
         self.suspects: frozenset[int] = frozenset()
         self._closed_ports = closed_ports  # returns the members with `Member.is_port_closed`
@@ -147,7 +140,6 @@ class Reconciler:
         self.suspects_changed = suspects_changed
         self._group = group
         self._state = state
-        self._is_state_final = is_state_final  # returns whether all entries of the log that may change the ring are applied
         self._own = own  # describes this node and its cluster: id, address, boot
         self._linked_members = linked_members  # describes the linked members, from their Hello
         self._announced = announced  # the releases of this node and of the linked members
@@ -225,7 +217,7 @@ class Reconciler:
         """Propose this node's pending update about itself now, if there is one."""
         update = self._own_update(self._state())
         if update is not None and self._group.raft.leader and self._proposer.pending is None:
-            self._propose(update)
+            self._proposer.propose(update)
 
     @property
     def is_reporting_in_sync(self) -> bool:
@@ -377,7 +369,7 @@ class Reconciler:
         if self._data.has_minority_writes():
             # It must not step down instead: a handover would merge its writes.
             return mark_down(known, "it was cut off from the majority") if self._data.must_fail_over() else None
-        if (known.failover_ms, known.lease_ms) != self._timeouts_ms and state.feature_level >= FAST_FAILOVER_LEVEL:
+        if (known.failover_ms, known.lease_ms) != self._timeouts_ms:
             return ReportTimeouts(own.node_id, own.boot, *self._timeouts_ms)
         # An earlier release would ignore the zone, and so lack it after its upgrade.
         zone = self._zone if known.zone != self._zone and supports_zones(state) else None
@@ -387,9 +379,9 @@ class Reconciler:
             return SetWeight(own.node_id, own.vnodes, said=True)
         if known.configured_sharding is not self._sharding and is_supported(state):
             return SetDefaultSharding(own.node_id, self._sharding)
-        if known.plugins != self._plugins and state.feature_level >= FIRST_COMMITTED_LEVEL:
+        if known.plugins != self._plugins:
             return ReportPlugins(own.node_id, self._plugins)
-        if self._data.has_unrecorded_slots() and state.feature_level >= FORMER_RINGS_LEVEL:
+        if self._data.has_unrecorded_slots():
             return ReportAnySlot(own.node_id)
         if _is_draining(state, known) and self.is_drained():
             return SetMemberState(own.node_id, MemberState.LEAVING, "it has closed its clients", MemberState.LEAVING, gone=True)
@@ -464,7 +456,7 @@ class Reconciler:
         return self._clock.seconds() - self._indexing_since < INDEXING_WAIT_MAX_SECONDS
 
     def _unsaved_report(self, state: ControlState, known: Member) -> ReportUnsaved | None:
-        since_ms = self._data.unsaved_since() if len(state.members) > 1 and state.feature_level >= FIRST_COMMITTED_LEVEL else 0
+        since_ms = self._data.unsaved_since() if len(state.members) > 1 else 0
         return None if since_ms == known.unsaved_since_ms else ReportUnsaved(known.node_id, since_ms)
 
     # Tasks of the leader
@@ -498,23 +490,20 @@ class Reconciler:
             return
         update = self._member_update(state) or self._data.sick_step_down() or self._own_update(state)
         if update is not None:
-            self._propose(update)
+            self._proposer.propose(update)
             return
         action = next_action(state, self.view(), self._policy)
         if isinstance(action, ChangeGroup):
             self._change(action)
         elif action is not None:
-            self._propose(action)
+            self._proposer.propose(action)
 
     def _member_update(self, state: ControlState) -> FoundCluster | AddMember | None:
         """Return a command for the first member whose record is outdated. The leader comes first: no other node updates it."""
         own = self._own()
         if not state.cluster_id:
             return own
-        members = state.members
-        outdated = [each for each in (own.founder, *self._linked_members()) if _is_outdated(state, each)]
-        # Except for a member that loses features: it holds the feature level, and an older leader has recorded all its bits.
-        return max(outdated, key=lambda each: loses_features(members[each.node_id].capabilities, each.capabilities), default=None)
+        return next((each for each in (own.founder, *self._linked_members()) if _is_outdated(state, each)), None)
 
     def _is_linked(self, node_id: int) -> bool:
         return node_id == self._group.raft.node_id or self._last_received(node_id) is not None
@@ -528,20 +517,6 @@ class Reconciler:
             format_nodes = self._state().format_nodes
             voters, learners = format_nodes(*action.voters), format_nodes(*action.learners) or "none"
             _log.info("changing the Raft group: voters {voters}; learners {learners}", voters=voters, learners=learners)
-
-    def _propose(self, command: Command) -> None:
-        admit = None
-        if isinstance(command, RaiseFeatureLevel) and command.level == COPY_HISTORIES_LEVEL:
-            admit = partial(self._admit_raise, command)
-        self._proposer.propose(command, admit)
-
-    def _admit_raise(self, command: RaiseFeatureLevel) -> Verdict:
-        """Let a raise enter only this node's log, and only behind the state that allows it.
-
-        0.6.0 applies a raise to its own level even after a failure, so all members must.
-        """
-        is_allowed = self._leads and self._is_state_final() and next_raise(self._state(), self._announced()) == command
-        return Verdict.SERVE if is_allowed else Verdict.REFUSE
 
     def _on_proposal_end(self) -> None:
         if self._has_skipped_check:

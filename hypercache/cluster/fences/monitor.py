@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from hypercache.limits import READY_NO_LEADER_SECONDS, REJOIN_MAX_SECONDS
 from hypercache.serving import Event
-from hypercache.serving.reasons import CLOCK_AHEAD, ELECTION_OVERDUE, NO_LEADER, REJOINING, VIEW_UNCONFIRMED
+from hypercache.serving.reasons import CLOCK_AHEAD, ELECTION_OVERDUE, NO_LEADER, OLD_DATA, REJOINING, VIEW_UNCONFIRMED
 
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime
@@ -57,7 +57,11 @@ class ServingMonitor:
             self._record(Event.CLOCK_AGREES)
 
     def check_identity(self) -> None:
-        """Report another process with this node's id, or another cluster with this cluster's id."""
+        """Report another process with this node's id, another cluster with this cluster's id, or data of an older release."""
+        if self._identity.needs_raise:
+            self._record(Event.OLD_DATA_FOUND, self._control.raise_obstacle())
+        elif self._serving.is_set(OLD_DATA):
+            self._record(Event.LEVEL_RAISED)
         if self._identity.forked:
             self._record(Event.FORK_FOUND)
         elif self._identity.duplicate:

@@ -2,19 +2,16 @@
 
 from __future__ import annotations
 
-from collections import deque
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger
 
 from hypercache.cluster.nodes.members import announcement_of, is_intact_member
 from hypercache.cluster_state.commands import AddMember, Code, Outcome, SetMemberState, decode_outcome, proposal
-from hypercache.cluster_state.feature_level import cluster_level, recorded_capabilities
 from hypercache.cluster_state.state import ControlState, MemberState, format_node
 from hypercache.errors import HyperCacheError, MalformedMessageError
-from hypercache.resp.acl.rules import limits_databases
-from hypercache.wire import Capability, ErrorCode, NodeType, Status
+from hypercache.wire import ErrorCode, Status
 from hypercache.wire.messages import Hello, HelloReply, NodeJoinRequest, NodeJoinResponse, NodeLeaveResponse
 
 if TYPE_CHECKING:
@@ -22,14 +19,10 @@ if TYPE_CHECKING:
 
     from twisted.python.failure import Failure
 
-    from hypercache.cluster.control.data_plane import DataPlane
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.persistence.identity import Identity
 
 _log = Logger()
-
-_LACKS_TAGS: Final = "its release cannot store tagged keys; upgrade it, or delete those keys"
-_LACKS_DATABASE_RULES: Final = "its release cannot enforce the ACL rule db=; upgrade it, or remove that rule from all users"
 
 
 class AdmissionPlane(Protocol):
@@ -43,11 +36,7 @@ class AdmissionPlane(Protocol):
     def identity(self) -> Identity:
         """This node's identity."""
 
-    @property
-    def data(self) -> DataPlane:
-        """This node's data."""
-
-    def propose(self, data: bytes) -> Deferred[bytes]:
+    def propose(self, data: bytes, *, is_removal: bool = False) -> Deferred[bytes]:
         """Propose an entry."""
 
     def end_membership(self) -> None:
@@ -60,8 +49,6 @@ class Admission:
     def __init__(self, plane: AdmissionPlane, max_nodes: int) -> None:
         self._plane = plane
         self._max_nodes = max_nodes
-        # The incompatible nodes that were logged. They retry indefinitely.
-        self._incompatible: deque[int] = deque(maxlen=max_nodes)
         # Pending leave requests, by node id.
         self._leaving: dict[int, list[Deferred[NodeLeaveResponse]]] = {}
 
@@ -70,36 +57,9 @@ class Admission:
         """The committed state, as far as this node has applied it."""
         return self._plane.state
 
-    @property
-    def feature_level(self) -> int:
-        """The cluster's feature level. The data directory knows it before the log is replayed."""
-        return max(self._plane.identity.feature_level, cluster_level(self._plane.state))
-
     def knows(self, link: PeerLink, node_id: int) -> bool:
         """Return True if the joining node is already a member and has not lost its data."""
         return is_intact_member(self._plane.state, link, node_id)
-
-    def incompatibility(self, link: PeerLink) -> str | None:
-        """Return why a peer's release cannot work with this node's data, or None.
-
-        Feature gates cover only new writes. A member that joins or returns would also have to support what exists already.
-        """
-        greeting = None if link.negotiation is None else link.negotiation.greeting
-        if greeting is None:
-            return None
-        reason = self._missing_feature(greeting)
-        if reason is not None and greeting.node_id not in self._incompatible:
-            self._incompatible.append(greeting.node_id)
-            _log.error("link to node {node} refused: {reason}", node=format_node(greeting.node_id, greeting.name), reason=reason)
-        return reason
-
-    def _missing_feature(self, greeting: Hello | HelloReply) -> str | None:
-        if greeting.node_type == NodeType.CACHE and not greeting.capabilities & Capability.TAGS and self._plane.data.has_tags():
-            return _LACKS_TAGS
-        if greeting.node_type == NodeType.STORAGE or greeting.capabilities & Capability.DATABASE_RULES:
-            return None
-        # It would fail to parse the users, and then serve clients without the default user's password.
-        return _LACKS_DATABASE_RULES if any(map(limits_databases, self._plane.state.users.values())) else None
 
     def expelled(self) -> None:
         """Handle a member's report that this node was removed. A removed node no longer receives the log."""
@@ -135,7 +95,7 @@ class Admission:
             failure.trap(HyperCacheError)
             done.callback(NodeLeaveResponse(Status.RETRY_LATER, 0))
 
-        self._plane.propose(proposal(command)).addCallbacks(on_response, failed)
+        self._plane.propose(proposal(command), is_removal=True).addCallbacks(on_response, failed)
         return done
 
     def settle(self, state: ControlState) -> None:
@@ -172,7 +132,7 @@ class Admission:
             # The address in an authenticated Hello takes precedence.
             greeting.cluster_address or address,
             int(greeting.node_type),
-            recorded_capabilities(announced, self.feature_level),
+            announced.capabilities,
             greeting.name,
             greeting.client_address,
             greeting.boot,

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 import msgspec
 import xxhash
 
-from hypercache.cluster_state.feature_level import Announcement, level_of_bits
+from hypercache.cluster_state.feature_level import Announcement
 from hypercache.cluster_state.state import MemberState
 from hypercache.net.peers.factory import PeerLink
 from hypercache.releases import FEATURE_LEVEL
@@ -81,10 +81,9 @@ def hello_clock(now_ms: int, facts: NodeFacts) -> int:
 
 
 def announcement_of(greeting: Hello | HelloReply) -> Announcement:
-    """Return what a Hello says about the node's release. A node that sends no level has the level of its bits."""
+    """Return what a Hello says about the node's release."""
     level, hold = divmod(greeting.clock & 0xFFFF, 1 << 8)
-    capabilities = int(greeting.capabilities)
-    return Announcement(greeting.boot, capabilities, level or level_of_bits(capabilities), hold)
+    return Announcement(greeting.boot, int(greeting.capabilities), level, hold)
 
 
 def node_hash(node_id: int) -> int:
@@ -128,9 +127,6 @@ class MembershipAuthority(Protocol):
 
     def admit(self, link: PeerLink, request: NodeJoinRequest, address: str) -> Deferred[NodeJoinResponse]:
         """Propose a node as a member. The Deferred fires with the join response and never fails."""
-
-    def incompatibility(self, link: PeerLink) -> str | None:
-        """Return why a peer's release cannot work with this node's data, or None."""
 
     def expelled(self) -> None:
         """Handle a member's report that this node was removed."""

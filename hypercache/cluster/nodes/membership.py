@@ -29,7 +29,7 @@ from hypercache.net.addresses import ANYWHERE, format_address, parse_address
 from hypercache.net.dialer import DUPLICATE_LINK
 from hypercache.net.peers.handshake import supports_our_version
 from hypercache.net.peers.shutdown import SHUTTING_DOWN
-from hypercache.releases import describe_level
+from hypercache.releases import FEATURE_LEVEL, LOWEST_LEVEL, UPGRADE_PATH, describe_level
 from hypercache.wire import Capability, ErrorCode, NodeType, Status
 from hypercache.wire.header import BASE_VERSION, HIGHEST_VERSION
 from hypercache.wire.messages import (
@@ -257,8 +257,11 @@ class Membership:
         self.has_met_peer = True
         if expected is not None and expected.node_id not in (0, link.node_id):
             return f"expected node {expected.node_id}, found node {link.node_id}"
-        refusal = self._compare_history(link) or self._incompatibility(link)
+        refusal = self._compare_history(link)
         if refusal is not None:
+            return refusal
+        # An inbound link is refused at its join request, which the clients of plug-ins never send.
+        if link.dialled and (refusal := self._refuse_old_release(link)):
             return refusal
         if link.dialled and self._has_left(link.node_id):
             # After `hypercache recover` it would accept a join request, because its own state still lists this node.
@@ -399,6 +402,16 @@ class Membership:
             if refusal := self._refuse_old_release(link):
                 link.lose(refusal)
 
+    def refuse_old_cluster(self, node_id: int) -> None:
+        """Handle a member's cluster state below `LOWEST_LEVEL`. Hello does not show that another member holds the cluster there.
+
+        A member of this release with such a state does not serve, and is about to raise the level.
+        """
+        link = self.link_to(node_id)
+        if link is not None and link.greeting is not None and announcement_of(link.greeting).level < FEATURE_LEVEL:
+            self._log_refusal(link, UPGRADE_PATH)
+            link.lose(UPGRADE_PATH)
+
     def _remove(self, node_id: int) -> None:
         member = self._members.pop(node_id, None)
         if member is not None and member.link is not None:
@@ -493,24 +506,29 @@ class Membership:
 
     # Internals
 
-    def _incompatibility(self, link: PeerLink) -> str | None:
-        if self._level_refusal(link):
-            # An inbound link is refused at its join request, which the clients of plug-ins never send.
-            return self._refuse_old_release(link) if link.dialled else None
-        return None if self.authority is None else self.authority.incompatibility(link)
-
     def _level_refusal(self, link: PeerLink) -> str:
-        """Return why a peer is below the cluster's feature level; empty if it is not, or if it is a base peer."""
+        """Return why a peer's release rules out a link; empty if it does not, or if the peer is a base peer."""
         greeting = None if link.negotiation is None else link.negotiation.greeting
-        return "" if greeting is None else level_refusal(announcement_of(greeting).level, self.identity.feature_level)
+        if greeting is None:
+            return ""
+        announced, identity = announcement_of(greeting), self.identity
+        if identity.needs_raise:
+            # The previous release would serve and replicate at the old level.
+            return UPGRADE_PATH if announced.level < FEATURE_LEVEL else ""
+        if not identity.cluster_id and announced.allowed < LOWEST_LEVEL:
+            return UPGRADE_PATH
+        return level_refusal(announced.level, identity.feature_level)
 
     def _refuse_old_release(self, link: PeerLink) -> str:
-        """Return `_level_refusal`, and log it once per node."""
-        refusal = self._level_refusal(link)
-        if refusal and link.node_id not in self._too_old:
+        """Return `_level_refusal`, and log it."""
+        if refusal := self._level_refusal(link):
+            self._log_refusal(link, refusal)
+        return refusal
+
+    def _log_refusal(self, link: PeerLink, refusal: str) -> None:
+        if link.node_id not in self._too_old:
             self._too_old.append(link.node_id)
             _log.error("node {node} at {address} is refused: {reason}", node=_peer_name(link), address=link.address, reason=refusal)
-        return refusal
 
     def _history(self) -> History:
         return History(self.identity.clustered, self.authority.state.history if self.authority is not None else 0)

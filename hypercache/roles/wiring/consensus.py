@@ -158,6 +158,7 @@ class RaftWiring:
             stores,
             reactor,
             unsupported=lambda: self.features.unsupported,
+            read_refusal=lambda: serving.decide(StoreKind.RAFT, Request.READ).error,
             write_refusal=lambda: serving.decide(StoreKind.RAFT, Request.WRITE).error,
             decide=decide,
             wall=wall,

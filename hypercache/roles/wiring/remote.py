@@ -8,11 +8,13 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import DeferredList
 
+from hypercache.cluster.nodes.members import announcement_of
 from hypercache.errors import RemoteError
 from hypercache.framework.link_context import LinkContext
 from hypercache.net.addresses import ANYWHERE, advertised_address, format_address, parse_address
 from hypercache.net.auth.gate import RemoteGate
 from hypercache.net.auth.hmac import SharedKeyProvider
+from hypercache.releases import LOWEST_LEVEL, describe_level
 from hypercache.remote._limits import REMOTE_REQUEST_MAX_BYTES
 from hypercache.remote._source_access import SourceAccess
 from hypercache.remote.channel import Responder
@@ -92,6 +94,9 @@ class RemotePort:
         if not link.is_trusted:
             link.cut("it has a program's credential")
             raise RemoteError("remote.key_file has a program's key; make one without --program")
+        if refusal := _release_refusal(link):
+            link.cut(refusal)
+            raise RemoteError(refusal)
         return link
 
     def address(self) -> str:
@@ -133,6 +138,7 @@ class RemoteWiring:
         settings, self._clock = env.settings, env.reactor
         self.port = RemotePort(env, self._serve_remote, lambda: self.service.request_limit()) if has_remote_port(settings) else None
         self._site, self._remote_site = cluster_port.site, settings.remote.site
+        self._identity = env.identity
         self._first = env.identity.node_id
         self._is_member = lambda node_id: node_id in sharding.control_machine.state.members
         replication, replicas = sharding.replication, settings.replication.replicas
@@ -175,7 +181,14 @@ class RemoteWiring:
 
     def _serve_remote(self, link: PeerLink, request: ExternalRequest) -> Any:
         self._check_site()
+        self._check_level()
+        if refusal := _release_refusal(link):
+            raise RemoteError(refusal)
         return self.service.serve(link, request)
+
+    def _check_level(self) -> None:
+        if self._identity.needs_raise:
+            raise RemoteError("a node has data of an older release, and its cluster has yet to raise its feature level")
 
     def _check_site(self) -> None:
         """Keep a copy of the cluster away from the remotes of the original. Raises RemoteError."""
@@ -196,4 +209,13 @@ class RemoteWiring:
         if self.port is None:
             raise RemoteError("this node has no remote.listen")
         self._check_site()
+        self._check_level()
         return await self.port.dial(address)
+
+
+def _release_refusal(link: PeerLink) -> str:
+    """Return why a node of another cluster is too old; empty if it is not."""
+    level = LOWEST_LEVEL if link.greeting is None else announcement_of(link.greeting).level
+    if level >= LOWEST_LEVEL:
+        return ""
+    return f"a source and its standby need {describe_level(LOWEST_LEVEL)}; upgrade the cluster that has {describe_level(level)}"

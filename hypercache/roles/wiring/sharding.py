@@ -24,6 +24,7 @@ from hypercache.limits import STORES_MAX_COUNT
 from hypercache.net.reactor.idle import idle_detector_of
 from hypercache.persistence.identity import Identity
 from hypercache.raft_stores.command_replay import Replayer
+from hypercache.releases import COPY_HISTORIES_LEVEL
 from hypercache.replication._branch_notices import BranchNotices
 from hypercache.replication._legacy.partition_fence import PartitionFence
 from hypercache.replication.clock_skew import ClockSkewMonitor
@@ -163,6 +164,7 @@ class ShardingWiring(DataPlane):
             is_linked=lambda node_id: self.links.link_to(node_id) is not None,
             data_since=self.data_since,
             has_unused_files=unused_directory(Path(settings.node.data_dir), identity.boot).exists,
+            has_old_files=identity.needs_raise and identity.feature_level < COPY_HISTORIES_LEVEL,
             mode=settings.persistence.mode,
             wall=wall,
         )
@@ -222,7 +224,7 @@ class ShardingWiring(DataPlane):
         self.quorum.applied(before, after)
         self.replication.non_members.state_changed()
         self.replication.copies.refresh()
-        self.losses.applied(before, after)
+        self.losses.applied(after)
         if before.members is not after.members and unfenced_members(before) - unfenced_members(after):
             self.handover.fences_changed()
         if affects_sharding(before, after):
@@ -372,10 +374,6 @@ class ShardingWiring(DataPlane):
     def failover_report(self) -> ConfirmFailover | None:
         """Return a confirmation that the cluster state lacks from this node."""
         return self.replication.recorded_failovers.next_report()
-
-    def has_tags(self) -> bool:
-        """Return whether any store has a tagged key."""
-        return any(store.tag_stats()[0] for store in self.keyspace.all_stores())
 
     def is_in_sync(self) -> bool:
         """Return whether this boot of the node holds all the data that the ring assigns to it, and can save it."""

@@ -12,7 +12,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from hypercache.cluster.control.features import FEATURES
-from hypercache.cluster_state.feature_level import cluster_level
 from hypercache.releases import FEATURE_LEVEL
 from hypercache.testing._runner import Preset, run_preset
 from hypercache.testing.cluster.clients import ClusterLoad
@@ -205,7 +204,7 @@ class _Run(Preset[Outcome]):
         level = min(node.env.settings.cluster.max_feature_level or FEATURE_LEVEL for node in nodes)
         gated = {name for name, feature in FEATURES.items() if feature.level > level}
         for node in nodes:
-            found = cluster_level(node.control.state), set(node.server.unsupported)
+            found = node.control.state.feature_level, set(node.server.unsupported)
             if found != (level, gated):
                 return f"{node.env.name} has {found}, not {level, gated}"
         return ""

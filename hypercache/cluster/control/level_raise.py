@@ -1,0 +1,74 @@
+"""Raises a cluster whose data directories are below `LOWEST_LEVEL` (docs/internals/formats.md).
+
+Until then a node only takes part in Raft. Its reconciler does not run, so the cluster state records neither its restart nor a
+failure. To the stores, the whole old log is a replay that precedes an ordinary restart of all nodes.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from hypercache.cluster_state.commands import proposal
+from hypercache.cluster_state.feature_level import raise_of_old_data
+from hypercache.errors import HyperCacheError
+from hypercache.net.reactor.periodic import PeriodicTask
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from twisted.internet.defer import Deferred
+    from twisted.internet.interfaces import IReactorTime
+
+    from hypercache.cluster_state.feature_level import Announcement
+    from hypercache.cluster_state.state import ControlState
+    from hypercache.persistence.identity import Identity
+    from hypercache.raft_driver.driver import Consensus
+
+_CHECK_SECONDS: Final = 0.02
+
+
+class LevelRaise:
+    """Proposes the raise while this node leads. Calls ``done`` once the data directory has the level, at once if it has."""
+
+    def __init__(
+        self,
+        identity: Identity,
+        consensus: Consensus,
+        *,
+        state: Callable[[], ControlState],
+        announced: Callable[[], Mapping[int, Announcement]],
+        done: Callable[[], None],
+        clock: IReactorTime,
+    ) -> None:
+        self._identity = identity
+        self._consensus = consensus
+        self._state = state
+        self._announced = announced
+        self._done = done
+        self._periodic = PeriodicTask(self._check, clock)
+
+    def start(self) -> None:
+        """Start the periodic check."""
+        if self._identity.needs_raise:
+            self._periodic.start(_CHECK_SECONDS)
+        else:
+            self._done()
+
+    def stop(self) -> None:
+        """Stop the periodic check."""
+        self._periodic.stop()
+
+    def _check(self) -> Deferred[object] | None:
+        if not self._identity.needs_raise:
+            self.stop()
+            self._done()
+            return None
+        raft = self._consensus.raft
+        # Until an entry of this term is applied, the state may lack members.
+        if not self._consensus.leads or raft.log.term_of(raft.log.applied) != raft.term:
+            return None
+        command = raise_of_old_data(self._state(), self._announced())
+        if command is None:
+            return None
+        # The next check repeats a proposal that has failed.
+        return self._consensus.propose(proposal(command)).addErrback(lambda failure: failure.trap(HyperCacheError))
