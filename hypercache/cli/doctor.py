@@ -30,8 +30,6 @@ def doctor(as_json: bool, **port: Any) -> None:
         cluster = AdminPort(**port).cluster()
     except ConfigurationError as error:
         raise click.ClickException(str(error)) from None
-    if "health" not in cluster:
-        raise click.ClickException("that node runs an earlier release; give the admin port of an upgraded one")
     health = [(each["severity"], each["text"], each["advice"]) for each in cluster["health"]["reasons"]]
     findings = reasons_as_json([*health, *diagnose(cluster)])
     if as_json:

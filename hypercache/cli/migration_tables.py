@@ -27,8 +27,7 @@ def migration_tables(members: list[dict[str, Any]]) -> Iterator[Table]:
     """Yield the tables that have rows."""
     imports = Table("import from", "phase", "progress", "keys", "rate", "lag", "left out", "updated", box=None, pad_edge=False)
     for member in members:
-        # Earlier releases lack these fields.
-        for each in (member["report"] or {}).get("imports", ()):
+        for each in member["report"]["imports"] if member["report"] else ():
             imports.add_row(*map(Text, _import_row(each)))
     replicas = Table("external replica", "gateway", "state", *_REPLICA_FIGURES, box=None, pad_edge=False)
     for gateway, address, replica in external_replicas_of(members):

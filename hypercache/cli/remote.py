@@ -170,8 +170,6 @@ def _call(cluster: Connection, *arguments: str) -> Any:
     reply = cluster.attempt("HYPERCACHE.REMOTE", *map(os.fsencode, arguments))
     if not isinstance(reply, ReplyError):
         return reply
-    if str(reply).startswith("ERR unknown command"):
-        raise TransferError(f"{cluster.name} has no HYPERCACHE.REMOTE, which requires HyperCache 0.5.0")
     text = with_shell_commands(str(reply), arguments[1] if arguments[1:] else "NAME").removeprefix("ERR ")
     if arguments[0] == "ADD" and text.startswith("cannot connect"):
         text = f"{text} ({_PORT_ADVICE})"

@@ -56,16 +56,16 @@ def status(as_json: bool, strict: bool, **port: Any) -> None:
 
 def _unavailable_reason(report: dict[str, Any]) -> str:
     """Return why the node cannot confirm the state that it reports; empty if it can."""
-    # Older releases do not report the majority. Proxies and storage nodes do not track the leader.
-    if not report.get("majority", True):
+    if not report["majority"]:
         return "this node cannot reach a majority of the voters"
+    # Proxies and storage nodes do not track the leader.
     if not report["leader"] and report["node"]["role"] not in ("proxy", "storage"):
         return "this node knows no leader"
     return ""
 
 
 def show(report: dict[str, Any], console: Console) -> None:
-    """Print a report of `hypercache.cluster_state.report.status_report` as tables."""
+    """Print the result of `AdminPort.cluster` as tables."""
     node = report["node"]
     names = names_of(report)
     leader = names.get(report["leader"], str(report["leader"])) if report["leader"] else "none known"
@@ -80,18 +80,17 @@ def show(report: dict[str, Any], console: Console) -> None:
     if node["disk_full"]:
         console.print("its disk is full: it does not take part in Raft", style="red", highlight=False)
     print_table(_members(report["members"], names), console)
-    if "health" in report:
-        print_table(_resources(report["members"]), console)
-        for table in migration_tables(report["members"]):
-            print_table(table, console)
-        if remotes := remotes_of(report):
-            print_table(remote_table(remotes), console)
+    print_table(_resources(report["members"]), console)
+    for table in migration_tables(report["members"]):
+        print_table(table, console)
+    if remotes := remotes_of(report):
+        print_table(remote_table(remotes), console)
     for link in report.get("dead_links", ()):
         one, other, relay = (names.get(each, str(each)) for each in (*link["between"], link["relay"]))
         console.print(f"the link between {one} and {other} is dead; {relay} relays it", style="red", highlight=False, markup=False)
-    if stores := [*report.get("database_limits", ()), *report["stores"]]:
+    if stores := [*report["database_limits"], *report["stores"]]:
         print_table(_stores(stores, report["replicas"]), console)
-    for store in report.get("unsharded", ()):
+    for store in report["unsharded"]:
         console.print(_unsharded(store, len(report["ring"])), highlight=False, markup=False, soft_wrap=True)
     if report["ring"]:
         print_table(_ring(report, names), console)
@@ -100,9 +99,7 @@ def show(report: dict[str, Any], console: Console) -> None:
 
 
 def feature_level_lines(report: dict[str, Any]) -> list[str]:
-    """Return the feature level and the members that hold it back; nothing for a node of an earlier release."""
-    if "feature_level" not in report:
-        return []
+    """Return the feature level and the members that hold it back."""
     names = names_of(report)
     reasons = [f"  {names[each['id']]} {each['reason']}" for each in report["feature_level_held_by"]]
     return [f"feature level {report['feature_level']}{', held back because' if reasons else ''}", *reasons]
@@ -137,10 +134,8 @@ def _members(members: list[dict[str, Any]], names: dict[int, str]) -> Table:
 
 
 def health_lines(report: dict[str, Any]) -> list[Text]:
-    """Return the health verdict and its reasons; nothing for a node of an earlier release."""
-    health = report.get("health")
-    if health is None:
-        return []
+    """Return the health verdict and its reasons."""
+    health = report["health"]
     losses, reasons = {text for _, text, _ in loss_reasons(report["members"])}, []
     for each in health["reasons"]:
         reasons.append(Text(f"  {each['text']}", _HEALTH_STYLES.get(each["severity"], "")))
@@ -156,7 +151,7 @@ def format_memory(memory: dict[str, Any]) -> str:
 
 def format_lag(member: dict[str, Any]) -> str:
     """Return a member's replication lag."""
-    return "-" if member.get("lag_seconds") is None else f"{member['lag_seconds']:.1f}s"
+    return "-" if member["lag_seconds"] is None else f"{member['lag_seconds']:.1f}s"
 
 
 def _resources(members: list[dict[str, Any]]) -> Table:
@@ -166,7 +161,7 @@ def _resources(members: list[dict[str, Any]]) -> Table:
         cells = [f"({member['report_error']})", "-", "-", "-"]
         if report:
             cells = [report["version"], f"{report['keys']:,}", format_memory(report["memory"]), human(report["memory"]["rss"])]
-        row = (member["name"] or str(member["id"]), member["type"], member.get("zone") or "-", *cells, format_lag(member))
+        row = (member["name"] or str(member["id"]), member["type"], member["zone"] or "-", *cells, format_lag(member))
         table.add_row(*map(Text, row))
     return table
 

@@ -40,8 +40,6 @@ def top(interval: float, updates: int | None, as_json: bool, **port: Any) -> Non
         report = admin.cluster()
     except ConfigurationError as error:
         raise click.ClickException(str(error)) from None
-    if "health" not in report:
-        raise click.ClickException("this node runs an earlier release; use hypercache status, or --admin with an upgraded node")
     console = Console(highlight=False)
     previous, failure = report, ""
     live = Live(console=console, auto_refresh=False) if console.is_terminal and not as_json else None

@@ -27,7 +27,7 @@ from tests.http_pages import read_page
 def printed_rows(**report):
     console = Console(width=200)
     with console.capture() as output:
-        console.print(*migration_tables([{"name": "n1", "report": report}, {"name": "n2", "report": None}]))
+        console.print(*migration_tables([{"name": "n1", "report": {"imports": []} | report}, {"name": "n2", "report": None}]))
     return [" ".join(line.split()) for line in output.get().splitlines()[1:]]
 
 
@@ -61,13 +61,6 @@ async def test_any_member_reports_a_limited_number_of_imports_and_their_age(clus
         assert ["old-a", "following"] in [line.split()[:2] for line in result.output.splitlines()]
         factory = first.service.clients
         assert imports.import_reports(factory, int(factory.wall() * 1000) + 3_600_000)[0]["age_seconds"] >= 3605
-
-        # The report of release 0.4.0 has no imports.
-        topics = first.service.admin_port.inspector._topics
-        report = topics["report"]
-        topics["report"] = lambda: {name: value for name, value in report().items() if name != "imports"}
-        result = await deferToThread(CliRunner().invoke, main, ["status", "--url", url])
-        assert ["old-c", "following"] in [line.split()[:2] for line in result.output.splitlines()]
     finally:
         for client in clients:
             client.close()

@@ -21,7 +21,7 @@ def run(tmp_path_factory):
     issued = Authority(made).issue_node(CertificateIdentity(7, 1), time.time(), hosts=["cache.test"])
     files = {"certificate": file(directory, "node.pem", issued.certificate), "key": file(directory, "node.key", issued.key)}
     secured = [f"--set={port}_tls.{name}={path}" for port in ("resp", "admin") for name, path in files.items()]
-    names, nodes = {"ca": file(directory, "ca.pem", made.certificate)}, []
+    names, nodes = {"ca": file(directory, "ca.pem", made.certificate), "closed": f"127.0.0.1:{free_port()}"}, []
     for prefix, options in (("", []), ("tls_", secured)):
         ports = {port: f"127.0.0.1:{free_port()}" for port in ("resp", "listen", "admin")}
         names |= {prefix + port: address for port, address in ports.items()}
@@ -56,7 +56,8 @@ def test_every_command_that_connects_has_the_same_options():
     ("options", "url"),
     [
         ("--url {resp}", None),
-        ("", "redis://{tls_resp}"),
+        ("", None),
+        ("", "redis://{resp}"),
         ("--ca {ca} --server-name cache.test", "rediss://{tls_resp}"),
         ("--admin {admin}", "redis://{tls_resp}"),
         ("--url http://{admin}/", None),
@@ -67,6 +68,29 @@ def test_every_command_that_connects_has_the_same_options():
 def test_the_report_is_read_from_either_port(run, options, url):
     assert json.loads(run(f"status --json {options}", url).output)["members"][0]["report"]["version"]
     assert run(f"rebalance {options}", url).exit_code == 0
+
+
+@pytest.mark.slow
+@pytest.mark.process
+@pytest.mark.parametrize("command", ["status", "doctor", "top --count=1", "rebalance"])
+@pytest.mark.parametrize(
+    ("options", "url", "cause"),
+    [
+        ("", "redis://{closed}", "Connection refused"),
+        ("", "http://{closed}", "Connection refused"),
+        ("", "redis://{tls_resp}", "requires TLS"),
+        ("", "redis://nobody:wrong@{resp}", "WRONGPASS"),
+        ("", "memcached://{resp}", "is not a cache address"),
+        ("--url {closed}", "redis://{resp}", "Connection refused"),
+        ("--admin {closed}", "redis://{resp}", "Connection refused"),
+        ("--url=", "redis://{resp}", "--url is empty"),
+        ("--admin=", None, "--admin is empty"),
+    ],
+)
+def test_a_named_server_is_the_only_one_that_is_asked(run, command, options, url, cause):
+    result = run(f"{command} {options}", url)
+    assert (result.exit_code, len(result.output.splitlines())) == (1, 1), result.output
+    assert cause in result.output
 
 
 @pytest.mark.slow

@@ -223,7 +223,7 @@ def test_resume_is_not_sent_unless_its_loss_is_known(cluster):
         ("ERR no such remote; HYPERCACHE.REMOTE STATUS lists them", ": no such remote; hypercache remote status lists them"),
         ("ERR unknown; REMOVE it here too", ": unknown; run hypercache remote remove dr here too"),
         ("ERR if it is lost, use FORCE", ": if it is lost, use --force"),
-        ("ERR unknown command 'X'", " has no HYPERCACHE.REMOTE, which requires HyperCache 0.5.0"),
+        ("ERR unknown command 'X'", ": unknown command 'X'"),
     ],
 )
 def test_a_refusal_is_one_line(cluster, error, shown):

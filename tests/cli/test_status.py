@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from click.testing import CliRunner, Result
 
+from hypercache.admin.health import assess
 from hypercache.cli import main
 from hypercache.cluster_state.commands import BeginPlan, CreateStore, SetMemberState
 from hypercache.cluster_state.plans import PlanData, encode_plan
@@ -94,6 +95,13 @@ def run(*options: str) -> Result:
     return CliRunner(env={"COLUMNS": "200", "http_proxy": "http://127.0.0.1:1"}).invoke(main, ["status", *options])
 
 
+def cluster_report(status: dict[str, Any]) -> dict[str, Any]:
+    """Return `/cluster` for a status, as if no member had sent its report."""
+    for member in status["members"]:
+        member.update(report=None, report_error="no response", lag_seconds=None, clock_offset_ms=None, round_trip_ms=None)
+    return status | {"health": assess(status)}
+
+
 def report() -> dict[str, Any]:
     plane = founded(2)
     plane.apply(node(3, name="[red]tricky[/]", address=""))
@@ -117,7 +125,7 @@ def report() -> dict[str, Any]:
         progress={3: PlanProgress(plane.index, 1, 12, 99)},
         slots={1: 16384},
     )
-    return status_report(plane.state, status)
+    return cluster_report(status_report(plane.state, status))
 
 
 def test_a_dead_link_is_shown_with_its_relay(port: Port) -> None:
@@ -163,7 +171,8 @@ def three_nodes(*, leader: int, unreachable: set[int], role: str = "follower") -
     plane = founded(3)
     for node_id in (1, 2, 3):
         plane.apply(SetMemberState(node_id, MemberState.UP))
-    return status_report(plane.state, GroupStatus(1, "n1", role, leader, voters=(1, 2, 3), unreachable=unreachable))
+    status = GroupStatus(1, "n1", role, leader, voters=(1, 2, 3), unreachable=unreachable)
+    return cluster_report(status_report(plane.state, status))
 
 
 def test_unreachable_members_are_unknown_and_a_lost_majority_is_an_error(port: Port) -> None:
@@ -196,6 +205,22 @@ def test_a_node_that_knows_no_cluster_says_so(port: Port) -> None:
     result = run("--admin", port.address)
     assert result.exit_code == 1
     assert result.output == f"Error: {port.address} answers 503: this node has not joined a cluster yet\n"
+
+
+@pytest.mark.parametrize("command", ["status", "doctor", "top"])
+def test_a_member_of_a_release_before_0_7_0_is_refused(port: Port, command: str) -> None:
+    told = report()
+    told["members"][0]["report"], told["members"][1]["report"] = {"version": "0.7.0"}, {"version": "0.6.0"}
+    port.serve(told)
+    result = CliRunner().invoke(main, [command, "--admin", port.address])
+    assert result.exit_code == 1
+    assert result.output == "Error: n2 runs HyperCache 0.6.0; upgrade it to 0.7.0 with the tools of that release\n"
+
+
+def test_a_missing_page_is_not_replaced_by_another(port: Port) -> None:
+    port.serve({}, 404)
+    result = run("--admin", port.address)
+    assert (result.exit_code, result.output, port.asked) == (1, f"Error: {port.address} answers 404 Not Found\n", ["/cluster"])
 
 
 @pytest.mark.parametrize("body", [b"", b"<html>", b"[]", b'{"status": "serving"}', b"\xff"])
