@@ -283,8 +283,6 @@ WORKERS_MAX_COUNT: Final = 64
 
 # Import, backup and restore
 
-# A node ends a page of HYPERCACHE.DUMPSLOTS after the slot that reaches this size.
-DUMP_PAGE_BYTES: Final = 4 * MIB
 # The snapshots of a backup are no longer renewed once its client has been idle for this long.
 BACKUP_IDLE_SECONDS: Final = 600.0
 

@@ -60,6 +60,8 @@ DEMOTION_SECONDS: Final = 1.0
 
 # Import, backup and restore
 
+# A node ends a page of HYPERCACHE.DUMPSLOTS after the slot that reaches this size.
+DUMP_PAGE_BYTES: Final = 4 * MIB
 # A node holds snapshots for this many backups, and refuses more.
 BACKUPS_MAX_COUNT: Final = 8
 # The client's node renews the snapshots until the client disconnects or is idle. Without renewal, a node releases them.

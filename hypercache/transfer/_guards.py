@@ -1,6 +1,6 @@
 """An import's side of the cluster's two guards: the watch for other writers, and the record of what has been imported.
 
-A target of an earlier release or feature level refuses their commands, and Redis does too. The import then deletes no keys in bulk.
+Redis as the target refuses their commands. The import then deletes no keys in bulk.
 """
 
 from __future__ import annotations

@@ -71,11 +71,6 @@ def check_fatal(target: Connection, error: ReplyError) -> None:
         raise TransferError(f"{target.name} refused a write: {error}; {advice}, and run the command again")
 
 
-def is_unsupported(reply: Any) -> bool:
-    """Return whether a reply says that the server's release, or the cluster's feature level, lacks a command."""
-    return isinstance(reply, ReplyError) and (str(reply).startswith("ERR unknown") or "require feature level" in str(reply))
-
-
 def _argument_max(server: Connection) -> int:
     """Return the size of the largest argument that a server accepts. For a larger one it closes the connection."""
     limits = []
@@ -232,7 +227,7 @@ class Loader:
                 arguments = options[1] if b"PXAT" in options else b"0", dump, *self._replacing, b"ABSTTL"
             self._restore_in_parts(key, *arguments)
         elif size > self._argument_max:
-            self._omit("the value is larger than resp.value_max, and the cluster is below feature level 4", key)
+            self._omit("the value is larger than the target's proto-max-bulk-len", key)
         else:
             self.add(pack(name, key, *arguments))
 
@@ -247,8 +242,8 @@ class Loader:
 
     def _accepts_parts(self, key: bytes) -> bool:
         self.flush()
-        # Every server refuses this, because the part is the key itself.
-        return not is_unsupported(self.target.attempt(_RESTORE_PARTS, key, 0, b"", 1, key))
+        # Redis lacks the command. HyperCache refuses this call, because the part is the key itself.
+        return not str(self.target.attempt(_RESTORE_PARTS, key, 0, b"", 1, key)).startswith("ERR unknown")
 
     def _restore_in_parts(self, key: bytes, deadline: bytes, dump: bytes, *options: bytes) -> None:
         """Store a payload in temporary keys, and replace them by the key in one command."""

@@ -1,6 +1,6 @@
 """Publishes the progress of an import at its target, for `hypercache status` and the dashboard.
 
-The progress is the client name of a separate connection. So it needs no write, ends with the importer, and suits every release.
+The progress is the client name of a separate connection. So it needs no write, and ends with the importer.
 """
 
 from __future__ import annotations

@@ -6,15 +6,13 @@ from itertools import chain
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import TransferError
-from hypercache.limits import DUMP_PAGE_BYTES
-from hypercache.slots import SLOTS
 from hypercache.transfer._limits import RECOPY_BATCH_BYTES, RECOPY_BATCH_COUNT
 from hypercache.transfer.connection import ConnectionLostError, ReplyError, pack
 from hypercache.transfer.documents import is_binary_document, text_dump
 from hypercache.transfer.loader import now_ms
 from hypercache.transfer.rdb_file import Key, Library
 from hypercache.transfer.retry import TEMPORARY, call, check_available
-from hypercache.values.rdb import file_entry, restore_libraries
+from hypercache.values.rdb import restore_libraries
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
@@ -119,33 +117,3 @@ def read_libraries(server: Connection, report: Report) -> list[Library]:
     if "unknown" not in str(reply):
         report.omit(f"the functions could not be read: {reply}", b"FUNCTION DUMP")
     return []
-
-
-def store_name(server: Connection) -> str:
-    """Return the name of the selected store; empty if the server does not say."""
-    reply = server.attempt("HYPERCACHE.DUMPSLOTS", 0, 1)
-    return "" if isinstance(reply, ReplyError) else reply[0].decode()
-
-
-def pages(server: Connection) -> Iterator[tuple[int, bytes]]:
-    """Yield the keys of a HyperCache store as entries of an RDB file, in pages, each with its number of keys."""
-    first, width = 0, 1
-    reply = server.attempt("HYPERCACHE.DUMPSLOTS", first, width)
-    if isinstance(reply, ReplyError) and "unknown" in str(reply):
-        # Some node runs release c86b21b or earlier.
-        for key, deadline, dump in scan_dumps(server):
-            yield 1, file_entry(key, deadline, [dump[:1], dump[1:-_FOOTER_BYTES]])
-        return
-    while not isinstance(reply, ReplyError):
-        _, end, *parts = reply
-        if end:
-            # Aim at a quarter of the page limit. The server works on the next page while this one is written.
-            size = max(len(data) for _, data in parts)
-            width = max(1, min(4 * width, SLOTS, (end - first) * DUMP_PAGE_BYTES // (4 * size + 1)))
-            first = end
-            server.send(pack("HYPERCACHE.DUMPSLOTS", first, width))
-        yield from parts
-        if not end:
-            return
-        (reply,) = server.replies(1)
-    raise TransferError(f"{server.name} cannot read the store: {reply}")

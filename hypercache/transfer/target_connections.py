@@ -107,7 +107,7 @@ class TargetConnections:
                 raise StartOverError(f"{each.name} may have run old commands after a stall")
 
     def first_report(self) -> ClusterReport:
-        """Return an empty report if the server is Redis or an earlier release, or if the user lacks the permission."""
+        """Return an empty report if the server is Redis, or if the user lacks the permission."""
         try:
             return self._read_report()
         except ConnectionLostError:

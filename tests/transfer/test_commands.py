@@ -216,6 +216,24 @@ def test_backup_restores_stores_definitions_users_and_functions(port, tmp_path):
     assert state() == before
 
 
+def test_restore_clears_the_database_rules_of_an_existing_user(port, tmp_path):
+    run = connect(port).execute_command
+    run("ACL", "SETUSER", "app", "on", "~*", "+get")
+    saved = run("ACL", "LIST")
+    hypercache(port, "backup", tmp_path / "backup")
+    run("ACL", "SETUSER", "app", "db=1")
+    hypercache(port, "restore", tmp_path / "backup")
+    assert run("ACL", "LIST") == saved
+    run("ACL", "DELUSER", "app")
+
+
+@pytest.mark.parametrize("job", ["backup", "export"])
+def test_server_without_snapshots_is_refused(port, tmp_path, monkeypatch, job):
+    monkeypatch.setattr("hypercache.transfer.backups.snapshot._COMMAND", "HYPERCACHE.MISSING")
+    assert "cannot read the store: ERR unknown command" in hypercache(port, job, tmp_path / "file", status=1)
+    assert not (tmp_path / "file").exists()
+
+
 def test_keys_of_a_database_whose_number_is_mapped_are_saved(port, tmp_path):
     run = connect(port).execute_command
     connect(port, 7).execute_command("SET", "former", 1)

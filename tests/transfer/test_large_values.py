@@ -30,20 +30,28 @@ def test_values_above_the_limits_are_saved_and_restored(start_node, tmp_path, le
     assert run("HYPERCACHE.TAG", "INVALIDATE", "tag") == 1
 
 
-@pytest.mark.parametrize("level", [3, 4])
-def test_every_type_is_imported_in_parts_or_listed(start_node, tmp_path, level):
-    port = start_node("--set", "resp.value_max=2kb", "--set", f"cluster.max_feature_level={level}").resp_port
+def test_every_type_is_imported_in_parts(start_node, tmp_path):
+    port = start_node("--set", "resp.value_max=2kb").resp_port
     with redis_server(program("redis-server", "redis-server"), tmp_path) as source:
         fill(source)
         connect(source).execute_command("PEXPIREAT", "packed", FAR)
         connect(source).execute_command("SAVE")
         expected = contents(source)
-    result = hypercache(port, "import", tmp_path / "dump.rdb", status=0 if level == 4 else 3)
-    imported = contents(port)
-    assert imported == {key: expected[key] for key in imported}
-    assert len(imported) + sum(each["count"] for each in result["omitted"]) == len(expected)
-    result = hypercache(port, "backup", tmp_path / "backup")
-    assert (result["keys"], "not a point in time" in str(result["notes"])) == (len(imported), level == 3)
+    hypercache(port, "import", tmp_path / "dump.rdb")
+    assert contents(port) == expected
+    assert hypercache(port, "backup", tmp_path / "backup")["keys"] == len(expected)
+
+
+def test_value_that_redis_as_the_target_would_refuse_is_listed(tmp_path):
+    (tmp_path / "target").mkdir()
+    binary = program("redis-server", "redis-server")
+    with redis_server(binary, tmp_path, "--rdbcompression", "no") as source:
+        connect(source).execute_command("MSET", "small", 1, "large", bytes(2 << 20))
+        connect(source).execute_command("SAVE")
+    with redis_server(binary, tmp_path / "target", "--proto-max-bulk-len", "1mb") as target:
+        (omitted,) = hypercache(target, "import", tmp_path / "dump.rdb", status=3)["omitted"]
+        assert connect(target).execute_command("KEYS", "*") == [b"small"]
+    assert (omitted["reason"], omitted["count"]) == ("the value is larger than the target's proto-max-bulk-len", 1)
 
 
 def test_key_keeps_its_value_until_all_parts_are_intact(start_node):

@@ -8,17 +8,19 @@ from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
+from msgspec.structs import replace
 
 from hypercache.cli import main
 from hypercache.errors import TransferError
 from hypercache.resp.state._write_watch import IMPORTER_PREFIX, WATCHDOG_NAME
 from hypercache.transfer._guards import Guards
-from hypercache.transfer.checkpoint import CHECKPOINT_STORE
+from hypercache.transfer.checkpoint import CHECKPOINT_STORE, ClusterReport
 from hypercache.transfer.connection import Connection, Server
 from hypercache.transfer.loader import Loader
 from hypercache.transfer.psync.source import Source
 from hypercache.transfer.registration import Registration
 from hypercache.transfer.target import Target
+from hypercache.transfer.target_connections import TargetConnections
 from hypercache.wire import Operation
 from hypercache.wire.messages import ReplicateData
 from tests.conftest import PATIENCE_SECONDS, wait_until
@@ -205,6 +207,17 @@ def test_import_of_an_earlier_release_starts_again_unless_the_target_has_more_ke
     assert run(port, "DBSIZE") == 2 + 500 * is_switched
 
 
+def test_import_into_a_cluster_below_feature_level_7_is_refused(source, port, monkeypatch):
+    first_report = TargetConnections.first_report
+
+    def at_level_6(connections):
+        return ClusterReport(tuple(replace(each, feature_level=6) for each in first_report(connections).nodes))
+
+    monkeypatch.setattr(TargetConnections, "first_report", at_level_6)
+    assert "is below feature level 7 (release 0.7.0); upgrade it" in hypercache(port, "import", "--from", url(source), status=1)
+    assert run(port, "DBSIZE") == 0
+
+
 def test_repeated_command_does_not_replace_the_keys_again(source, port, monkeypatch):
     command = ("--from", url(source), "--replace")
     fail_import(monkeypatch, port, *command)
@@ -239,11 +252,11 @@ def test_keys_of_a_merge_are_not_deleted_by_the_next_run_of_another_import(sourc
 
 
 @pytest.mark.parametrize("event", [MISSED_BACKLOG, ("FLUSHALL",), ("CLIENT KILL USER reader",)], ids=lambda each: each[0])
-def test_import_that_cannot_tell_who_has_written_deletes_nothing(source, start_node, event):
-    port = start_node("--set", "cluster.max_feature_level=5").resp_port
+def test_import_that_cannot_tell_who_has_written_deletes_nothing(source, port, event):
     run(source, "ACL SETUSER reader on >PASSWORD ~* &* +@all")
     is_tracking = "reader" in event[0]
     with support.importing(source, port, "tracking") if is_tracking else importing(source, port) as follow:
+        run(port, "HYPERCACHE.CONFIG RESET import-watch")
         switch_application(port)
         run(source, *event)
         with pytest.raises(TransferError, match="cannot tell who has written"):

@@ -172,18 +172,17 @@ def test_flushed_slot_is_emptied(servers, port):
     check(port, low)
 
 
-@pytest.mark.parametrize(("level", "command"), [(4, b"SCAN"), (5, b"HYPERCACHE.DUMPSLOTS")])
-def test_expired_keys_of_a_moved_slot_are_found_at_each_feature_level(start_node, monkeypatch, level, command):
-    node = start_node("--set", f"cluster.max_feature_level={level}")
+def test_expired_keys_of_a_moved_slot_are_found_without_a_scan(start_node, monkeypatch):
+    node = start_node()
     send, sent = Connection.send, set()
     with Connection(Server(node.resp)) as connection, closing(Target(connection, Report())) as target:
-        wait_until(lambda: f'"feature_level":{level}' in str(connection.attempt("HYPERCACHE.NODE", "CONTINUITY")))
+        wait_until(lambda: "run_id" in str(connection.attempt("HYPERCACHE.NODE", "CONTINUITY")))
         target.begin(["source"], merge=False, replays=True)
         for key in ("{06S}expired", "{a}other"):
             target.connection.call("SET", key, 1, "PXAT", 1)
         monkeypatch.setattr(Connection, "send", lambda self, data: (sent.update(data.split()), send(self, data))[1])
         assert list(keys_in(target, {0})) == [(0, b"{06S}expired")]
-    assert sent & {b"SCAN", b"HYPERCACHE.DUMPSLOTS"} == {command}
+    assert sent & {b"SCAN", b"HYPERCACHE.DUMPSLOTS"} == {b"HYPERCACHE.DUMPSLOTS"}
 
 
 def test_merge_keeps_its_own_keys_if_their_slot_moves(servers, port):

@@ -22,7 +22,7 @@ from hypercache.transfer.backups.inventory import (
 )
 from hypercache.transfer.backups.locations import writing
 from hypercache.transfer.backups.snapshot import ClusterSnapshot, has_local_copies, with_restarts
-from hypercache.transfer.connection import ReplyError, pack
+from hypercache.transfer.connection import pack
 from hypercache.transfer.rdb_file import (
     BACKUP_HEADER,
     DATABASE_FIELD,
@@ -129,10 +129,7 @@ def _write_backup(
         _write_metadata(source, stores, writer, report)
         for number, name in mapped.items():
             writer.field(DATABASE_FIELD, f"MAP {number} {name}".encode())
-        users = source.attempt("ACL", "LIST")
-        if isinstance(users, ReplyError) and "unknown" not in str(users):
-            raise TransferError(f"{source.name} refused ACL LIST: {users}")
-        for line in [] if isinstance(users, ReplyError) else users:
+        for line in source.call("ACL", "LIST"):
             writer.field(USER_FIELD, line)
             report.counts["users"] += 1
         writer.finish()

@@ -54,7 +54,7 @@ def selected(server: Connection, store: int | str) -> Connection:
 
 
 def store_info(server: Connection, name: str) -> dict[bytes, Any]:
-    """Return the fields of HYPERCACHE.STORE INFO. Earlier releases have none for a numbered store."""
+    """Return the fields of HYPERCACHE.STORE INFO; none if the server refuses that."""
     reply = server.attempt("HYPERCACHE.STORE", "INFO", name)
     return {} if isinstance(reply, ReplyError) else dict(zip(reply[::2], reply[1::2], strict=True))
 
@@ -73,10 +73,7 @@ def store_definition(server: Connection, name: str) -> list[bytes]:
 
 def write_libraries(source: Connection, writer: RdbWriter, report: Report, dialect: Dialect | None = None) -> None:
     """Append the function libraries of a cluster to a file. With a ``dialect``, omit those that such a server cannot load."""
-    reply = source.attempt("FUNCTION", "DUMP")
-    if isinstance(reply, ReplyError) and "unknown" not in str(reply):
-        raise TransferError(f"{source.name} refused FUNCTION DUMP: {reply}")
-    libraries = {} if isinstance(reply, ReplyError) else {library_name(code): code for code in rdb.restore_libraries(reply)}
+    libraries = {library_name(code): code for code in rdb.restore_libraries(source.call("FUNCTION", "DUMP"))}
     errors = {} if dialect is None else LibraryCheck(dialect).errors(libraries)
     for name, code in libraries.items():
         if name in errors:
@@ -87,11 +84,11 @@ def write_libraries(source: Connection, writer: RdbWriter, report: Report, diale
 
 
 def plugin_metadata(source: Connection, report: Report) -> list[list[bytes]]:
-    """Return the store, plug-in, name and value of each metadata entry. Earlier releases have none."""
+    """Return the store, plug-in, name and value of each metadata entry."""
     reply = source.attempt("HYPERCACHE.METADATA", "LIST")
     if isinstance(reply, ReplyError) and str(reply).startswith("NOPERM"):
         # A user with a list of commands from before release 0.4.0 must still get the keys.
         report.notes.append("index definitions and other plug-in metadata are left out: the user needs +hypercache.metadata|list")
-    elif isinstance(reply, ReplyError) and "unknown" not in str(reply):
+    elif isinstance(reply, ReplyError):
         raise TransferError(f"{source.name} refused HYPERCACHE.METADATA LIST: {reply}")
     return [] if isinstance(reply, ReplyError) else reply

@@ -6,7 +6,6 @@ from functools import partial
 from typing import TYPE_CHECKING, BinaryIO, Final
 
 from hypercache.errors import TransferError
-from hypercache.resp.acl.rules import limits_databases
 from hypercache.store.keyspace import store_name as numbered_store
 from hypercache.transfer.backups.inventory import (
     METADATA_ENTRIES,
@@ -41,7 +40,7 @@ if TYPE_CHECKING:
     from hypercache.transfer.connection import Connection
     from hypercache.transfer.rdb_file import Entry
 
-_CLEAR_USER: Final = ("resetkeys", "resetchannels", "clearselectors", "-@all")
+_CLEAR_USER: Final = ("resetkeys", "resetchannels", "clearselectors", "-@all", "alldbs")
 
 
 def verify_backup(path: Location, report: Report) -> None:
@@ -254,12 +253,10 @@ def _restore_users(users: list[list[bytes]], target: Connection, report: Report)
             if has_file and is_protected:
                 report.notes.append(f"user {name.decode()} was not restored, because it exists and the target has a users file")
                 continue
-            # Older nodes refuse `alldbs`, but have no database rules to clear.
-            databases = ["alldbs"] if limits_databases(b" ".join(current.get(name, ()))) else []
             wanted = [b"resetpass", *rules]
             if name == b"default" and any(rule.startswith(b"#") for rule in current[name]):
                 wanted = [rule for rule in rules if rule != b"nopass" and not rule.startswith(b"#")]
-            target.call("ACL", "SETUSER", name, *_CLEAR_USER, *databases, *wanted)
+            target.call("ACL", "SETUSER", name, *_CLEAR_USER, *wanted)
         report.counts["users"] += 1
 
 

@@ -8,11 +8,9 @@ from typing import TYPE_CHECKING, Any, Final
 from hypercache.backoff import Backoff
 from hypercache.errors import TransferError
 from hypercache.limits import BACKUP_IDLE_SECONDS
-from hypercache.transfer import scan
 from hypercache.transfer._limits import BACKUP_ATTEMPTS_COUNT, BACKUP_RETRY_SECONDS
 from hypercache.transfer.backups.locations import STANDARD_STREAM
 from hypercache.transfer.connection import ReplyError
-from hypercache.transfer.loader import is_unsupported
 from hypercache.transfer.retry import TEMPORARY
 
 if TYPE_CHECKING:
@@ -31,36 +29,27 @@ class SnapshotLostError(TransferError):
 
 
 class ClusterSnapshot:
-    """Snapshots of some stores. With ``local``, of the copies on the connected node. ``total`` is the expected number of keys.
-
-    A cluster below feature level 4 is read slot by slot instead, which the report notes.
-    """
+    """Snapshots of some stores. With ``local``, of the copies on the connected node. ``total`` is the expected number of keys."""
 
     def __init__(self, source: Connection, stores: Iterable[int | str], report: Report, total: int, *, local: bool = False) -> None:
         self._source = source
         self._report = report
         self._total = total
-        self._is_supported = True
         self.close()
         for store in stores:
             self.open(store, local=local)
 
     def open(self, store: int | str, *, local: bool = False) -> None:
         """Take a snapshot of a store. It can be read once."""
-        if not self._is_supported:
-            return
         self._source.call("SELECT", store)
-        reply = self._attempt("OPEN", *(["LOCAL"] if local else []))
-        if is_unsupported(reply):
-            self._report.notes.append("this is not a point in time, because the cluster is below feature level 4")
-            self._is_supported = False
-        else:
-            self._check(reply)
+        self._check(self._attempt("OPEN", *(["LOCAL"] if local else [])))
 
     def read(self, store: int | str) -> Iterator[bytes]:
         """Yield a store's keys as entries of an RDB file. A piece is not empty, and may end within an entry."""
         self._source.call("SELECT", store)
-        for count, data in self._pages() if self._is_supported else scan.pages(self._source):
+        while (page := self._attempt("READ")) is not None:
+            self._check(page)
+            count, data = page
             self._report.counts["keys"] += count
             self._report.progress("reading", self._report.counts["keys"], self._total)
             if data:
@@ -69,11 +58,6 @@ class ClusterSnapshot:
     def close(self) -> None:
         """Release the connection's snapshots. Closing the connection does so too."""
         self._source.attempt(_COMMAND, "CLOSE")
-
-    def _pages(self) -> Iterator[tuple[int, bytes]]:
-        while (page := self._attempt("READ")) is not None:
-            self._check(page)
-            yield page
 
     def _attempt(self, *arguments: str) -> Any:
         """Run a subcommand, and repeat it for a while after temporary errors."""
@@ -108,10 +92,14 @@ def with_restarts(write: Callable[[], None], path: Location, report: Report) -> 
 def store_name(server: Connection) -> str:
     """Return the name of the selected store; empty if the server does not say."""
     reply = server.attempt(_COMMAND, "STORE")
-    return scan.store_name(server) if isinstance(reply, ReplyError) else str(reply.decode())
+    if not isinstance(reply, ReplyError):
+        return str(reply.decode())
+    # The user of `hypercache compare` may have only @read, which includes this command.
+    reply = server.attempt("HYPERCACHE.DUMPSLOTS", 0, 1)
+    return "" if isinstance(reply, ReplyError) else str(reply[0].decode())
 
 
 def has_local_copies(server: Connection) -> bool:
-    """Return whether a server can provide its own copies. Proxies and earlier releases cannot."""
+    """Return whether a server can provide its own copies. A proxy cannot."""
     reply = server.attempt(_COMMAND, "OPEN", "LOCAL")
     return not isinstance(reply, ReplyError) or str(reply).startswith("SAVING")

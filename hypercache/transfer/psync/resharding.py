@@ -7,7 +7,7 @@ the checkpoint completes.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from hypercache.slots import SLOTS, slot_of
 from hypercache.transfer.checkpoint import StartOverError
@@ -25,9 +25,6 @@ if TYPE_CHECKING:
     from hypercache.transfer.psync.follower import Follower
     from hypercache.transfer.psync.source import ClusterNode
     from hypercache.transfer.target import Target
-
-_DUMPS_EXPIRED_LEVEL: Final = 5
-"""Below this feature level, a node may have release 0.4.0, whose HYPERCACHE.DUMPSLOTS hides expired keys from an importer."""
 
 
 def move_slots(followers: list[Follower], target: Target) -> bool:
@@ -74,7 +71,7 @@ def keys_in(target: Target, slots: set[int]) -> Iterator[tuple[int, bytes]]:
     loader = target.loader
     for database in sorted(loader.databases):
         loader.select(database)
-        keys = _dumped_keys(loader.target, slots) if target.feature_level >= _DUMPS_EXPIRED_LEVEL else None
+        keys = _dumped_keys(loader.target, slots)
         if keys is None:
             keys = [key for batch in scan_keys(loader.target) for key in batch if slot_of(key) in slots]
         yield from ((database, key) for key in keys)

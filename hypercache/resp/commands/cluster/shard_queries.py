@@ -13,8 +13,7 @@ import msgspec
 
 from hypercache.errors import CommandError
 from hypercache.levels import ASYNC, QUORUM, level_of
-from hypercache.limits import DUMP_PAGE_BYTES
-from hypercache.resp._limits import FLUSH_AHEAD_MAX_SECONDS
+from hypercache.resp._limits import DUMP_PAGE_BYTES, FLUSH_AHEAD_MAX_SECONDS
 from hypercache.resp.arguments import parse_int
 from hypercache.resp.array_reply import ArrayBuilder
 from hypercache.resp.execution.incremental import run_to_completion
