@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from hypercache.cluster_state.state import Import
 from hypercache.errors import TransferError
-from hypercache.releases import describe_level
+from hypercache.releases import LOWEST_LEVEL, describe_level
 from hypercache.transfer._guards import Guards
 from hypercache.transfer._limits import (
     IMPORT_ABANDONED_SECONDS,
@@ -38,8 +38,6 @@ if TYPE_CHECKING:
 _T = TypeVar("_T")
 
 _REPLICAS_SECONDS: Final = 10.0
-_FEATURE_LEVEL_MIN: Final = 7
-"""Below this level, a node may hide expired keys from an import, or not watch for other writers."""
 
 
 class Target:
@@ -132,8 +130,9 @@ class Target:
         self.guards.source, self.guards.replaces = source or Import(sources[0]), replaces
         self._registration.replays = replays
         cluster = self.retry(self._connections.first_report)
-        if cluster.nodes and max(each.feature_level for each in cluster.nodes) < _FEATURE_LEVEL_MIN:
-            raise TransferError(f"the cluster of {self.connection.name} is below {describe_level(_FEATURE_LEVEL_MIN)}; upgrade it")
+        # Older nodes may hide expired keys from an import, or not watch for other writers.
+        if cluster.nodes and max(each.feature_level for each in cluster.nodes) < LOWEST_LEVEL:
+            raise TransferError(f"the cluster of {self.connection.name} is below {describe_level(LOWEST_LEVEL)}; upgrade it")
         self._connections.is_tracked = bool(cluster.nodes)
         self._registration.checkpoint = Checkpoint(sources, merge, cluster, size=size, is_guarded=True)
         found = self.retry(self._registration.earlier_checkpoints)

@@ -118,11 +118,6 @@ def line_of(name: str, user: User) -> bytes:
     return b"user %b %b" % (name.encode(), user.format())
 
 
-def limits_databases(rules: bytes) -> bool:
-    """Return whether formatted rules (`User.format`) contain a database rule."""
-    return any(word.startswith((b"db=", b"resetdbs")) for word in rules.split(b" "))
-
-
 def hashed(password: bytes) -> bytes:
     """Return the stored form of a password: its hex SHA-256."""
     return hashlib.sha256(password).hexdigest().encode()
