@@ -119,20 +119,6 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     items.sort(key=lambda item: "process" not in item.keywords and item.path.parent.name not in ("chaos", "testing"))
 
 
-@pytest.fixture(
-    params=[7, pytest.param(6, marks=pytest.mark.trial), pytest.param(5, marks=pytest.mark.deterministic)],
-    ids="level {}".format,
-)
-def feature_level(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> int:
-    """Run a test's simulated clusters at each feature level that replaces a copy in its own way."""
-    if request.param < 7:
-        monkeypatch.setattr(
-            "tests.harness.simulated.SimulatedCluster.common_settings", [f"cluster.max_feature_level={request.param}"]
-        )
-    return request.param
-
-
-below_level_6 = pytest.mark.parametrize("feature_level", [5], indirect=True, ids="level {}".format)
 """Runs a test only with the mechanisms that the histories of copies replace."""
 
 

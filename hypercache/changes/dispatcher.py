@@ -112,7 +112,6 @@ class Changes:
         script_suspended: returns True while a script is paused mid-run. Its writes are held back, so that sinks get all
             of them or none. The owner of this callback calls `schedule_dispatch` when the script ends.
         plans: cache for sinks that read journals directly. `schedule_dispatch` and `drain` clear it.
-        relocates: whether moves and swaps are reported as such (`hypercache.store._relocation`).
         on_changes: called with each store whose changes `drain` reports.
     """
 
@@ -129,7 +128,7 @@ class Changes:
         self._closed = False
         # True if the sinks received changes since their last `Sink.on_iteration_end` call.
         self._reported = False
-        self.active = self.relocates = False
+        self.active = False
         # Set while a command's changes are dispatched: the link to the node that invalidates these keys for its own clients.
         self.invalidated_by: tuple[Any, frozenset[bytes]] = (None, frozenset())
         self._awaited: Callable[[], object] = _never
@@ -300,10 +299,6 @@ class Changes:
         count = store.correct(limit, anew=anew)
         self.schedule_dispatch()
         return count
-
-    def follow_features(self, unsupported: Collection[str]) -> None:
-        """Take the features that the cluster cannot use."""
-        self.relocates = "RELOCATIONS" not in unsupported
 
     def value_moving(self, move: Move) -> None:
         """Report a move to the sinks."""

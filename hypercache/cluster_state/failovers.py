@@ -8,7 +8,7 @@ replicas, every slot of that store had a source.
 A member that is out of sync takes no part in a failover, and may have stale writes that the failed node itself has lost. So when a
 record ends, a `PastFailover` remains until those members have caught up too.
 
-Only feature levels 4 and 5 have these records (`hypercache.replication._legacy`).
+Only feature levels 4 and 5 have these records. They are still applied when an old log is replayed.
 """
 
 from __future__ import annotations
@@ -103,11 +103,6 @@ def _past_failovers(state: ControlState, ended: Iterable[FailoverRecord], absent
         if each.node_id in state.members or each.node_id in state.removed
     )
     return {each.node_id: each for each in updated if each.holders and each.absent < state.longest_list()}
-
-
-def is_undecided(state: ControlState, record: FailoverRecord) -> bool:
-    """Return True if the awaited members of a record have yet to confirm or decline it."""
-    return state.feature_level >= DECLINES_LEVEL and bool(record.awaited) and not record.declined
 
 
 def in_sync(state: ControlState) -> set[int]:

@@ -23,9 +23,6 @@ from hypercache.slots import Placement
 ORDERED_SLOTS: Final = 1 << 10
 """The capability that every member needs if the cluster uses ordered slot placement."""
 
-UNITS: Final = 1 << 14
-"""`hypercache.wire.Capability.UNITS`."""
-
 ZONES: Final = 1 << 14
 """`hypercache.wire.Capability.ZONES`."""
 
@@ -222,10 +219,6 @@ class LogPosition(msgspec.Struct, frozen=True, array_like=True):
     segment: int = 0
     offset: int = 0
 
-    def includes(self, other: LogPosition) -> bool:
-        """Return True if a log that reaches this position has everything up to another one."""
-        return self.boot == other.boot and (self.segment, self.offset) >= (other.segment, other.offset)
-
 
 class FailoverRecord(msgspec.Struct, frozen=True):
     """A member that was in sync, and has not caught up since (`hypercache.cluster_state.failovers`)."""
@@ -244,10 +237,6 @@ class FailoverRecord(msgspec.Struct, frozen=True):
         """Whether the replicas have agreed on the member's last write."""
         return self.confirmed and not self.awaited
 
-    def covers(self, replicas: int) -> bool:
-        """Return True if every copy that is in sync has the agreed history, in stores with this many replicas."""
-        return self.is_agreed and replicas > self.absent
-
 
 class PastFailover(msgspec.Struct, frozen=True):
     """A failed node that has caught up or was removed, while other members may still have its stale writes."""
@@ -255,10 +244,6 @@ class PastFailover(msgspec.Struct, frozen=True):
     node_id: int
     holders: tuple[int, ...]  # the cache members that have been out of sync since then, sorted
     absent: int  # as in `FailoverRecord`
-
-    def covers(self, holder: int, replicas: int) -> bool:
-        """Return True if a member's writes from the node are stale when a primary lacks them, in stores with this many replicas."""
-        return holder in self.holders and replicas > self.absent
 
 
 class Absence(msgspec.Struct, frozen=True):

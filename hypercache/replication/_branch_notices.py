@@ -48,7 +48,7 @@ class BranchNotices:
     def link_up(self, link: PeerLink) -> None:
         """Repeat the last notice, which the member may have missed."""
         greeting = link.greeting
-        if self._count and greeting is not None and greeting.has_copy_histories and greeting.node_type != NodeType.STORAGE:
+        if self._count and greeting is not None and greeting.node_type != NodeType.STORAGE:
             with suppress(HyperCacheError):
                 link.send(BranchEnded(self._count))
 

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Final
 
 from hypercache.cluster_state.state import ControlState, Level
 from hypercache.errors import DeadlineError, HyperCacheError
-from hypercache.wire import Capability
 from hypercache.wire.messages import Barrier
 
 if TYPE_CHECKING:
@@ -60,7 +59,8 @@ class DroppedStores:
         return version == self._latest or all(self._dropped.get(name, 0) <= version for name in names)
 
     def _version_of(self, link: PeerLink) -> int:
-        if not link.capabilities & Capability.BARRIERS:
+        if not link.extended:
+            # A base peer has no cluster state.
             return self._latest
         boot, version = self._passed.get(link.node_id, (0, 0))
         return version if boot == link.boot else 0

@@ -20,7 +20,7 @@ MEMORY_REPORT_SECONDS: Final = 1.0
 MEMORY_ROUND_SECONDS: Final = 0.1
 # It asks for this much more than it lacks, unless its headroom is smaller, and for at most four times as much in all.
 MEMORY_STEP_MAX_BYTES: Final = 2 * MIB
-# To discard a flush, a primary loads this many keys of the storage tier at once.
+# To discard a swap, a primary loads this many keys of the storage tier at once.
 FLOOR_REWRITE_SLICE_COUNT: Final = 64
 
 ANTI_ENTROPY_RETRY_FIRST_SECONDS: Final = 0.2

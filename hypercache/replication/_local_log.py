@@ -2,12 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Protocol
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    from hypercache.cluster_state.state import LogPosition
+from typing import Protocol
 
 
 class LocalLog(Protocol):
@@ -18,9 +13,3 @@ class LocalLog(Protocol):
 
     def data_since(self) -> int:
         """Return the first boot whose data this node has kept through all restarts."""
-
-    def log_ends(self) -> Sequence[LogPosition]:
-        """Return how far the log reaches for each boot that has files, with the current one last. It is empty without a log."""
-
-    def sync(self, done: Callable[[bool], None]) -> None:
-        """Make all changes so far durable. ``done`` gets whether that succeeded."""

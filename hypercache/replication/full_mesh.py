@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from hypercache.cluster_state.state import ControlState, Member
 from hypercache.limits import VNODES_COUNT
 from hypercache.listeners import Listeners
+from hypercache.releases import FEATURE_LEVEL
 from hypercache.ring import RingMember, SlotTable, View
 
 
@@ -36,3 +38,8 @@ class FullMesh:
     def _build_view(self) -> View:
         members = [RingMember(node_id, VNODES_COUNT) for node_id in self._nodes]
         return View(SlotTable.of(members, len(members)), self._own_id, self._nodes)
+
+
+def standalone_state(own_id: int, boot: int) -> ControlState:
+    """Return the cluster state of a node without a control plane. It records only this boot."""
+    return ControlState(members={own_id: Member(own_id, "", boot=boot)}, feature_level=FEATURE_LEVEL)

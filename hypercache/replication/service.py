@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 from hypercache.changes.dispatcher import Changes
 from hypercache.changes.stamps import is_too_far_ahead
 from hypercache.cluster_state.members import unfenced_members
-from hypercache.cluster_state.state import ControlState
 from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.replication._copies.branches import BranchWatch
 from hypercache.replication._copies.copies import Copies
@@ -18,14 +18,11 @@ from hypercache.replication._copies.own_writes import OwnWrites
 from hypercache.replication._copies.relay import Relay
 from hypercache.replication._copies.replacement import Replacement
 from hypercache.replication._dropped_stores import DroppedStores
-from hypercache.replication._legacy.recorded_failovers import RecordedFailovers
-from hypercache.replication._legacy.stale_writes import StaleWrites
-from hypercache.replication._legacy.switch import GateSwitch
 from hypercache.replication._limits import CATCH_UP_UNIT_SECONDS, OFFER_SILENCE_SHARE
 from hypercache.replication._memory.caches import FullCaches
 from hypercache.replication._memory.primary import FullReplicas
 from hypercache.replication._memory.replica import MemoryReporter
-from hypercache.replication.full_mesh import FullMesh
+from hypercache.replication.full_mesh import FullMesh, standalone_state
 from hypercache.replication.stream.batched_acks import BatchedAcks, handle_batched_acks
 from hypercache.replication.stream.feed import Feed
 from hypercache.replication.stream.handler import ReplicateHandler
@@ -48,9 +45,9 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime
 
     from hypercache.changes.apply import Applier
+    from hypercache.cluster_state.state import ControlState
     from hypercache.config import ReplicationSettings
     from hypercache.net.tracing import Tracer
-    from hypercache.replication._local_log import LocalLog
     from hypercache.replication.stream.recipient import Recipient
     from hypercache.replication.stream.replicator import Ring
     from hypercache.store import Keyspace
@@ -63,9 +60,9 @@ class Replication:
         max_frame: the largest payload to send, in bytes.
         ring: the slot assignment; None without a control plane, where every node holds all slots.
         tracer: tracks which changes are traced; None if tracing is off.
-        boot, state, log: see `RecordedFailovers`.
+        boot: this node's boot number.
+        state: returns the applied cluster state; None without a control plane.
         was_member: whether the node belonged to a cluster before this boot.
-        withholds: see `RingReplicator`. Call `withholding_changed` when its results change.
         feature_level: the one that the data directory records.
         failover_after: this node's ``cluster.failover_after``, in seconds.
 
@@ -80,7 +77,6 @@ class Replication:
         branches: finds the writes that make a copy a branch.
         gate: applies that decision.
         own_writes: the writes that this node offers if its copies are replaced.
-        recorded_failovers, stale_writes: take their place below feature level 6.
         groups: the slots that this node still has to sync, or to take over from their old primaries.
         catching_up, handover: the parts of ``groups`` for the sharded stores.
         repair: the background comparison.
@@ -101,13 +97,13 @@ class Replication:
         merges_partitions: bool = True,
         changes: Changes | None = None,
         boot: int = 0,
-        state: Callable[[], ControlState] = ControlState,
-        log: LocalLog | None = None,
+        state: Callable[[], ControlState] | None = None,
         was_member: bool = False,
-        withholds: Callable[[int], bool] = lambda node_id: False,
         feature_level: int = 0,
         failover_after: float = 0.0,
     ) -> None:
+        if state is None:
+            state, boot_of = partial(standalone_state, own_id, boot), {own_id: boot}.get
         self._skew_max_ms = int(settings.clock_skew_max * 1000)
         self._settings = settings
         self._state = state
@@ -115,7 +111,7 @@ class Replication:
         self._keyspace = keyspace
         self._clock = clock
         self.changes = changes or Changes(keyspace, clock)
-        self._add_stream(own_id, ring, max_frame, tracer, withholds)
+        self._add_stream(own_id, ring, max_frame, tracer)
         self.non_members = NonMemberGate(
             self.replicator.ring,
             state,
@@ -124,7 +120,7 @@ class Replication:
             clock=clock,
             wall=wall,
         )
-        self._add_sync(own_id, boot, boot_of, log, failover_after)
+        self._add_sync(boot_of, failover_after)
         self._add_gates(boot, feature_level, merges_partitions)
         self._add_replacement(failover_after)
         self._add_memory_control()
@@ -139,14 +135,12 @@ class Replication:
         self._awaits_units_until = 0.0
         self.groups.caught_up.subscribe(self._await_units)
 
-    def _add_stream(
-        self, own_id: int, ring: Ring | None, max_frame: int, tracer: Tracer | None, withholds: Callable[[int], bool]
-    ) -> None:
+    def _add_stream(self, own_id: int, ring: Ring | None, max_frame: int, tracer: Tracer | None) -> None:
         def new_feed(extended: bool, recipient: Recipient) -> Feed:
             limits = {"window_count": settings.window, "window_bytes": settings.window_bytes, "outbox_max": settings.outbox}
             if extended:
                 return UnitFeed(
-                    keyspace.stores, lambda: bytes(self.replicator.begun.shared), max_frame=max_frame, recipient=recipient, **limits
+                    keyspace.stores, lambda: bytes(self.replicator.begun.table), max_frame=max_frame, recipient=recipient, **limits
                 )
             return Feed(extended=False, max_frame=max_frame, recipient=recipient, **limits)
 
@@ -162,7 +156,7 @@ class Replication:
             replicas=settings.replicas if ring is not None else 0,
             skew_max_ms=self._skew_max_ms,
             tracer=tracer,
-            withholds=lambda node_id: withholds(node_id) or self.copies.reports.withholds(node_id),
+            withholds=lambda node_id: self.copies.reports.withholds(node_id),
             keeps_back=lambda node_id, store, key, is_unit: self.gate.keeps_back(node_id, store, key, is_unit),
             is_settled=lambda: self.copies.is_settled,
             unsettled_keys=self.inbound.unsettled_keys,
@@ -171,9 +165,7 @@ class Replication:
             self.replicator.met.subscribe(full_mesh.met)
         self.replicator.unlinked.subscribe(self.inbound.link_lost)
 
-    def _add_sync(
-        self, own_id: int, boot: int, boot_of: Callable[[int], int | None], log: LocalLog | None, failover_after: float
-    ) -> None:
+    def _add_sync(self, boot_of: Callable[[int], int | None], failover_after: float) -> None:
         def suspicion_seconds(node_id: int) -> float:
             member = self._state().members.get(node_id)
             return max(failover_after, 0.0 if member is None else member.failover_ms / 1000)
@@ -188,10 +180,8 @@ class Replication:
             boot_of=boot_of,
             has_branch=lambda: self.copies.has_branch(),
             branches=lambda store: self.copies.branches_of(store),
-            has_histories=self._has_histories,
             is_awaited=lambda node_id: self.groups.succeeds(node_id),
         )
-        self.recorded_failovers: RecordedFailovers = RecordedFailovers(own_id, boot, self.failover, state, log, clock=clock)
         self.anti_entropy: AntiEntropy = AntiEntropy(
             keyspace,
             self.replicator,
@@ -199,20 +189,17 @@ class Replication:
             wall=self._wall,
             rate=self._settings.rebalance_rate,
             awaited=lambda store: self.groups.incomparable(store),
-            holds_back=self.recorded_failovers.holds_back,
             is_unattached=lambda: self.copies.is_unattached(),
-            has_histories=self._has_histories,
         )
         self.groups: SyncGroups = SyncGroups(
             self.replicator.ring,
             self.anti_entropy,
             self.failover,
             clock=clock,
-            has_failed=self._has_failed,
+            has_failed=lambda: self.copies.has_failed(),
             unmet=lambda store: self.copies.unmet(store),
             unready=lambda store, node_id: self.copies.unready(store, node_id),
             unfenced=lambda: unfenced_members(state()),
-            has_histories=self._has_histories,
             suspicion_seconds=suspicion_seconds,
             awaits_branch=lambda store, node_id: self.copies.awaits_branch(store, node_id),
         )
@@ -240,23 +227,12 @@ class Replication:
             inbound=self.inbound,
             branches=self.branches,
             relay=self._relay,
+            dropped_stores=self.dropped_stores,
             state=state,
             is_skewed=is_skewed,
             merges_partitions=merges_partitions,
         )
         self._offers = OfferHandler(self._keyspace, self.replicator, self.gate, self.dropped_stores, is_skewed)
-        self.stale_writes = StaleWrites(
-            self._keyspace,
-            self.replicator,
-            self.failover,
-            self.recorded_failovers,
-            self.inbound,
-            awaited=self._awaited,
-            is_skewed=is_skewed,
-            merges_partitions=merges_partitions,
-            is_enabled=lambda: not self.copies.is_enabled,
-            given_up=lambda: self.groups.given_up,
-        )
 
     def _add_replacement(self, failover_after: float) -> None:
         self.own_writes = OwnWrites(self.anti_entropy, self.copies, OFFER_SILENCE_SHARE * failover_after)
@@ -272,23 +248,12 @@ class Replication:
             self.anti_entropy, self.inbound, self._full_replicas, self._wall, self._replacement.has_swept
         )
 
-    def _has_histories(self) -> bool:
-        return self.copies.is_enabled
-
-    def _has_failed(self) -> bool:
-        return self.copies.has_failed() if self.copies.is_enabled else self.recorded_failovers.has_failed()
-
-    def _awaited(self, store: str) -> int:
-        """Return the slots of a store that wait for their handover, as a bit set."""
-        return int.from_bytes(self.groups.of(store).handover.waiting or b"")
-
     def handlers(self, applier: Applier) -> list[object]:
         """Return the handlers for replication messages from peers."""
         acks = BatchedAcks(self._clock)
-        gate = GateSwitch(lambda: self.gate if self.copies.is_enabled else self.stale_writes, self.dropped_stores.accepts)
         applier.free_memory = self._replacement.free_memory
         return [
-            ReplicateHandler(applier, self.anti_entropy.arrived, acks, self.inbound, gate, self.non_members),
+            ReplicateHandler(applier, self.anti_entropy.arrived, acks, self.inbound, self.gate, self.non_members),
             SyncHandler(CopyReport, self.copies.reports.handle),
             SyncHandler(Offer, self._offers.handle),
             SyncHandler(MemoryReport, self._full_replicas.handle),
@@ -298,17 +263,12 @@ class Replication:
                 applier,
                 self._handover_source,
                 failover=self.failover,
-                stale_writes=gate,
+                gate=self.gate,
                 inbound=self.inbound,
                 after_relay=self._relay.after_relay,
                 copying=self.copies.copying,
             ),
         ]
-
-    def withholding_changed(self) -> None:
-        """Apply a change in the results of `RingReplicator.withholds`."""
-        self.stale_writes.screen_all()
-        self.replicator.poke()
 
     def is_in_sync(self) -> bool:
         """Return whether this node has all its data, and its catch-up has not left it torn.
@@ -356,7 +316,7 @@ class Replication:
             "hypercache_slots_taken_unheard": self.groups.given_up,
             "hypercache_unit_fallbacks": sum(feed.fallbacks for feed in feeds if isinstance(feed, UnitFeed)),
             "hypercache_failover_keys": self.failover.supplied_keys,
-            "hypercache_stale_writes": self.stale_writes.discarded + self.gate.discarded,
+            "hypercache_stale_writes": self.gate.discarded,
             "hypercache_merged_writes": self.gate.merged,
             "hypercache_slots_mended": self.repair.repaired,
             "hypercache_slots_dropped": self.repair.dropped,

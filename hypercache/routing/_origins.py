@@ -56,7 +56,7 @@ class OriginFinder:
         """Report the client of the running command, or None if it is unknown."""
         link: Any = self._session.origin_link
         number = self._engine.message_number
-        if link is None or not number or "ORIGINS" in self._session.server.unsupported:
+        if link is None or not number:
             done(None)
             return
         if self._query is None or (self._query.link, self._query.number) != (link, number):

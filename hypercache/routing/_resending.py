@@ -10,7 +10,6 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final
 
-from hypercache.cluster.control.features import FEATURES
 from hypercache.levels import ASYNC
 from hypercache.resp.execution.batch import parse_batch
 from hypercache.resp.execution.run_as import unwrap_request
@@ -33,8 +32,8 @@ _NAME_MAX_BYTES: Final = max(map(len, _COMMAND_NAMES))
 
 def is_resendable(session: Session, entry: Command) -> bool:
     """Return whether the node or proxy that has forwarded a write leaves the decision to the next primary."""
-    store, has_feature = session.store, session.server.cluster.feature_level() >= FEATURES["RESENT_WRITES"].level
-    return has_feature and store.level == ASYNC and not store.has_vectors and entry.has_keys and not entry.is_async
+    store = session.store
+    return store.level == ASYNC and not store.has_vectors and entry.has_keys and not entry.is_async
 
 
 def are_repeatable(server: ServerContext, store: StoreLike, requests: Iterable[list[bytes]]) -> bool:

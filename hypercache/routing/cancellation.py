@@ -27,14 +27,11 @@ if TYPE_CHECKING:
     from hypercache.resp.session import Session
     from hypercache.resp.table import CommandTable
 
-LACKS_PLUGIN: Final = error("ERR a node lacks the plug-in of this command; install it on all cache nodes, or finish their upgrade")
+LACKS_PLUGIN: Final = error("ERR a node lacks the plug-in of this command; install it on all cache nodes")
 """The reply to an asynchronous command, or a share query, that its receiver does not know."""
 
-# Release 0.4.0 does not mention the upgrade after this.
-_LACKS: Final = LACKS_PLUGIN.partition(b";")[0]
 _RUN: Final = b"hypercache.async"
 _CANCEL: Final = b"hypercache.cancel"
-_EARLIER_RELEASE: Final = b"-ERR unknown command '%b'" % _RUN
 _CANCELLED: Final = error("ERR the command was cancelled")
 _tokens: Final = count(1)
 
@@ -57,12 +54,10 @@ class CancellableRequest:
         if steps is not None:
             self._forget = steps.on_cancel(self._session, partial(self._cancel, link))
 
-    def answered(self, response: Any) -> Any:
-        """Return the response, with a clear error if the node's release has no asynchronous commands."""
+    def answered(self) -> None:
+        """Stop watching the session."""
         self._forget()
         self._forget = bool  # it refers to this request
-        is_unknown = isinstance(response, wire.CommandReply) and response.replies.startswith((_EARLIER_RELEASE, _LACKS))
-        return wire.CommandReply(LACKS_PLUGIN) if is_unknown else response
 
     def _cancel(self, link: PeerLink) -> None:
         message = wire.Command(2, 0, self._session.store.name, bulks([_CANCEL, self._token]))

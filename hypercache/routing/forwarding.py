@@ -253,7 +253,9 @@ class Forwarding:
                 note_timeout(session, number, session)
             if tracking is not None and own:
                 tracking.wrote(store, own, surely=isinstance(response, wire.CommandReply))
-            self.handle_response(node, session, tasks, response if cancellable is None else cancellable.answered(response))
+            if cancellable is not None:
+                cancellable.answered()
+            self.handle_response(node, session, tasks, response)
 
         on_response.sender = session  # type: ignore[attr-defined]  # for `hypercache.routing._origins`
         writes, sent_at = _may_write(tasks), self._now()

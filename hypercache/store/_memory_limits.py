@@ -56,7 +56,6 @@ class MemoryLimits:
         # By store name, or `_NODE`: the most that a member with no higher limit holds. This node takes as much.
         self.members_bytes: Mapping[str, int] = {}
         self.spares_own_keys = False  # whether other primaries evict for the node's limit, because their keys are much older
-        self.has_older_members = False  # whether some primary evicts for this node only after a refusal, as before 0.7.0
         self._caps: Mapping[str, int] = {}
         self._budget_bytes = 0  # what the memory limit of the process leaves for the stores; 0 for no limit
         self.maxmemory = maxmemory  # limit for all stores together, in bytes; 0 for none
@@ -246,9 +245,6 @@ class MemoryLimits:
             limit = owner.maxmemory
             if limit and headroom_excess(owner) > 0:
                 self.nearly_full()
-                if self.has_older_members and store.has_victims and 1 in (store.owned or ()) and not store.has_own_share():
-                    # This node would evict all its own keys first.
-                    return False
                 allowance = limit // _SLACK_SHARE + max(0, self.members_bytes.get(name, 0) - limit)
                 while self.room_for_copies(owner) + allowance < 0:
                     if not self.free_garbage(owner):

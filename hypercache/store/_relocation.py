@@ -113,8 +113,6 @@ class Swap(NamedTuple):
 class Listener(Protocol):
     """Passes relocations on (`hypercache.changes.dispatcher.Changes`)."""
 
-    relocates: bool  # whether the cluster's feature level has them
-
     def value_moving(self, move: Move) -> None:
         """Handle a move. Both keys exist, and the source has its operation log. Both are then journaled as usual."""
 
@@ -190,19 +188,15 @@ def _are_relocatable(*stores: Store) -> bool:
     return all(each.level == ASYNC and each.log is each.conflict_resolver is each.backing is None for each in stores)
 
 
-def _has_listener(store: Store) -> bool:
-    return store.relocations is not None and store.relocations.relocates
-
-
 def _relocates(store: Store, other: Store) -> bool:
-    return _has_listener(store) and _are_relocatable(store, other)
+    return store.relocations is not None and _are_relocatable(store, other)
 
 
 def _reports_moves(store: Store, target: Store) -> bool:
     """Return whether the listener gets moves. Within a `quorum` store only the log repeats them."""
     if store is not target or store.level != QUORUM:
         return _relocates(store, target)
-    return _has_listener(store) and store.conflict_resolver is None
+    return store.relocations is not None and store.conflict_resolver is None
 
 
 def _announce(move: Move) -> None:

@@ -71,11 +71,6 @@ def shed_tombstones(store: Store) -> bool:
     return store._tombstones.used_bytes * _TOMBSTONES_SHARE > store.used_bytes() and store._tombstones.drop_some(store.dirty or ())
 
 
-def has_own_share(store: Store) -> bool:
-    """Return True if the primary slots hold at least 25 % of the records."""
-    return store.owned is None or 4 * store.count_among(store.owned) >= store.count
-
-
 def evicts_in_core(store: Store) -> bool:
     """Return whether the compiled core can run `evict_among`."""
     return store.table.policy != 0 and store._backing is None and store._histories is None

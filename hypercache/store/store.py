@@ -1036,7 +1036,6 @@ class Store:
     evict_one = maintenance.evict_one
     shed_tombstones = maintenance.shed_tombstones
     notify_expired = maintenance.notify_expired
-    has_own_share = maintenance.has_own_share
     evicts_in_core = maintenance.evicts_in_core
     evict_among = maintenance.evict_among
     pin = maintenance.pin

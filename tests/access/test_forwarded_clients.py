@@ -171,9 +171,3 @@ def test_command_logs_have_each_client_that_waits_at_the_primary(place, level, k
     expected = {(address.encode(), subject.encode()) for _, (_, subject, address, *_) in people}
     for command in (b"BLPOP", b"BRPOP"):
         assert {(address, name) for *_, words, address, name in entries if words[0] == command} == expected
-
-
-def test_no_query_is_sent_below_its_feature_level():
-    cluster = Forwarded("proxy", "cluster.sharding=off", "cluster.max_feature_level=6")
-    cluster.person("alice")[0].ask("EVAL", FLUSH, 1, "key")
-    assert cluster.from_scripts() == [("", "", "", 0, "")]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from hypercache.resp.execution import blocking
-from tests.blocking.routes import OLDER_ROUTES, ROUTES
+from tests.blocking.routes import LOCAL_WAIT_ROUTES, ROUTES
 
 QUICK_ROUTES = ("one node", "unsharded proxy")
 
@@ -21,13 +21,7 @@ def _marked(*routes: str) -> list[object]:
     return [each if each in QUICK_ROUTES else pytest.param(each, marks=pytest.mark.slow) for each in routes]
 
 
-@pytest.fixture(params=_marked(*ROUTES))
-def current_route(request: pytest.FixtureRequest, no_sweeps: None) -> str:
-    """Like `any_route`, for commands that need the current feature level."""
-    return str(request.param)
-
-
-@pytest.fixture(params=_marked(*ROUTES, *OLDER_ROUTES))
+@pytest.fixture(params=_marked(*ROUTES, *LOCAL_WAIT_ROUTES))
 def any_route(request: pytest.FixtureRequest, no_sweeps: None) -> str:
     """The name of a route. The test builds the cluster, because scripts must return to the greenlet that has built it."""
     return str(request.param)

@@ -52,18 +52,17 @@ ROUTES = [
     "one node",
     *(f"{store} {via}" for store in ("sharded", "unsharded", "quorum", "raft") for via in ("primary", "node", "proxy")),
 ]
-OLDER_ROUTES = ["sharded node 6", "unsharded proxy 6", "quorum node 6"]
-"""At feature level 6, where clients wait at their own node."""
+LOCAL_WAIT_ROUTES = ["sharded node here", "unsharded proxy here", "quorum node here"]
+"""The clients wait at their own node, as those do whose waits cannot be forwarded."""
 
 
 class Route:
     """A cluster, in which `block` connects clients by one of `ROUTES`. All keys start with `tag`."""
 
     def __init__(self, name: str, *more: Any) -> None:
-        self.kind, via, *level = name.split()
+        self.kind, via, *waits_here = name.split()
         plugins = Plugins(commands=(*COMMANDS, *map(checked_command, more)))
-        settings = [f"cluster.max_feature_level={each}" for each in level]
-        self.cluster = cluster = SimulatedCluster(1 if name == "one node" else 3, *settings, plugins=plugins)
+        self.cluster = cluster = SimulatedCluster(1 if name == "one node" else 3, plugins=plugins)
         self.store = self.kind if self.kind in ("quorum", "raft") else None
         self.tag = "{%s}" % cluster.key_of(1).decode()  # noqa: UP031
         self.primary = 1
@@ -77,6 +76,8 @@ class Route:
             self.primary = cluster.node(1).server.router.primaries(store)[slot_of(self.tag.encode())]
         self.is_local = via == "primary" or name == "one node"
         self.via = self.primary if self.is_local else cluster.add_proxy() if via == "proxy" else self.primary % 3 + 1
+        if waits_here:
+            cluster.world.machines[self.via].node.server.waiting.elsewhere.forwarder = None
         self.writer = cluster.client(self.primary, self.store)
 
     def _sharding(self) -> tuple[str, ...]:

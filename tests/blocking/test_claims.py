@@ -12,8 +12,8 @@ def with_group(name: str) -> Route:
     return route
 
 
-def test_an_entry_that_becomes_idle_serves_the_first_reader_that_claims(current_route: str) -> None:
-    route = with_group(current_route)
+def test_an_entry_that_becomes_idle_serves_the_first_reader_that_claims(any_route: str) -> None:
+    route = with_group(any_route)
     for line in ("XADD @s 1-0 f v", "XREADGROUP GROUP g gone STREAMS @s >"):
         route.ask(line)
     clients = route.block(
@@ -29,8 +29,8 @@ def test_an_entry_that_becomes_idle_serves_the_first_reader_that_claims(current_
     assert served(clients) == [2, 3]
 
 
-def test_an_entry_that_is_delivered_during_the_wait_is_claimed_later(current_route: str) -> None:
-    route = with_group(current_route)
+def test_an_entry_that_is_delivered_during_the_wait_is_claimed_later(any_route: str) -> None:
+    route = with_group(any_route)
     clients = route.block("XREADGROUP GROUP g a BLOCK 0 STREAMS @s >", "XREADGROUP GROUP g b CLAIM 500 BLOCK 0 STREAMS @s >")
     route.cluster.run(0.3)
     route.ask("XADD @s 1-0 f v")
@@ -39,8 +39,8 @@ def test_an_entry_that_is_delivered_during_the_wait_is_claimed_later(current_rou
     assert ids(clients[1].replies) == [b"1-0"]
 
 
-def test_a_reader_that_claims_gets_new_entries_and_its_timeout(current_route: str) -> None:
-    route = with_group(current_route)
+def test_a_reader_that_claims_gets_new_entries_and_its_timeout(any_route: str) -> None:
+    route = with_group(any_route)
     clients = route.block(*["XREADGROUP GROUP g b CLAIM 9000 BLOCK 500 STREAMS @s >"] * 2)
     route.ask("XADD @s 1-0 f v")
     assert clients[0].replies[0][0][1] == [[b"1-0", [b"f", b"v"], 0, 0]]

@@ -111,9 +111,8 @@ def test_one_setting_decides_when_a_silent_leader_is_replaced(net: Network, seco
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("setting", ["cluster.max_feature_level=5", "cluster.on_partition=refuse"])
-def test_a_node_without_a_recorded_timeout_is_not_replaced_early(net: Network, setting: str) -> None:
-    nodes = start(net, setting, "cluster.failover_after=0.5")
+def test_a_node_without_a_recorded_timeout_is_not_replaced_early(net: Network) -> None:
+    nodes = start(net, "cluster.on_partition=refuse", "cluster.failover_after=0.5")
     assert 1.9 < pauses(net, nodes, nodes[2], "kill", 3.0)["async"] < 2.6
 
 

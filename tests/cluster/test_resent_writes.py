@@ -8,7 +8,6 @@ import pytest
 
 from hypercache.changes.stamps import milliseconds_of
 from hypercache.slots import slot_of
-from tests.conftest import below_level_6
 from tests.harness.simulated import KEYS, SimulatedCluster
 
 if TYPE_CHECKING:
@@ -226,13 +225,6 @@ def test_outcome_is_unknown_if_no_primary_follows() -> None:
     client = lose_writes(scene, scene.third, ("INCR", scene.key))
     scene.cluster.kill(scene.successor)
     scene.assert_unknown(client)
-
-
-@below_level_6
-@pytest.mark.usefixtures("feature_level")
-def test_no_write_is_resent_below_feature_level_6() -> None:
-    scene = Scene()
-    scene.assert_unknown(lose_writes(scene, scene.third, ("INCR", scene.key)))
 
 
 def with_fast_primary(seconds: float) -> Scene:

@@ -6,7 +6,6 @@ import pytest
 
 from hypercache.cluster_state.apply import apply
 from hypercache.cluster_state.commands import AddMember, Code, Command, ConfirmFailover, MemberLevel, RemoveMember, SetMemberState
-from hypercache.cluster_state.failovers import is_undecided
 from hypercache.cluster_state.state import (
     ControlState,
     LogPosition,
@@ -39,9 +38,9 @@ def confirmed(state: ControlState, *replicas: int) -> ControlState:
 
 
 def test_a_record_counts_once_all_replicas_have_confirmed_and_is_in_the_snapshot() -> None:
-    assert not confirmed(failed(), 2).failovers[1].covers(3)
+    assert not confirmed(failed(), 2).failovers[1].is_agreed
     state = confirmed(failed(), 2, 3)
-    assert [state.failovers[1].covers(replicas) for replicas in (1, 2, 3)] == [False, True, True]
+    assert (state.failovers[1].is_agreed, state.failovers[1].absent) == (True, 1)
     assert decode_state(encode_state(state)) == state
 
 
@@ -81,13 +80,6 @@ def declined(state: ControlState, replica: int) -> ControlState:
     return after(state, ConfirmFailover(1, state.failovers[1].version, replica, 1, declines=True))
 
 
-def test_a_record_is_undecided_until_all_confirm_it_or_one_declines() -> None:
-    state = confirmed(failed(5), 2)
-    states = [state, confirmed(state, 3), declined(state, 3), failed(4)]
-    assert [is_undecided(each, each.failovers[1]) for each in states] == [True, False, False, False]
-    assert not declined(state, 3).failovers[1].covers(3)
-
-
 def two_failed(feature_level: int = 5) -> ControlState:
     return after(failed(feature_level, size=5), SetMemberState(2, MemberState.DOWN))
 
@@ -97,7 +89,6 @@ def two_failed(feature_level: int = 5) -> ControlState:
 def test_a_past_failover_lasts_until_the_other_failed_member_is_in_sync(command: Command, replicas: tuple[int, ...]) -> None:
     state = after(confirmed(two_failed(), *replicas), command)
     assert state.past_failovers == {1: PastFailover(1, (2,), 2)}
-    assert [state.past_failovers[1].covers(*each) for each in ((2, 3), (2, 2), (3, 3))] == [True, False, False]
     assert after(state, SetMemberState(2, MemberState.UP)).past_failovers == {}
 
 

@@ -60,14 +60,10 @@ class SimulatedCluster(Cluster):
     keeps its keys only with ``durable``.
     """
 
-    common_settings: Sequence[str] = ()  # see the fixture `feature_level`
-
     def __init__(
         self, size: int, *settings: str, vnodes: int = 128, ahead: Sequence[float] = (), plugins: Plugins | None = None
     ) -> None:
-        self.world = World(
-            1, [vnodes] * size, ahead or [0.0] * size, ("resp.databases=2", *self.common_settings, *settings), plugins
-        )
+        self.world = World(1, [vnodes] * size, ahead or [0.0] * size, ("resp.databases=2", *settings), plugins)
         self.world.start()
         self.run(1.0)
 

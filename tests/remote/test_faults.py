@@ -28,12 +28,12 @@ def copy_directory(cluster):
     log, host = cluster.world.log, cluster.world.hosts[cluster.first]
 
     def save():
-        return log.last, deepcopy(log.machine), host.applied, host.identity.boot, host.disk.images, list(host.disk.ends)
+        return log.last, deepcopy(log.machine), host.applied, host.identity.boot, host.disk.images, list(host.disk.boots)
 
     saved = restart(cluster, save)
 
     def restore():
-        last, log.machine, host.applied, host.identity.boot, host.disk.images, host.disk.ends = saved
+        last, log.machine, host.applied, host.identity.boot, host.disk.images, host.disk.boots = saved
         del log.terms[last + 1 :], log.times_ms[last + 1 :], log._states[last + 1 :]
 
     return lambda: restart(cluster, restore)

@@ -216,17 +216,6 @@ def test_an_elected_primary_waits_for_the_other_copies_only_while_it_has_memory(
     assert (set(store_at(cluster, primary).keys()) == written) == fits
 
 
-def test_a_smaller_node_keeps_its_share_of_the_keys_among_older_members(monkeypatch):
-    cluster = limited("lru")
-    for peer in cluster.node(3).sharding.replication.replicator.peers.values():
-        monkeypatch.setattr(type(peer.link.greeting), "has_memory_reports", False)
-    shrink(cluster, 3)
-    for batch in range(20):
-        assert len(write(cluster, f"{batch}:", 100)) == 100
-    store = store_at(cluster, 3)
-    assert (store.count_among(store.owned) > store.count / 8, usage(cluster, 3) < 1.05) == (True, True)
-
-
 def test_only_the_keys_of_the_full_node_are_evicted():
     cluster = limited("lru", "on", "replication.replicas=2", "memory.maxmemory=0", size=4)
     shrink(cluster, 3)

@@ -100,7 +100,7 @@ def test_full_node_with_noeviction_lacks_the_copies_beyond_its_reserve_until_it_
     cluster, small = unequal(net, "none")
     others = [key for key in keys(0, 1500) if cluster.primary(key) is not small]
     for key in others:
-        # Like a primary of an earlier release, which gets no reports.
+        # These writes ignore the memory reports.
         cluster.primary(key).store().put(key, VALUE)
         net.clock.advance(0.001)
     net.run(3)

@@ -7,7 +7,6 @@ from unittest.mock import patch
 
 import pytest
 
-from hypercache.replication.sync.anti_entropy import AntiEntropy
 from hypercache.slots import ALL_SLOTS, SLOTS, flags_of, slot_of, slots_in
 from hypercache.wire import ErrorCode, Status
 from hypercache.wire.messages import (
@@ -378,17 +377,6 @@ def test_slow_member_is_not_sent_more_repair_requests(net: Network) -> None:
     rounds = [node.replication.repair.rounds for node in cluster.nodes]
     net.run(5)
     assert all(node.replication.repair.rounds > before for node, before in zip(cluster.nodes, rounds, strict=True))
-
-
-@pytest.mark.medium
-def test_members_of_older_releases_are_compared_slot_by_slot(net: Network, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(AntiEntropy, "compare_joint_digest", lambda *_: GenericError(ErrorCode.UNKNOWN_MESSAGE_TYPE, 0x74, ""))
-    cluster = ReplicaRing(net, 3, 2, repair=2.0)
-    cluster.write(KEYS)
-    cluster.sync()
-    replica = cluster.holders(KEYS[0])[1]
-    replica.store().drop_slot(slot_of(KEYS[0]))
-    net.until(lambda: replica.store().get(KEYS[0]) == b"v", 8)
 
 
 def test_slot_by_slot_comparisons_are_spread_over_the_round(net: Network, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -6,7 +6,6 @@ import pytest
 
 from hypercache.errors import BusyError
 from hypercache.net.peers.protocol import PeerLink
-from hypercache.resp.commands.cluster import wait
 from hypercache.slots import slot_of
 from hypercache.wire.codes import CommandFlag
 from hypercache.wire.messages import Command
@@ -49,16 +48,6 @@ def test_wait_keeps_its_positions_while_a_replica_lags_for_longer_than_any_query
         cluster.run(2.0)
     keep_writing(cluster, primary, "counter")
     assert cluster.ask((primary + 1) % 3 + 1, "WAIT", 2, 8000) == 2
-
-
-def test_wait_asks_an_earlier_release_without_a_token(monkeypatch):
-    def refuse(session, args):
-        if len(args) > 2:
-            raise wait.CommandError("ERR wrong number of arguments for 'hypercache.copied' command")
-        return None, 0.25
-
-    monkeypatch.setattr(wait, "_token_and_seconds", refuse)
-    assert steady_cluster().ask(1, "WAIT", 2, 1000) == 2
 
 
 @pytest.mark.medium

@@ -3,20 +3,15 @@
 from __future__ import annotations
 
 from itertools import count
-from unittest.mock import Mock, patch
 
 import pytest
 
-from hypercache.cluster_state.commands import MemberLevel
-from hypercache.replication.sync.transfer import RecordTransfer
 from hypercache.slots import slot_of
 from hypercache.testing.cluster.episodes import long_script
 from hypercache.testing.cluster.raft_log import ELECTION_SECONDS
-from hypercache.wire.messages import PartitionRequest
-from tests.conftest import below_level_6
 from tests.harness.simulated import SimulatedCluster
 
-pytestmark = [pytest.mark.deterministic, pytest.mark.usefixtures("feature_level")]
+pytestmark = [pytest.mark.deterministic]
 
 MAJORITY = [b"majority", b"majority", None]
 MERGED = [b"majority", b"minority", b"minority"]
@@ -83,7 +78,7 @@ def failovers(cluster):
 
 @pytest.mark.parametrize("links", ["stay", "are reset"])
 @pytest.mark.parametrize("outbox", [100_000, 1], ids=["hints", "overflow"])
-def test_the_transaction_of_the_majority_wins(links, outbox, feature_level):
+def test_the_transaction_of_the_majority_wins(links, outbox):
     cluster = started(3, f"replication.outbox={outbox}")
     keys, plain, failed = keys_of(cluster, 2), cluster.key_of(2), failovers(cluster)
     cut_off(cluster, 1)
@@ -94,7 +89,7 @@ def test_the_transaction_of_the_majority_wins(links, outbox, feature_level):
     heal_in_time(cluster)
     assert copies(cluster, keys) == [MAJORITY] * 3
     assert cluster.ask(3, "GET", plain) == b"merged"
-    assert failed == ([1] if feature_level == 5 else [])
+    assert not failed
 
 
 def test_a_node_shows_none_of_its_successors_writes_among_its_own():
@@ -130,14 +125,14 @@ def test_no_reader_sees_parts_of_both_transactions():
     assert seen == [{tuple(MAJORITY), (None, b"minority", b"minority")}, {tuple(MAJORITY)}, {tuple(MAJORITY)}] * 2
 
 
-def test_a_write_after_the_partition_is_kept(feature_level):
+def test_a_write_after_the_partition_is_kept():
     cluster = started(3, "cluster.forward_timeout=20")
     keys, own = keys_of(cluster, 2), keys_of(cluster, 1)
     cut_off(cluster, 1)
     write_on_both_sides(cluster, keys, 2)
     heal_in_time(cluster)
     cluster.wait(lambda: not is_cut_off(cluster, 1))
-    assert ("minority writes" in cluster.node(1).sharding.serving.texts()) == (feature_level == 5)
+    assert "minority writes" not in cluster.node(1).sharding.serving.texts()
     assert cluster.ask(1, "MSET", own[0], "later", own[1], "later") == b"OK"
     assert copies(cluster, own) == [[b"later", b"later", None]] * 3
 
@@ -162,23 +157,7 @@ def test_the_writes_that_the_majority_forwards_right_after_the_partition_are_kep
     assert sorted(counts) == list(range(1, int(value) + 1))
 
 
-@below_level_6
-def test_a_member_that_learns_of_the_failover_late_gets_no_minority_writes():
-    cluster = started(5)
-    keys = keys_of(cluster, 2, 1, 4)
-    cut_off(cluster, 1)
-    write_on_both_sides(cluster, keys, 2)
-    heal_in_time(cluster)
-    cluster.wait(lambda: cluster.world.log.leader and cluster.node(1).sharding.must_fail_over(), step=0.001)
-    late = 4 if cluster.world.log.leader == 2 else 2
-    cluster.world.log.lagging.add(late)
-    cluster.run(1.0)
-    assert 1 in cluster.node(late).sharding.ring.committed.live
-    cluster.world.log.lagging.clear()
-    assert copies(cluster, keys) == [MAJORITY] * 3
-
-
-def test_two_nodes_of_five_replicate_to_each_other_and_both_lose(feature_level):
+def test_two_nodes_of_five_replicate_to_each_other_and_both_lose():
     cluster = started(5)
     keys, failed = keys_of(cluster, 3, 1, 2), failovers(cluster)
     cut_off(cluster, 1, 2)
@@ -187,39 +166,7 @@ def test_two_nodes_of_five_replicate_to_each_other_and_both_lose(feature_level):
     assert cluster.node(2).keyspace.stores["default"].record(keys[2]).value == b"minority"
     heal_in_time(cluster)
     assert copies(cluster, keys) == [MAJORITY] * 3
-    assert sorted(failed) == ([1, 2] if feature_level == 5 else [])
-
-
-@below_level_6
-def test_the_second_node_of_a_minority_takes_no_part_in_the_failover_of_the_first():
-    cluster = started(5)
-    keys = keys_of(cluster, 3, 1, 2)
-    cut_off(cluster, 1, 2)
-    write_on_both_sides(cluster, keys, 3)
-    cluster.run(0.3)
-    heal_in_time(cluster)
-    with patch.object(cluster.node(2).sharding.partition_fence, "_send_requests"):
-        cluster.wait(lambda: not cluster.state.members[1].is_alive, step=0.001)
-        cluster.run(1.5)
-        assert all(cluster.state.members[each].may_be_primary for each in (3, 4, 5))
-    assert copies(cluster, keys) == [MAJORITY] * 3
-
-
-@below_level_6
-def test_a_node_that_is_marked_down_first_does_not_deliver_the_writes_of_the_second():
-    cluster = started(5)
-    keys = keys_of(cluster, 3, 1, 2)
-    cut_off(cluster, 1, 2)
-    write_on_both_sides(cluster, keys, 3)
-    cluster.run(0.3)
-    heal_in_time(cluster)
-    with patch.object(cluster.node(1).sharding, "must_fail_over", bool):
-        cluster.wait(lambda: not cluster.state.members[2].is_alive, step=0.001)
-        cluster.run(1.0)
-        # As in its catch-up, unless other slots delay that.
-        RecordTransfer(cluster.node(2).sharding.replication.anti_entropy, 3, "default", keys, lambda *_: None, urgent=True)
-        cluster.run(4.0)
-    assert copies(cluster, keys) == [MAJORITY] * 3
+    assert not failed
 
 
 def test_a_node_that_is_not_in_sync_gets_no_minority_writes():
@@ -236,19 +183,6 @@ def test_a_node_that_is_not_in_sync_gets_no_minority_writes():
     cluster.run(1.0)
     assert cluster.node(2).keyspace.stores["default"].record(keys[2]) is None
     cluster.heal()
-    assert copies(cluster, keys) == [MAJORITY] * 3
-
-
-@below_level_6
-def test_a_node_does_not_step_down_while_its_writes_may_have_to_be_discarded():
-    cluster = started()
-    keys, sharding = keys_of(cluster, 2), cluster.node(1).sharding
-    cut_off(cluster, 1)
-    write_on_both_sides(cluster, keys, 2)
-    heal_in_time(cluster)
-    with patch.object(sharding.partition_fence, "_send_requests"), patch.object(sharding, "is_fit", bool):
-        cluster.wait(lambda: cluster.world.log.leader)
-        cluster.run(1.0)
     assert copies(cluster, keys) == [MAJORITY] * 3
 
 
@@ -275,53 +209,6 @@ def test_one_member_that_has_had_a_majority_outweighs_one_that_has_stalled():
     cluster.run(1.2)
     cluster.resume(3)
     assert copies(cluster, keys) == [MAJORITY] * 3
-
-
-@below_level_6
-def test_a_member_notices_its_stall_before_it_responds():
-    cluster = started()
-    handler = cluster.node(2).sharding.partition_fence.handler()
-    assert handler.handle(Mock(), PartitionRequest(1000, False)).had_majority
-    cluster.pause(2)
-    cluster.run(2.0)
-    assert not handler.handle(Mock(), PartitionRequest(1000, False)).had_majority
-
-
-@below_level_6
-def test_a_node_that_is_the_last_one_in_sync_fails_over_only_once():
-    cluster = started()
-    keys = keys_of(cluster, 2)
-    cut_off(cluster, 1)
-    write_on_both_sides(cluster, keys, 2)
-    heal_in_time(cluster)
-    fence = cluster.node(1).sharding.partition_fence
-    cluster.wait(fence.must_fail_over)
-    with patch.object(fence, "_send_requests"):
-        for number in (2, 3):
-            cluster.world.log.append(MemberLevel(number, 1, level=False))
-        cluster.wait(lambda: not cluster.state.members[1].is_alive, step=0.001)
-        cluster.run(2.0)
-        version = cluster.state.ring_version
-        cluster.run(2.0)
-        assert cluster.state.ring_version == version
-
-
-@below_level_6
-def test_a_member_that_notices_the_outage_late_is_no_majority():
-    cluster = started(5, "cluster.relay=false")
-    keys = keys_of(cluster, 3, 1, 2)
-    cluster.partition([1], [3, 4, 5])
-    cluster.wait(lambda: is_cut_off(cluster, 1))
-    write_on_both_sides(cluster, keys, 3)
-    cluster.run(0.3)
-    cluster.kill(3, 4, 5, durable=True)
-    cluster.run(4.0)
-    cluster.heal()
-    cluster.start(3, 4, 5)
-    was_live = []
-    cluster.node(1).sharding.ring.committed_changed.subscribe(lambda old, new: was_live.append(1 in new.live))
-    assert copies(cluster, keys) == [MERGED] * 3
-    assert set(was_live) == {True}
 
 
 def test_a_node_that_reaches_both_sides_gets_no_minority_writes():
@@ -362,7 +249,7 @@ def test_other_writes_are_merged_without_a_failover(written):
 
 
 @pytest.mark.parametrize("others", ["frozen", "restarted", "cut off"])
-def test_a_partition_without_a_majority(others, feature_level):
+def test_a_partition_without_a_majority(others):
     cluster = started()
     keys = keys_of(cluster, 2)
     assert cluster.ask(2, "MSET", keys[0], "majority", keys[1], "majority") == b"OK"
@@ -378,28 +265,12 @@ def test_a_partition_without_a_majority(others, feature_level):
     assert cluster.ask(1, "MSET", keys[1], "minority", keys[2], "minority") == b"OK"
     cluster.run(1.0)
     {"frozen": cluster.resume, "restarted": cluster.start, "cut off": lambda *_: cluster.heal()}[others](2, 3)
-    # At level 6 the primary's copy wins, unless the branch is the last one in sync.
-    assert copies(cluster, keys) == [MERGED if feature_level == 5 or others == "restarted" else MAJORITY] * 3
-
-
-@below_level_6
-def test_the_writes_are_kept_if_the_others_resume_just_before_the_node_suspects_them():
-    cluster = started()
-    keys, failed = keys_of(cluster, 2), failovers(cluster)
-    cluster.pause(2, 3)
-    cluster.partition([1], [2, 3])
-    cluster.run(1.3)
-    cluster.resume(2, 3)
-    cluster.run(0.1)
-    assert not is_cut_off(cluster, 1)
-    cluster.wait(lambda: is_cut_off(cluster, 1))
-    assert cluster.ask(1, "SET", keys[0], "kept") == b"OK"
-    heal_in_time(cluster)
-    assert (copies(cluster, keys[:1]), failed) == ([[b"kept"]] * 3, [])
+    # The primary's copy wins, unless the branch is the last one in sync.
+    assert copies(cluster, keys) == [MERGED if others == "restarted" else MAJORITY] * 3
 
 
 @pytest.mark.parametrize("seconds", [1.0, 1.3, 1.7, 2.2, 2.6, 3.0])
-def test_a_quick_election_after_an_outage_of_the_whole_network_keeps_the_writes_of_each_primary(seconds, feature_level):
+def test_a_quick_election_after_an_outage_of_the_whole_network_keeps_the_writes_of_each_primary(seconds):
     cluster = started()
     cluster.world.log.election_seconds = ELECTION_SECONDS
     keys, own, failed = keys_of(cluster, 2), keys_of(cluster, 1), failovers(cluster)
@@ -408,7 +279,7 @@ def test_a_quick_election_after_an_outage_of_the_whole_network_keeps_the_writes_
     assert cluster.ask(1, "MSET", keys[0], "branch", own[0], "kept") == b"OK"
     cluster.run(seconds)
     heal_in_time(cluster)
-    assert (copies(cluster, [keys[0], own[0]]), failed) == ([[b"branch" if feature_level == 5 else None, b"kept"]] * 3, [])
+    assert (copies(cluster, [keys[0], own[0]]), failed) == ([[None, b"kept"]] * 3, [])
 
 
 @pytest.mark.parametrize("seconds", [0.3, 8.0], ids=["before the failover", "after it"])
@@ -441,13 +312,3 @@ def test_a_write_that_a_failover_has_lost_does_not_return_from_the_disk_of_a_rep
     cluster.run(5.0)
     cluster.start(1)
     assert copies(cluster, [key]) == [[None]] * 3
-
-
-@below_level_6
-def test_a_cluster_that_may_be_rolled_back_merges_the_writes():
-    cluster = started(3, "cluster.max_feature_level=4")
-    keys = keys_of(cluster, 2)
-    cut_off(cluster, 1)
-    write_on_both_sides(cluster, keys, 2)
-    heal_in_time(cluster)
-    assert copies(cluster, keys) == [MERGED] * 3

@@ -9,6 +9,7 @@ from unittest.mock import patch
 import pytest
 from twisted.internet.defer import fail
 
+from hypercache.changes.stamps import ORIGIN_MASK
 from hypercache.errors import BackendUnavailableError
 from hypercache.slots import slot_of
 from tests.storage_tier.simulated import TierCluster
@@ -54,11 +55,10 @@ def with_confirmed(key: bytes, *settings: str) -> tuple[TierCluster, int]:
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("level", [3, 5, 0])
 @pytest.mark.parametrize("sharding", ["off", "on"])
 @pytest.mark.parametrize("restarts", [False, True])
-def test_a_discarded_transfer_never_reaches_the_tier(sharding: str, restarts: bool, level: int) -> None:
-    cluster = TierCluster(3, f"cluster.max_feature_level={level}")
+def test_a_discarded_transfer_never_reaches_the_tier(sharding: str, restarts: bool) -> None:
+    cluster = TierCluster(3)
     cluster.set_sharding(sharding)
     cluster.run(2.0)
     a, b, c = ACCOUNTS
@@ -81,9 +81,8 @@ def test_a_discarded_transfer_never_reaches_the_tier(sharding: str, restarts: bo
 @pytest.mark.medium
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize("is_replicated", [False, True])
-@pytest.mark.parametrize("level", [5, 6, 0])
-def test_a_flush_reaches_the_tier_only_with_its_transaction(restarts: bool, is_replicated: bool, level: int) -> None:
-    cluster = TierCluster(3, f"cluster.max_feature_level={level}")
+def test_a_flush_reaches_the_tier_only_with_its_transaction(restarts: bool, is_replicated: bool) -> None:
+    cluster = TierCluster(3)
     cluster.set_sharding("off")
     cluster.run(2.0)
     a, b, c = ACCOUNTS
@@ -105,9 +104,9 @@ def test_a_flush_reaches_the_tier_only_with_its_transaction(restarts: bool, is_r
     assert [cluster.stored(key) for key in ACCOUNTS] == cluster.ask(old, "MGET", *ACCOUNTS) == expected
 
 
-def with_stale_flush(level: int, values: dict[bytes, bytes], *settings: str) -> tuple[TierCluster, int, list[int]]:
+def with_stale_flush(values: dict[bytes, bytes], *settings: str) -> tuple[TierCluster, int, list[int]]:
     """Return a cluster whose tier has some values, a primary that has flushed them alone and is down, and the other nodes."""
-    cluster = TierCluster(3, f"cluster.max_feature_level={level}", *settings)
+    cluster = TierCluster(3, *settings)
     cluster.set_sharding("off")
     cluster.run(2.0)
     for key, value in values.items():
@@ -122,10 +121,9 @@ def with_stale_flush(level: int, values: dict[bytes, bytes], *settings: str) -> 
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("level", [5, 6])
-def test_a_discarded_flush_keeps_the_keys_that_only_the_tier_has(level: int) -> None:
+def test_a_discarded_flush_keeps_the_keys_that_only_the_tier_has() -> None:
     values = {b"k%d" % each: b"%d" % each * 2000 for each in range(400)}
-    cluster, old, others = with_stale_flush(level, values, "memory.maxmemory=1000000", "memory.policy=allkeys-lru")
+    cluster, old, others = with_stale_flush(values, "memory.maxmemory=1000000", "memory.policy=allkeys-lru")
     assert cluster.node(others[0]).keyspace.stores["default"].count < len(values) / 2
     recover(cluster)
     assert {key: cluster.stored(key) for key in values} == values
@@ -133,31 +131,27 @@ def test_a_discarded_flush_keeps_the_keys_that_only_the_tier_has(level: int) -> 
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("level", [5, 6])
-@pytest.mark.parametrize("primary_fails", [False, True])
-def test_a_stale_flush_is_refused_until_the_tier_can_be_read(level: int, primary_fails: bool) -> None:
-    cluster, old, others = with_stale_flush(level, {b"k": b"old"})
+def test_a_stale_swap_is_refused_until_the_keys_of_the_tier_are_rewritten() -> None:
+    cluster, old = with_confirmed(b"k")
     cluster.run(3.0)
-    stores = [cluster.node(number).keyspace.stores["default"] for number in others]
-    for store in stores:
-        # As after an eviction whose marker was dropped.
-        store.table.delete(b"k")
+    node, other = cluster.node(old), old % 3 + 1
+    store, gate = node.keyspace.stores["default"], node.sharding.replication.gate
+    # As after an eviction whose marker was dropped.
+    store.table.delete(b"k")
+    floor = store.next_stamp() | ORIGIN_MASK
+    cluster.partition([old], [cluster.storage.number])
+    gate.decide_on_floor(other, store, floor)
+    cluster.run(1.0)
+    assert store.floor < floor
     cluster.heal()
-    cluster.partition(others, [cluster.storage.number])
-    cluster.run(5.0)
-    assert all(store.floor == store.creation_floor for store in stores)
-    if primary_fails:
-        primary = primary_of(cluster, b"k", others[0])
-        cluster.kill(primary, durable=True)
-        cluster.start(primary)
-    recover(cluster)
+    cluster.wait(lambda: gate.decide_on_floor(other, store, floor) or store.floor == floor, step=0.5)
+    cluster.drain()
     assert cluster.stored(b"k") == cluster.ask(old, "GET", "k") == b"old"
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("level", [5, 0])
-def test_minority_writes_of_a_partition_without_a_failover_never_reach_the_tier(level: int) -> None:
-    cluster = TierCluster(3, f"cluster.max_feature_level={level}")
+def test_minority_writes_of_a_partition_without_a_failover_never_reach_the_tier() -> None:
+    cluster = TierCluster(3)
     key, victim = b"{%s}k" % cluster.key_of(2), cluster.world.log.leader
     assert cluster.ask(1, "SET", key, "old") == b"OK"
     cluster.drain()
@@ -331,10 +325,10 @@ def test_a_queued_write_does_not_replace_a_later_one_that_only_the_absent_tier_h
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize(("nodes", "level"), [(2, 7), (3, 7), (3, 6), (3, 5)])
+@pytest.mark.parametrize("nodes", [2, 3])
 @pytest.mark.parametrize("is_primary", [True, False])
-def test_a_merged_write_gives_way_to_a_later_one_that_only_the_tier_has(nodes: int, level: int, is_primary: bool) -> None:
-    cluster = TierCluster(nodes, f"cluster.max_feature_level={level}", "replication.tombstones_max=2", "replication.outbox=2")
+def test_a_merged_write_gives_way_to_a_later_one_that_only_the_tier_has(nodes: int, is_primary: bool) -> None:
+    cluster = TierCluster(nodes, "replication.tombstones_max=2", "replication.outbox=2")
     key, others = cluster.key_of(1 if is_primary else 2), list(range(2, nodes + 1))
     cluster.drain()
     cluster.partition([1], [*others, cluster.storage.number])
@@ -388,9 +382,8 @@ def test_a_returning_node_drops_the_keys_that_the_primary_has_evicted() -> None:
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("level", [6, 0])
-def test_a_flush_that_only_a_node_without_the_store_has_received_does_not_reach_the_tier(level: int) -> None:
-    cluster = TierCluster(5, f"cluster.max_feature_level={level}")
+def test_a_flush_that_only_a_node_without_the_store_has_received_does_not_reach_the_tier() -> None:
+    cluster = TierCluster(5)
     cluster.set_sharding("off")
     cluster.run(2.0)
     assert cluster.ask(1, "SET", "k", "old") == b"OK"
@@ -436,9 +429,8 @@ def test_discarded_changes_of_a_large_value_leave_the_queue() -> None:
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("level", [5, 0])
-def test_the_primary_queues_an_independent_key_that_it_merges(level: int) -> None:
-    cluster, old = with_confirmed(b"k", f"cluster.max_feature_level={level}")
+def test_the_primary_queues_an_independent_key_that_it_merges() -> None:
+    cluster, old = with_confirmed(b"k")
     cut_off(cluster, old)
     assert cluster.ask(old, "SET", "k", "merged") == b"OK"
     wait_until_down(cluster, old)
@@ -643,12 +635,11 @@ def test_a_queued_value_with_a_deadline_replaces_that_of_a_former_primary_after_
     assert 900 < cluster.ask(old, "TTL", "k") <= 1000
 
 
-@pytest.mark.parametrize(("level", "expected"), [(6, None), (7, 0)])
-def test_the_queue_marks_a_change_of_a_deadline_only_from_feature_level_7_on(level, expected) -> None:
-    cluster, primary = with_confirmed(b"k", f"cluster.max_feature_level={level}")
+def test_the_queue_marks_a_change_of_a_deadline() -> None:
+    cluster, primary = with_confirmed(b"k")
     cluster.partition([primary], [cluster.storage.number])
     assert cluster.ask(primary, "EXPIRE", "k", 1000) == 1
-    assert [each.value_stamp for each in cluster.world.hosts[primary].queue_file.open()] == [expected]
+    assert [each.value_stamp for each in cluster.world.hosts[primary].queue_file.open()] == [0]
 
 
 def test_a_store_at_its_own_limit_does_not_wait_for_evictions_in_other_stores() -> None:

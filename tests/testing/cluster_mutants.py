@@ -10,7 +10,6 @@ from twisted.internet.defer import succeed
 from hypercache.changes import message_builder
 from hypercache.cluster.clients.barrier import ClusterBarrier
 from hypercache.cluster.control.control_plane import ControlPlane
-from hypercache.cluster.control.features import FeatureGate
 from hypercache.cluster.control.reconciler import Reconciler
 from hypercache.cluster.fences.majority_fence import MajorityFence
 from hypercache.cluster.fences.reply_fence import ReplyFence
@@ -25,7 +24,6 @@ from hypercache.replication._copies import starting_data
 from hypercache.replication._copies.branches import BranchWatch
 from hypercache.replication.quorum.model.leases import Durations, Ledger
 from hypercache.replication.quorum.replica import QuorumReplica
-from hypercache.replication.ring_view import RingView
 from hypercache.replication.stream._ring_member import RingMember
 from hypercache.replication.stream.feed import Feed
 from hypercache.replication.stream.inbound import InboundStreams
@@ -134,20 +132,9 @@ def a_transaction_is_replicated_change_by_change() -> list[Any]:
 
     def follow(self: PeerFeed, link: Any) -> None:
         real(self, link)
-        self.feed.supported = False
+        self.feed.was_linked = False
 
     return [patch.object(PeerFeed, "follow", follow), patch.object(InboundStreams, "of", lambda self, link: None)]
-
-
-@mutant
-def a_restarted_node_keeps_its_provisional_view() -> list[Any]:
-    real = RingView.applied
-
-    def applied(self: RingView, state: Any) -> None:
-        if state.ring_version != self.committed.version:
-            real(self, state)
-
-    return [patch.object(RingView, "applied", applied)]
 
 
 @mutant
@@ -188,11 +175,6 @@ def a_restart_forgets_the_failovers() -> list[Any]:
 @mutant
 def a_stop_does_not_hand_the_slots_over() -> list[Any]:
     return [patch.object(ControlPlane, "step_back", lambda self: succeed(False))]
-
-
-@mutant
-def feature_gates_ignore_a_new_level() -> list[Any]:
-    return [patch.object(FeatureGate, "update", lambda self, state: None)]
 
 
 @mutant

@@ -62,16 +62,11 @@ SCENARIOS: Final = {
         "a_returned_node_is_primary_before_it_is_in_sync",
     ),
     variant(scenarios.partitions, faults=only(every=0.3, reset=2.0, slow=1.0), keys=50): ("missed_changes_are_never_repaired",),
-    variant(
-        scenarios.double_faults,
-        "cluster.max_feature_level=5",
-        faults=only(every=0.5, double=1.0, durable=1.0, second=(0.0, "stop", 0.05)),
-    ): ("a_restarted_node_keeps_its_provisional_view",),
     scenarios.transfers: (
         "an_unsharded_store_is_served_slot_by_slot",
         "a_transaction_is_replicated_change_by_change",
     ),
-    scenarios.upgrades: ("a_stop_does_not_hand_the_slots_over", "feature_gates_ignore_a_new_level"),
+    scenarios.upgrades: ("a_stop_does_not_hand_the_slots_over",),
     episode("slow command", "none"): ("a_busy_node_is_taken_for_dead",),
     episode("slow command", "partition"): ("a_replaced_primary_acknowledges_a_slow_command",),
     episode("long script", "none"): ("a_forwarded_script_times_out",),

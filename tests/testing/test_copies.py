@@ -18,16 +18,12 @@ from .subprocesses import run_module
 
 SEEDS = {
     "a plain key shares a transaction": 14,
-    "the same at level 5": 149,
     "a discarded write expires": 788,
-    "the same at level 5, unsharded": 869,
     "a field of a discarded write expires": 147,
     "a link flaps": 15,
     "a storage tier": 18,
     "a forced promotion": 11,
-    "a forced promotion at level 5": 459,
     "a plain key is sent alone before the primary has reported the failover": 42384,
-    "WAIT runs on a node that has not learned of its failure, at level 5": 42439,
 }
 SEEDS_LONG = 2_000
 
@@ -66,22 +62,20 @@ def violations(transactions: list[Transaction], found: dict[Key, set[int]], *out
 
 
 @pytest.mark.parametrize(
-    ("level", "complications", "is_logged", "end", "expected"),
+    ("complications", "is_logged", "end", "expected"),
     [
-        (6, {"several nodes fail"}, True, 3.0, []),
-        (5, {"several nodes fail"}, False, 3.0, []),
-        (6, {"several nodes fail"}, False, 3.0, ["torn"]),
-        (6, {"several nodes fail"}, True, 1.0, ["torn"]),
-        (6, set(), True, 3.0, ["torn"]),
-        (5, set(), False, 3.0, ["torn"]),
+        ({"several nodes fail"}, True, 3.0, []),
+        ({"several nodes fail"}, False, 3.0, ["torn"]),
+        ({"several nodes fail"}, True, 1.0, ["torn"]),
+        (set(), True, 3.0, ["torn"]),
     ],
 )
 def test_only_a_logged_merge_after_more_than_one_failure_excuses(
-    level: int, complications: set[str], is_logged: bool, end: float, expected: list[str]
+    complications: set[str], is_logged: bool, end: float, expected: list[str]
 ) -> None:
     one, other = Key(b"{k}", "set"), Key(b"{k}x", "set")
     torn = Transaction(1, "k", [one, other], sent_at=2.0)
-    outage = Outage(0.0, level, set(), end, complications, merged=torn.slots if is_logged else set())
+    outage = Outage(0.0, set(), end, complications, merged=torn.slots if is_logged else set())
     assert violations([torn], {one: {1}, other: set()}, outage) == expected
 
 

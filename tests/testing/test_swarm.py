@@ -123,13 +123,6 @@ def test_a_merged_copy_loses_the_keys_that_a_full_primary_has_just_removed() -> 
 
 
 @pytest.mark.deterministic
-def test_an_emptied_node_that_has_missed_the_raise_of_the_feature_level_is_replaced() -> None:
-    events = run_module("hypercache.testing", "--swarm", "--seed", "77116", "--seconds", "22", "--trace", "--no-shrink")
-    assert "begins: RaiseLevel" in events
-    assert "no failover has covered" not in events
-
-
-@pytest.mark.deterministic
 def test_a_node_that_reuses_a_boot_number_gets_the_flush_that_its_namesake_has_acknowledged() -> None:
     events = run_module("hypercache.testing", "--swarm", "--seed", "134114", "--seconds", "22", "--trace", "--no-shrink")
     assert "node 5 gets its old data directory" in events.partition("FLUSHALL at node 1")[2]

@@ -246,9 +246,9 @@ def test_a_successor_steps_down_if_an_outage_of_all_links_interrupts_its_handove
     assert Losses(SwarmScenario(), timeline).may_elect(StoreSpec("a", replicas=2), 15) is expected
 
 
-def test_a_minoritys_flush_has_no_excuse_with_a_tier_and_a_held_feature_level():
+def test_a_minoritys_flush_has_no_excuse_with_a_tier():
     requests = [request("flush", 5, 7, confirmed=2), request("flush", 10.5, 8, machine=1), read([None] * 3)]
-    assert verdict("Flushes", requests, losses_after(CUT_OFF, persistence="storage", is_held=True), EXCLUSIVE) == "lost"
+    assert verdict("Flushes", requests, losses_after(CUT_OFF, persistence="storage"), EXCLUSIVE) == "lost"
 
 
 @pytest.mark.parametrize(("out_after", "paused_at", "expected"), [(3, 15, True), (3, 17, False), (inf, 15, False)])
@@ -271,18 +271,20 @@ def test_only_a_resolver_may_prefer_the_write_of_an_empty_node(has_resolver: boo
     assert verdict("Appends", requests, losses, StoreSpec("a", has_resolver=has_resolver), is_plain=True) == expected
 
 
-@pytest.mark.parametrize(("is_held", "has_few_tombstones"), [(True, True), (True, False), (False, True)])
-def test_only_a_merged_copy_may_revive_a_key_without_a_tombstone(is_held: bool, has_few_tombstones: bool) -> None:
-    losses = losses_after(CUT_OFF, is_held=is_held, has_few_tombstones=has_few_tombstones)
-    found = verdict("Register", [SET, request("delete", 15, confirmed=1), read([b"7"])], losses)
-    assert found == ("" if is_held and has_few_tombstones else "deleted key is back")
+@pytest.mark.parametrize(("has_resolver", "has_few_tombstones"), [(True, True), (True, False), (False, True)])
+def test_only_a_merged_copy_may_revive_a_key_without_a_tombstone(has_resolver: bool, has_few_tombstones: bool) -> None:
+    losses = losses_after(CUT_OFF, has_few_tombstones=has_few_tombstones)
+    found = verdict(
+        "Register", [SET, request("delete", 15, confirmed=1), read([b"7"])], losses, StoreSpec("a", has_resolver=has_resolver)
+    )
+    assert found == ("" if has_resolver and has_few_tombstones else "deleted key is back")
 
 
 @pytest.mark.parametrize(("deleted_at", "expected"), [(16, ""), (14, "lost"), (30, "deleted key is back")])
 def test_a_revived_key_may_undo_only_the_writes_before_a_missed_deletion(deleted_at: int, expected: str) -> None:
-    losses = losses_after(CUT_OFF, is_held=True, has_few_tombstones=True)
+    losses = losses_after(CUT_OFF, has_few_tombstones=True)
     requests = [SET, request("set", 15, 8, confirmed=1), request("delete", deleted_at, confirmed=1), read([b"7"])]
-    assert verdict("Register", requests, losses) == expected
+    assert verdict("Register", requests, losses, StoreSpec("a", has_resolver=True)) == expected
 
 
 @pytest.mark.parametrize("difference", [None, "at the majority", "tagged", "evictable", "all tombstones"])
@@ -324,10 +326,9 @@ def test_only_a_resolver_may_prefer_the_expire_of_a_minority_to_a_deletion(has_r
     assert verdict("Sessions", requests, losses_after(CUT_OFF), StoreSpec("a", has_resolver=has_resolver)) == expected
 
 
-@pytest.mark.parametrize(("is_held", "is_plain", "expected"), [(True, True, ""), (True, False, "lost"), (False, True, "lost")])
-def test_the_expire_of_a_minority_writes_a_plain_value_only_at_a_held_feature_level(is_held, is_plain, expected):
+def test_the_expire_of_a_minority_writes_no_plain_value():
     requests = [SET, request("set", 14, 8, confirmed=1), request("prolong", 16, machine=1), read([b"7"])]
-    assert verdict("Sessions", requests, losses_after(CUT_OFF, is_held=is_held), is_plain=is_plain) == expected
+    assert verdict("Sessions", requests, losses_after(CUT_OFF), is_plain=True) == "lost"
 
 
 @pytest.mark.parametrize("has_quorum_store", [False, True])

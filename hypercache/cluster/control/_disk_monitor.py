@@ -163,7 +163,7 @@ class DiskMonitor:
         known = self._known.get(self._own_id)
         if report != self._report_of(self._own_id) or (known is not None and self._clock.seconds() - known.at >= _REPEAT_SECONDS):
             for link in self._links():
-                if link.greeting is not None and link.greeting.has_copy_histories and link.greeting.node_type == NodeType.CACHE:
+                if link.greeting is not None and link.greeting.node_type == NodeType.CACHE:
                     with suppress(HyperCacheError):
                         link.send(report)
             self._record(self._own_id, report)

@@ -12,7 +12,6 @@ from hypercache.cluster_state.commands import (
     BeginPlan,
     Code,
     Command,
-    ConfirmFailover,
     ConfirmFence,
     EndPlan,
     ForgetRings,
@@ -124,8 +123,6 @@ def was_overtaken(command: Command, outcome: Outcome) -> bool:
 
 
 def _is_routine(command: Command) -> bool:
-    if isinstance(command, ConfirmFailover):
-        return bool(command.declines)
     return isinstance(command, ReportUnsaved | ReportPlugins | ReportKeys | ReportTimeouts | ConfirmFence | ForgetRings)
 
 
@@ -153,9 +150,6 @@ def _describe(command: Command, state: ControlState) -> str:
         return f"node {state.format_nodes(command.node_id)} was removed"
     if isinstance(command, MemberLevel):
         return f"node {state.format_nodes(command.node_id)} {'is in sync' if command.level else 'steps down'} (boot {command.boot})"
-    if isinstance(command, ConfirmFailover):
-        verb = "has no agreed history of" if command.declines else "confirms the failover of"
-        return f"node {state.format_nodes(command.replica)} {verb} node {state.format_nodes(command.node_id)}"
     if isinstance(command, ReportUnsaved):
         return f"node {state.format_nodes(command.node_id)} has {'some' if command.since_ms else 'no'} unsaved changes"
     if isinstance(command, ReportPlugins):

@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
 
     from hypercache.cluster.control.plan_reports import PlanStats
-    from hypercache.cluster_state.commands import ConfirmFailover, MemberLevel, ReportKeys
+    from hypercache.cluster_state.commands import MemberLevel, ReportKeys
 
 
 class DataPlane:
@@ -40,14 +40,6 @@ class DataPlane:
         """Return whether too many voters cannot write for an entry to be committed."""
         return False
 
-    def has_minority_writes(self) -> bool:
-        """Return whether the node has writes from a partition that the members would merge, and may have to discard."""
-        return False
-
-    def must_fail_over(self) -> bool:
-        """Return whether the node must be marked down, so that those writes are discarded."""
-        return False
-
     def unsaved_since(self) -> int:
         """Return since when the disk may have keys that were deleted, in Unix milliseconds; 0 if it has none."""
         return 0
@@ -70,14 +62,6 @@ class DataPlane:
 
     def keys_report(self) -> ReportKeys | None:
         """Return the command that records the stores with their first keys, if there are any."""
-        return None
-
-    def has_log(self) -> bool:
-        """Return whether the log of the stores has the history of each failover that this node has confirmed."""
-        return False
-
-    def failover_report(self) -> ConfirmFailover | None:
-        """Return a confirmation that the cluster state lacks from this node, which is in sync."""
         return None
 
     def hand_over(self, propose: Callable[[], Deferred[bytes]]) -> Deferred[bytes]:

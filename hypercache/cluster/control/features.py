@@ -32,12 +32,7 @@ class Feature(msgspec.Struct, frozen=True):
     level: int  # the feature level of the first release that has it
 
 
-FEATURES: Final[Mapping[str, Feature]] = {
-    "RESENT_WRITES": Feature("writes that are resent after a failover", level=6),
-    "RELOCATIONS": Feature("replicated moves and swaps", level=6),
-    "ORIGINS": Feature("the clients of forwarded commands in logs", level=7),
-    "FORWARDED_WAITS": Feature("blocked clients that wait at the primary", level=7),
-}
+FEATURES: Final[Mapping[str, Feature]] = {}
 
 
 def unsupported_features(level: int) -> dict[str, str]:

@@ -38,7 +38,7 @@ from hypercache.cluster_state.commands import (
     SetWeight,
     UpdateMember,
 )
-from hypercache.cluster_state.leader_actions import ChangeGroup, GroupView, Policy, mark_down, next_action
+from hypercache.cluster_state.leader_actions import ChangeGroup, GroupView, Policy, next_action
 from hypercache.cluster_state.losses import unconfirmed_sources
 from hypercache.cluster_state.sharding import is_supported
 from hypercache.cluster_state.state import ControlState, Member, MemberState, NodeKind, Sharding
@@ -355,10 +355,9 @@ class Reconciler:
     def _own_update(self, state: ControlState) -> Command | None:
         """Return the next update about this node that the cluster state lacks and that Hello does not carry.
 
-        In order: the fences that it confirms; that it must be failed over; its timeouts; its address for Redis Cluster clients and
-        its zone, which must precede its slots; its configured weight and sharding; its store plug-ins; that it may have any slot;
-        that it has closed its clients, if it is leaving; whether it is in sync; the failovers that it confirms; the stores with
-        keys; and the age of its snapshot.
+        In order: the fences that it confirms; its timeouts; its address for Redis Cluster clients and its zone, which must precede
+        its slots; its configured weight and sharding; its store plug-ins; that it may have any slot; that it has closed its
+        clients, if it is leaving; whether it is in sync; the stores with keys; and the age of its snapshot.
         """
         own = self._own().founder
         known = state.members.get(own.node_id)
@@ -366,9 +365,6 @@ class Reconciler:
             return None
         if (confirmation := self._fence_confirmation()) is not None:
             return confirmation
-        if self._data.has_minority_writes():
-            # It must not step down instead: a handover would merge its writes.
-            return mark_down(known, "it was cut off from the majority") if self._data.must_fail_over() else None
         if (known.failover_ms, known.lease_ms) != self._timeouts_ms:
             return ReportTimeouts(own.node_id, own.boot, *self._timeouts_ms)
         # An earlier release would ignore the zone, and so lack it after its upgrade.
@@ -397,7 +393,7 @@ class Reconciler:
             return self._in_sync_report(state, known)
         if not known.may_be_primary:
             return None
-        return self._data.failover_report() or self._data.keys_report() or self._unsaved_report(state, known)
+        return self._data.keys_report() or self._unsaved_report(state, known)
 
     def _has_successors(self, state: ControlState) -> bool:
         """Return True if a reachable member is in sync. The leader first gets time to record the failures of an outage.
@@ -441,7 +437,9 @@ class Reconciler:
         running = list((boots | {each.node_id: each.boot for each in self._linked_members()}).items())
         # In a large cluster, a node can be in sync before it has links to the members with which it shares no slot.
         unconfirmed = data.neighbors_among(unconfirmed_sources(state, running))
-        report = MemberLevel(known.node_id, known.boot, True, data.has_log(), data.data_since(), unconfirmed, state.ring_version)
+        report = MemberLevel(
+            known.node_id, known.boot, data_since=data.data_since(), unconfirmed=unconfirmed, version=state.ring_version
+        )
         return data.with_loss_findings(report, running)
 
     def _waits_for_indexes(self, state: ControlState, known: Member) -> bool:

@@ -29,7 +29,7 @@ cdef class ApplyTarget:
 
     cdef bytes name
     cdef object keyspace, store, has_room
-    # The sender's `hypercache.replication.stream.inbound.InboundStream`; None if its release sends no units.
+    # The sender's `hypercache.replication.stream.inbound.InboundStream`; None if it is no member.
     cdef object stream
     # The handler's function that runs the commands of the current unit's deltas.
     cdef object replay
@@ -87,7 +87,7 @@ cdef const uint8_t* batch_in(Frame* frame) noexcept:
 
 
 cdef bint handle_replicate_data(PeerConnection conn, Frame* frame) except -1:
-    """Apply a unit without parts, or a batch of records from an older release."""
+    """Apply a unit without parts, or answer an ack request."""
     cdef const uint8_t* ptr = frame.body
     cdef const uint8_t* batch = batch_in(frame)
     cdef ApplyTarget target
@@ -99,14 +99,11 @@ cdef bint handle_replicate_data(PeerConnection conn, Frame* frame) except -1:
         # A message without records requests acks or only reports a position.
         is_request = not head_size and hc_u32(ptr + 6) == BATCH_HEAD_BYTES and not batch[0] and not hc_u32(batch + 1)
         return is_request and handle_ack_request(conn, frame)
-    target = target_for(conn, ptr)
-    if target is None or (target.stream is None) != (head_size == 0):
+    if not head_size:
+        # Records outside a unit tear the copy, which Python records.
         return False
-    if head_size:
-        if not apply_unit(conn, target, ptr, batch, ptr + frame.size, NULL, 0):
-            return False
-    elif apply_batch(target.store, batch, ptr + frame.size, conn.now_ms + target.skew_ms, target.has_room) >= 0:
-        # Python skips the records that were applied.
+    target = target_for(conn, ptr)
+    if target is None or target.stream is None or not apply_unit(conn, target, ptr, batch, ptr + frame.size, NULL, 0):
         return False
     queue_ack(conn, frame.exchange)
     conn.note_change(target.table)

@@ -283,7 +283,7 @@ cdef class ChangeSender:
         cdef size_t size, begin = 0
         cdef bint is_shared
         cdef uint32_t number = reserve_numbers(plan)
-        cdef bytearray begun = self.begun.shared
+        cdef bytearray begun = self.begun.table
         for sender in plan.recipients:
             builder = plan.builders[0] if plan.targets is None else sender
             if not number or not sender.can_send(unit_bytes(&builder.batch, begun) + builder.deltas_size):

@@ -155,7 +155,6 @@ class StoreRecovery:
         # The snapshot's size, and its start time in Unix milliseconds; 0 if there is none.
         self.snapshot_bytes = self.saved_ms = 0
         self.segments: list[tuple[int, int]] = []  # number and size of each live segment, ascending
-        self.last_segments: dict[int, int] = {}  # by boot, the number of the last segment that it wrote
         self.next_number = 1
         self.position = NO_FILES  # of the newest file
         self.complete = False  # set at the end: whether all previously acknowledged writes are certain to be here
@@ -310,7 +309,6 @@ class StoreRecovery:
                 elif isinstance(found, StoreFile):
                     if head is None:
                         head = self._last = self._head(name, found, (SEGMENT,), number)
-                        self.last_segments[head.boot] = number
                         if before is not None and before.boot != head.boot and not _has_all_acknowledged(before, ended, head.boot):
                             self.levels.clear()
                     else:

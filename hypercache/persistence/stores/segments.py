@@ -91,11 +91,6 @@ class StoreSegments(SegmentedLog):
         """The size of the appended data that is not durable."""
         return self.end - self._durable
 
-    @property
-    def durable_end(self) -> tuple[int, int]:
-        """The number of the last segment, and the offset up to which it is durable."""
-        return self._next - 1, self._durable
-
     def begin(self, hlc: int) -> int:
         """Sync the current segment, start a new one at clock reading ``hlc``, and return its number.
 

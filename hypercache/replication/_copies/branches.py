@@ -87,7 +87,7 @@ class BranchWatch(Sink):
         self._has_branched |= self._copies.has_branch()
         if not self._copies.stores:
             # This boot is not recorded yet. With a majority elsewhere, its copies will be replaced.
-            if was_watching or not self._copies.is_enabled or has_majority_side(self._state()):
+            if was_watching or has_majority_side(self._state()):
                 return
             self._taken, self._unmarked = {OTHER_STORES: ALL_SLOTS}, {OTHER_STORES: ALL_SLOTS.to_bytes(SLOTS)}
         for name, each in self._copies.stores.items():

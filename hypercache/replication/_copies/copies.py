@@ -14,7 +14,7 @@ from twisted.logger import Logger
 from hypercache.cluster_state.sharding import has_majority_side, is_async
 from hypercache.levels import ASYNC
 from hypercache.listeners import Listeners
-from hypercache.releases import COPY_HISTORIES_LEVEL, ONE_WAY_LEVEL
+from hypercache.releases import COPY_HISTORIES_LEVEL
 from hypercache.replication._copies.placement import Placement
 from hypercache.replication._copies.reports import Reports
 from hypercache.replication._copies.rule import UNKNOWN_EPOCH, Copy, Role
@@ -51,8 +51,8 @@ class Copies:
         level: the feature level that the data directory records.
 
     Attributes:
-        stores: the copies by store, or under `OTHER_STORES`. It is empty until the cluster has recorded this boot at level 6.
-        is_settled: whether this node is in sync, and all its copies are attached; always true below the feature level.
+        stores: the copies by store, or under `OTHER_STORES`. It is empty until the histories begin (`_begin`).
+        is_settled: whether this node is in sync, and all its copies are attached; also true until the histories begin.
         began_empty: whether this boot has started without any data or history.
         changed: called after the copies, the ring or the result of `must_step_down` or `must_hold` have changed.
         elected: called with a store, the slots that this node begins to serve without an agreed history, and those of them of
@@ -85,9 +85,8 @@ class Copies:
         self._failover = failover
         self._state = state
         self._boot = boot
-        self._level = level
         self._is_former_self: Callable[[], bool] = bool
-        self._startup = StartingData(anti_entropy, level)
+        self._startup = StartingData(anti_entropy.keyspace, level)
         self._committed = ring.committed
         self._failing: dict[int, View] = {}  # `Failover.pending_views`
         self._agreed = 0  # the last epoch of the latest failover that has ended in agreement
@@ -117,15 +116,9 @@ class Copies:
     # Queries
 
     @property
-    def is_enabled(self) -> bool:
-        """Whether the cluster has the feature level of the rule."""
-        return max(self._level, self._state().feature_level) >= COPY_HISTORIES_LEVEL
-
-    @property
     def replaces_one_way(self) -> bool:
         """Whether a copy that is replaced drops what its primary lacks. Otherwise the primary overwrites that."""
-        state = self._state()
-        return max(self._level, state.feature_level) >= ONE_WAY_LEVEL and has_majority_side(state)
+        return has_majority_side(self._state())
 
     def is_one_way(self, store: Store) -> bool:
         """Return whether `replaces_one_way` applies to a store."""
@@ -190,7 +183,7 @@ class Copies:
 
     def is_complete(self) -> bool:
         """Return True if this node serves all slots whose primary it is. Catch-up covers the others."""
-        return not self.is_enabled or (bool(self.stores) and not any(each.unserved for each in self.stores.values()))
+        return bool(self.stores) and not any(each.unserved for each in self.stores.values())
 
     def must_step_down(self) -> bool:
         """Return True if this node has a branch that it cannot compare while it is in sync."""
@@ -203,16 +196,12 @@ class Copies:
             return self.must_step_down()
         return any(without(each.own_branches, self._in_failover(name, each)) for name, each in self.stores.items())
 
-    def unmet(self, group: str) -> int | None:
-        """Return the slots that the stores of a sync group must compare with their primaries; None below the feature level."""
-        if not self.is_enabled:
-            return None
+    def unmet(self, group: str) -> int:
+        """Return the slots that the stores of a sync group must compare with their primaries."""
         return reduce(or_, (each.unattached & each.placement.comparable for _, each in self._of_group(group)), 0)
 
     def unready(self, group: str, node_id: int) -> int:
         """Return the slots that it is too early to compare with a member, because that would not attach them."""
-        if not self.is_enabled:
-            return 0
         report = self.reports.by_node.get(node_id)
         if not self.stores or report is None or self._ring.view is not self._ring.committed:
             return ALL_SLOTS
@@ -374,7 +363,7 @@ class Copies:
             self._startup.save_empty_history(state)
             return False
         if state.feature_level < COPY_HISTORIES_LEVEL:
-            self._startup.has_run_without = True
+            # An old log is being replayed, in which an earlier node had this id and boot number.
             return False
         self._committed = committed
         self.step_downs.follow(committed)

@@ -18,7 +18,7 @@ from hypercache.changes.record_codec import SETS
 from hypercache.cluster_state.sharding import has_majority_side
 from hypercache.listeners import Listeners
 from hypercache.replication._copies.rule import NO_COPY, Role, Verdict, judge
-from hypercache.replication._legacy.stale_floors import StaleFloors
+from hypercache.replication._copies.stale_floors import StaleFloors
 from hypercache.replication.sync._screening import (
     IndependentKeys,
     discard,
@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from hypercache.replication._copies.copies import Copies
     from hypercache.replication._copies.relay import Relay
     from hypercache.replication._copies.reports import Report
+    from hypercache.replication._dropped_stores import DroppedStores
     from hypercache.replication.stream.inbound import InboundStreams
     from hypercache.replication.stream.replicator import RingReplicator
     from hypercache.replication.sync.failover import Failover
@@ -82,6 +83,7 @@ class CopyGate:
         inbound: InboundStreams,
         branches: BranchWatch,
         relay: Relay,
+        dropped_stores: DroppedStores,
         state: Callable[[], ControlState],
         is_skewed: Callable[[int], bool],
         merges_partitions: bool,
@@ -99,6 +101,7 @@ class CopyGate:
         self._inbound = inbound
         self._branches = branches
         self._relay = relay
+        self._dropped_stores = dropped_stores
         self._stale_floors = StaleFloors(replicator)
         self._state = state
         self._is_skewed = is_skewed
@@ -106,13 +109,13 @@ class CopyGate:
         self._logged: set[tuple[int, str, str]] = set()  # the member, store and text of each warning, until the member is settled
         self._admitted: dict[int, dict[tuple[str, bytes], int]] = {}  # by member, the stamps of the offered writes that are due
         replicator.unlinked.subscribe(lambda node_id: self._admitted.pop(node_id, None))
-        copies.changed.subscribe(self.screen_all)
+        copies.changed.subscribe(self._screen_all)
         failover.begun.subscribe(self._screen)
         copies.reports.received.subscribe(self._screen)
 
     # Members
 
-    def screen_all(self) -> None:
+    def _screen_all(self) -> None:
         """Determine again whose units the compiled core may apply."""
         for node_id in self._inbound.by_node:
             self._screen(node_id)
@@ -120,7 +123,7 @@ class CopyGate:
     def _screen(self, node_id: int) -> None:
         """Keep the compiled core from applying a member's units while they may be refused."""
         stream = self._inbound.by_node.get(node_id)
-        if stream is None or not self._copies.is_enabled:
+        if stream is None:
             return
         stream.screened = node_id not in self._ring.committed.live or self._is_early(node_id) or self._judged(node_id) is not None
         if (self._logged or self._admitted) and not stream.screened:
@@ -156,9 +159,6 @@ class CopyGate:
         """Return the report by which a member's changes are judged; None if they are all accepted."""
         report = self._reports.get(node_id)
         return None if report is None or report.is_settled else report
-
-    def on_pull(self, link: PeerLink, version: int | None) -> None:
-        """Do nothing: the reports have the ring versions."""
 
     def keeps_back(self, node_id: int, store: Store, key: bytes, is_unit: bool) -> bool:
         """Return True if this node must not send a queued key to a member. The comparison with the primary sends it instead.
@@ -219,19 +219,22 @@ class CopyGate:
 
     def accepts_unit(self, link: PeerLink, parts: Iterable[Part]) -> bool:
         """Return False if a unit must be refused."""
+        changes = [(message, extension.stamp) for message, extension in parts]
+        if not self._dropped_stores.accepts(link, (message.store for message, _ in changes)):
+            return False
         self._screen(link.node_id)
-        return self._accepts_stream(link, [(message, extension.stamp) for message, extension in parts])
+        return self._accepts_stream(link, changes)
 
     def accepts_single(self, link: PeerLink, message: ReplicateData, stamp: int) -> bool:
         """Return False if a change outside a unit must be refused."""
-        is_accepted = self._accepts_stream(link, [(message, stamp)])
+        is_accepted = self._dropped_stores.accepts(link, (message.store,)) and self._accepts_stream(link, [(message, stamp)])
         if is_accepted and not self._copies.is_settled and (message.operation in SETS or message.operation == Operation.DELETE):
             self.arriving(link.node_id, message.store, [(message.key, stamp)])
         return is_accepted
 
     def accepts(self, link: PeerLink, name: str, versions: Iterable[tuple[bytes, int]]) -> bool:
         """Return False if the records of a comparison, given as (key, stamp) pairs, must be refused."""
-        if self.is_unannounced(link):
+        if not self._dropped_stores.accepts(link, (name,)) or self.is_unannounced(link):
             return False
         report = self._judged(link.node_id)
         if report is not None:

@@ -16,7 +16,7 @@ from hypercache.slots import ALL_SLOTS
 if TYPE_CHECKING:
     from hypercache.cluster_state.state import ControlState, Member
     from hypercache.replication._copies.store_copies import StoreCopies
-    from hypercache.replication.sync.anti_entropy import AntiEntropy
+    from hypercache.store import Keyspace
 
 
 class StartingData:
@@ -24,14 +24,13 @@ class StartingData:
 
     Attributes:
         files: where the histories are saved; None until `load`.
-        has_run_without: whether this boot has been a member below feature level 6, and so has kept no histories.
         has_served_alone: whether this node, as one of two, has written to the other's slots.
     """
 
-    def __init__(self, anti_entropy: AntiEntropy, level: int) -> None:
+    def __init__(self, keyspace: Keyspace, level: int) -> None:
         self.files: CopyFiles | None = None
-        self.has_run_without = self.has_served_alone = False
-        self._anti_entropy = anti_entropy
+        self.has_served_alone = False
+        self._keyspace = keyspace
         self._level = level
         self._has_queue = False
         self._unknown: dict[str, int] = {}  # by store, the slots that had data and no history at the start
@@ -39,7 +38,7 @@ class StartingData:
     def load(self, files: CopyFiles, *, has_queue: bool) -> None:
         """Implement `Copies.load`."""
         self.files, self._has_queue = files, has_queue
-        keyspace = self._anti_entropy.keyspace
+        keyspace = self._keyspace
         self._unknown = {store.name: store.nonempty_slots() for store in (keyspace.undefined | keyspace.stores).values()}
 
     def save_empty_history(self, state: ControlState) -> None:
@@ -51,7 +50,7 @@ class StartingData:
     def load_tables(self, state: ControlState, own: Member, version: int) -> dict[str, SlotCopies]:
         """Return the saved tables that are still valid, and always one for `OTHER_STORES`. ``version`` is the committed ring's."""
         tables = {OTHER_STORES: SlotCopies()}
-        if self.files is not None and not self.has_run_without:
+        if self.files is not None:
             saved = load_tables(self.files, state, version)
             tables |= saved
             if saved and own.synced_until and has_majority_side(state):
@@ -65,12 +64,8 @@ class StartingData:
         # could save no history. In both cases, a failover after its last epoch in sync covers its data.
         has_missed_raise = self._level < COPY_HISTORIES_LEVEL and has_majority_side(state)
         epoch = own.synced_until - 1 if (self._has_queue or has_missed_raise) and own.synced_until else UNKNOWN_EPOCH
-        with_data = self._anti_entropy.slots_of if self.has_run_without else lambda name: self._unknown.get(name, 0)
-        unknown = reduce(or_, map(with_data, stores), 0) & copies.table.where(lambda copy: not copy.history)
-        if self.has_run_without and has_missed_raise and own.synced_until:
-            # It has learned of the raise and of its failure from one snapshot.
-            copies.begin_failed(unknown | copies.placement.held, epoch)
-            return
+        with_data = reduce(or_, (self._unknown.get(name, 0) for name in stores), 0)
+        unknown = with_data & copies.table.where(lambda copy: not copy.history)
         copies.update(ALL_SLOTS, Copy.loaded)
         copies.begin_loaded(unknown, epoch)
         copies.add_unknown(copies.placement.held if self.has_served_alone else 0)

@@ -81,13 +81,9 @@ class StoreCopies:
         return found
 
     def begin_in_sync(self) -> None:
-        """Begin the history of a node that is in sync, in a new cluster or at a new feature level."""
+        """Begin the history of a node that is in sync, as in a new cluster."""
         view, count = self.placement.view, self.placement.count
         self.update(view.has(count), lambda _: Copy(Epochs.of(view.version), role=Role.FOLLOWER))
-
-    def begin_failed(self, slots: int, epoch: int) -> None:
-        """Begin the history of a node that has been running since an epoch in which it was in sync."""
-        self.update(slots, lambda _: Copy(Epochs.of(epoch)))
 
     def begin_loaded(self, slots: int, epoch: int) -> None:
         """Begin the history of slots whose data was loaded without one."""

@@ -97,18 +97,16 @@ class MemoryReporter:
                 for name, owner in limited.items()
                 if has_swept and any(each.has_victims for each in keyspace.stores_of(owner))
             }
-        greetings = self._greetings() if limited else {}
-        links = [link for link, greeting in greetings.items() if greeting.has_memory_reports]
-        keyspace.has_older_members = len(links) < len(greetings)
+        links = self._links() if limited else []
         if not links:
             keyspace.spares_own_keys = False
         elif not self._replicator.changes.script_suspended():
             for name, owner in limited.items():
                 self._check(name, owner, links)
 
-    def _greetings(self) -> dict[PeerLink, Any]:
+    def _links(self) -> list[PeerLink]:
         links = (peer.link for peer in self._replicator.peers.values())
-        return {link: link.greeting for link in links if link is not None and link.greeting is not None}
+        return [link for link in links if link is not None and link.greeting is not None]
 
     def _excess(self, owner: Keyspace | Store | None) -> int:
         """Return by how many bytes the headroom is too small; 0 if the primaries need no report."""

@@ -13,7 +13,6 @@ from zope.interface import implementer
 
 from hypercache.errors import HyperCacheError
 from hypercache.interfaces import IMessageHandler
-from hypercache.releases import FAST_FAILOVER_LEVEL
 from hypercache.replication.quorum.lease_service import Log
 from hypercache.replication.quorum.model.leases import Holder, Ledger
 from hypercache.wire import ErrorCode, Message
@@ -72,7 +71,7 @@ class LeaseBarriers:
         """Send a barrier if the ring version or the term has changed."""
         stores, group = self._stores, self._group
         wanted = stores.version, group.term
-        if wanted == self._requested or not stores.registered or group.state.feature_level < FAST_FAILOVER_LEVEL:
+        if wanted == self._requested or not stores.registered:
             return
         barrier = LeaseBarrier(*wanted, int(group.quiet_seconds() * 1000))
         response: Deferred[Any]

@@ -13,7 +13,6 @@ from twisted.internet.defer import Deferred, DeferredList
 
 from hypercache.replication.quorum._limits import QUORUM_DRAIN_SECONDS, QUORUM_PAUSE_SECONDS
 from hypercache.waiters import Waiters
-from hypercache.wire import Capability
 from hypercache.wire.messages import QuorumPause, QuorumPaused, QuorumResume
 
 if TYPE_CHECKING:
@@ -58,7 +57,7 @@ class HandoverPause:
     def around(self, primaries: Iterable[int], propose: Callable[[], Deferred[bytes]]) -> Deferred[bytes]:
         """Pause this node and the other ``primaries``, call ``propose``, and resume them when it has its result."""
         found = (self._link_to(node) for node in primaries if node != self._own_id)
-        links = [link for link in found if link is not None and link.capabilities & Capability.DRAINING]
+        links = [link for link in found if link is not None]
         drained: list[Deferred[Any]] = [self.pause(self._own_id)]
         # The timeouts of requests are checked too rarely for so short a wait.
         drained += [link.request(QuorumPause()).addTimeout(QUORUM_DRAIN_SECONDS, self._clock) for link in links]

@@ -26,14 +26,12 @@ class BegunRequests:
 
     Attributes:
         table: the encoded table.
-        shared: the table if all members accept it in a unit; otherwise empty.
     """
 
-    __slots__ = ("_entries", "shared", "table")
+    __slots__ = ("_entries", "table")
 
     def __init__(self) -> None:
         self.table = bytearray(b"\1")
-        self.shared = bytearray()
         self._entries: dict[int, tuple[int, tuple[PeerLink, ...]]] = {}  # by node id, its entry's offset and links, latest first
 
     def record(self, link: PeerLink, number: int) -> None:

@@ -14,7 +14,7 @@ REPLICATION_PUT_OFF_MAX_COUNT: Final = 4096
 # If at least this many keys are queued, their records are sent in batches of up to this many records.
 REPLICATION_RUN_MIN_COUNT: Final = 2
 REPLICATION_RUN_COUNT: Final = 128
-# Beyond this many parts of a unit, a replica that is catching up or runs an earlier release gets the changes singly.
+# Beyond this many parts of a unit, a replica that is catching up gets the changes singly.
 UNIT_PARTS_MAX_COUNT: Final = 8192
 # The same for the keys that it has missed, because a unit is encoded in one step.
 UNIT_KEYS_MAX_COUNT: Final = 8192

@@ -17,7 +17,7 @@ from hypercache.core.handlers import ReplicationFastPath
 from hypercache.errors import MalformedMessageError
 from hypercache.interfaces import IMessageHandler
 from hypercache.limits import KIB
-from hypercache.wire import Capability, Operation
+from hypercache.wire import Operation
 from hypercache.wire.messages import DONE, ReplicateData, ReplicateResponse, SlotRecords
 
 if TYPE_CHECKING:
@@ -37,7 +37,6 @@ if TYPE_CHECKING:
 
 # Plain ints: comparing an enum takes several calls, and these are compared for each message.
 _RECORDS: Final = int(Operation.RECORDS)
-_BATCHED_ACKS: Final = int(Capability.JOINT_ANSWERS)
 _AWAITED_PART_MIN_BYTES: Final = 32 * KIB
 """A larger part may have been frozen or fragmented. The rest of its unit then waits for its ack."""
 
@@ -90,7 +89,7 @@ class ReplicateHandler(ReplicationFastPath):
         self, link: PeerLink, name: bytes, size: int, now_ms: int
     ) -> tuple[Any, int, Callable[[Any], bool] | None] | None:
         """Return the compiled core's target for a batch, like `Applier.open_batch`; None if `handle` must process it."""
-        if self._applier is None or self._acks is None or not int(link.capabilities) & _BATCHED_ACKS:
+        if self._applier is None or self._acks is None:
             return None
         try:
             found = self._applier.open_batch(str(name, "utf-8"), size, now_ms)
@@ -169,7 +168,7 @@ class ReplicateHandler(ReplicationFastPath):
                 acks.end(link)
             return response
         is_batched = is_part or message.operation in (_RECORDS, UNIT)
-        if acks is not None and is_batched and extension.exchange is not None and int(link.capabilities) & _BATCHED_ACKS:
+        if acks is not None and is_batched and extension.exchange is not None:
             acks.answer(link, extension.exchange)
             if is_part and len(message.value) >= _AWAITED_PART_MIN_BYTES:
                 acks.end(link)

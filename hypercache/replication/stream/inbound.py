@@ -18,7 +18,7 @@ from hypercache.limits import WAIT_INTERRUPTED_MAX_COUNT
 from hypercache.listeners import Listeners
 from hypercache.replication.stream._limits import COPIED_KEYS_MAX_COUNT, UNIT_BACKLOG_MAX_BYTES
 from hypercache.slots import flags_of, slot_of, without
-from hypercache.wire import Capability, Operation
+from hypercache.wire import Operation
 from hypercache.wire.messages import SlotRecords
 
 if TYPE_CHECKING:
@@ -27,7 +27,6 @@ if TYPE_CHECKING:
     from hypercache.changes.units import UnitHead
     from hypercache.net.peers.protocol import PeerLink
 
-_UNITS: Final = int(Capability.UNITS)
 _RECORDS: Final = int(Operation.RECORDS)
 _ENTRY_BYTES: Final = 160
 """Memory of a backlog entry, excluding its data."""
@@ -277,7 +276,7 @@ class InboundStreams:
 
     def of(self, link: PeerLink) -> InboundStream | None:
         """Return the stream from a link's peer, or None if that sends no units."""
-        if not (link.member and int(link.capabilities) & _UNITS):
+        if not (link.member and link.extended):
             return None
         stream = self.by_node.get(link.node_id)
         if stream is None:

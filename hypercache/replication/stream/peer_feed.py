@@ -13,7 +13,7 @@ from hypercache.errors import RequestError
 from hypercache.net.streams.stream import FINISHED
 from hypercache.replication.stream._limits import REPLICATION_SLICE_COUNT
 from hypercache.replication.stream.unit_feed import UnitFeed
-from hypercache.wire import Capability, Status
+from hypercache.wire import Status
 from hypercache.wire.messages import ReplicateData, ReplicateResponse
 
 if TYPE_CHECKING:
@@ -89,7 +89,7 @@ class PeerFeed:
         """Start sending over a link."""
         self.link = link
         if isinstance(self.feed, UnitFeed):
-            self.feed.supported = bool(link.capabilities & Capability.UNITS)
+            self.feed.was_linked = True
             self.feed.frame_bytes = link.longest[ReplicateData.TYPE]
         link.register_producer(self._producer)
 

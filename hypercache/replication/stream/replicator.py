@@ -566,15 +566,6 @@ class RingReplicator(Sink):
         else:
             self._queue_collected(plan.senders)
 
-    def follow_features(self, unsupported: Collection[str]) -> None:
-        """Send `begun` with each unit once all members accept it."""
-        was_shared = bool(self.begun.shared)
-        self.begun.shared = bytearray() if "RESENT_WRITES" in unsupported else self.begun.table
-        if self.begun.shared and not was_shared and self._peers:
-            for peer in self._peers.values():
-                peer.want_unit()
-            self.poke()
-
     def next_round(self) -> tuple[int, int]:
         """Return the position for the next units, and the position up to which all members that are in sync have acknowledged."""
         position = self.position.last
@@ -589,7 +580,7 @@ class RingReplicator(Sink):
         live = self.ring.committed.live
         feeds = [peer.feed for node_id, peer in self._peers.items() if node_id in live and peer.feed is not omitted]
         lagging = [
-            each.window.last_confirmed for each in feeds if isinstance(each, UnitFeed) and each.supported and not each.is_confirmed
+            each.window.last_confirmed for each in feeds if isinstance(each, UnitFeed) and each.was_linked and not each.is_confirmed
         ]
         return max(self._settled_position, min([position, *lagging]))
 

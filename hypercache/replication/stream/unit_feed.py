@@ -3,8 +3,8 @@
 A unit has every key that is queued, read between two commands, so it never has half a transaction. Each unit builds on the
 previous one. If one fails, the keys of all unacknowledged units are queued again, and the next unit includes them.
 
-A member that may be promoted gets units of any size. If a unit is impossible, the feed sends single changes, as it does to an older
-release. The member then counts as not in sync until the next unit.
+A member that may be promoted gets units of any size. If a unit is impossible, the feed sends single changes. The member then
+counts as not in sync until the next unit.
 
 A unit is impossible after an outbox overflow, if the member keeps refusing one of several stores, and beyond `UNIT_MAX_BYTES` or
 the related counts for a member that is catching up. The metric ``hypercache_replication_unit_fallbacks_total`` counts these
@@ -61,7 +61,7 @@ class UnitFeed(Feed):
         begun: returns the table of the forwarded requests that the node has begun (`UnitHead.begun`).
 
     Attributes:
-        supported: whether the member's release accepts units.
+        was_linked: whether the member has had a link since this node started. Until then, its keys are only queued.
         frame_bytes: the largest payload that the link does not fragment.
         fallbacks: how often a unit was impossible.
         lacks_settled: whether the member's backlog may begin after the settled position that it has been sent.
@@ -69,7 +69,7 @@ class UnitFeed(Feed):
 
     def __init__(self, stores: Mapping[str, Store], begun: Callable[[], bytes] = bytes, **options: Any) -> None:
         super().__init__(extended=True, **options)
-        self.supported = False
+        self.was_linked = False
         self.frame_bytes = self.framer.max_frame
         self.fallbacks = 0
         self.lacks_settled = False
@@ -92,12 +92,12 @@ class UnitFeed(Feed):
     @property
     def sends_units(self) -> bool:
         """Whether changes leave through `next_unit` rather than `produce`."""
-        return self.supported and self._mode is not _Mode.SINGLE
+        return self.was_linked and self._mode is not _Mode.SINGLE
 
     @property
     def is_steady(self) -> bool:
         """Whether nothing is queued, so that the compiled core may send the next unit."""
-        return self.supported and self._mode is _Mode.UNITS and self.is_idle and not self.checks_keys and not self._resume_ms
+        return self.was_linked and self._mode is _Mode.UNITS and self.is_idle and not self.checks_keys and not self._resume_ms
 
     @property
     def is_behind(self) -> bool:
@@ -136,7 +136,7 @@ class UnitFeed(Feed):
 
     def is_delivering(self, position: int) -> bool:
         """Return True if the member has not acknowledged a `queued_position` yet, and can be expected to. One refusal is normal."""
-        is_accepting = self.supported and self._mode is _Mode.UNITS and self.retries.attempts <= 1
+        is_accepting = self.was_linked and self._mode is _Mode.UNITS and self.retries.attempts <= 1
         return is_accepting and self.window.last_confirmed < position and not self.is_in_sync
 
     @property
@@ -153,7 +153,7 @@ class UnitFeed(Feed):
     @property
     def takes_relocations(self) -> bool:
         """Whether the member can be expected to have what it was sent, and to accept the next unit."""
-        is_regular = self.supported and self._mode is _Mode.UNITS and not (self.overflowed or self.backs_off or self.checks_keys)
+        is_regular = self.was_linked and self._mode is _Mode.UNITS and not (self.overflowed or self.backs_off or self.checks_keys)
         return is_regular and len(self._relocations.steps) < UNIT_RELOCATIONS_MAX_COUNT and self.recipient.needs_whole_units()
 
     def changed(self, store: str, whole: Mapping[bytes, Change], deadlines: Mapping[bytes, Change] | None = None) -> None:
@@ -231,7 +231,7 @@ class UnitFeed(Feed):
 
     def want_unit(self) -> None:
         """Send a unit even if nothing changes, so that the member knows its position and that it is in sync."""
-        self._wants_unit = self.supported
+        self._wants_unit = self.was_linked
 
     def resume_units(self) -> bool:
         """Return to units if the backlog that made them impossible is sent. Returns whether it did."""
@@ -248,14 +248,12 @@ class UnitFeed(Feed):
         self._wants_unit = False
 
     def linked(self, *, restarted: bool) -> None:
-        """Handle a new link (`Feed.linked`). Set `supported` first."""
+        """Handle a new link (`Feed.linked`)."""
         super().linked(restarted=restarted)
         self._requeue()
         self._resume_ms = 0
         if restarted:
             self.writer.versions.stamps.clear()
-        if not self.supported:
-            self._mode = _Mode.UNITS
 
     def retry_now(self, now_ms: int) -> None:
         """Retry with the next send, without waiting for the back-off."""
@@ -369,7 +367,7 @@ class UnitFeed(Feed):
         return [each for each in keys if is_needed[slot_of(each[0])] or self.recipient.needs_key(name, each[0])]
 
     def _fall_back(self) -> None:
-        if self.supported and self._mode is not _Mode.SINGLE:
+        if self.was_linked and self._mode is not _Mode.SINGLE:
             self._mode = _Mode.SINGLE
             self._resume_ms = 0
             self.fallbacks += 1

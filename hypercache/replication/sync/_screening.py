@@ -32,9 +32,6 @@ class Gate(Protocol):
     def is_unannounced(self, link: PeerLink) -> bool:
         """Return True if this node cannot judge a member's writes yet, and so exchanges no data with it."""
 
-    def on_pull(self, link: PeerLink, version: int | None) -> None:
-        """Note a member's SlotPull, which carries its ring version."""
-
     def accepts_unit(self, link: PeerLink, parts: Iterable[Part]) -> bool:
         """Return False if a unit must be refused."""
 

@@ -74,14 +74,12 @@ class AntiEntropy:
     Args:
         rate: bandwidth limit for both directions together, in bytes per second; 0 for none.
         is_unattached: returns whether this node may have writes that the primaries would discard.
-        has_histories: returns whether the cluster has feature level 6 or a later one. The primaries then replicate what they merge.
 
     Attributes:
         pace: the rate limiter.
         slices: runs the work in slices, so that clients are not blocked.
         awaited: returns the slots of a store that this node is to serve but has not yet received from their old primary, as a bit
             set (`hypercache.slots.slots_in`).
-        holds_back: returns whether this node must catch up without a member that is linked.
         replacer: replaces the copies of this node; None if all are merged.
         leftovers: finds the keys that a follower must drop; None if all are merged.
         records: number of records sent or received by syncs.
@@ -98,9 +96,7 @@ class AntiEntropy:
         wall: Callable[[], float],
         rate: int,
         awaited: Callable[[str], int] = none_awaited,
-        holds_back: Callable[[int], bool] = lambda node_id: False,
         is_unattached: Callable[[], bool] = bool,
-        has_histories: Callable[[], bool] = bool,
     ) -> None:
         self.keyspace = keyspace
         self.replicator = replicator
@@ -109,14 +105,12 @@ class AntiEntropy:
         self.pace = RateLimit(rate, clock.seconds())
         self.slices = SliceScheduler(clock, self.pace, self._is_primary)
         self.awaited = awaited
-        self.holds_back = holds_back
         self.replacer: Replacer | None = None
         self.leftovers: Leftovers | None = None
         self.records = 0
         self.jobs: dict[int, list[SyncJob]] = {}
         self.completed: Listeners[[SyncJob]] = Listeners()
         self._is_unattached = is_unattached
-        self._has_histories = has_histories
         self._served: dict[int, int] = {}
         # The jobs that `meet` has started and that are still running, by member.
         self._resyncing = replicator.resyncs
@@ -182,8 +176,8 @@ class AntiEntropy:
             self._missed[node_id] = view.tables
         if overflowed or node_id in self._unsynced:
             self._unsynced[node_id] = view.tables
-        # Only a sync that this node starts ends `lacks_changes`, or gets it a returning node's writes if no primary relays them.
-        both, is_needed = {node_id, view.own_id}, node_id in self._unsynced or not self._has_histories()
+        # Only a sync that this node starts ends `lacks_changes`.
+        both, is_needed = {node_id, view.own_id}, node_id in self._unsynced
         if not known and (both & view.syncing or not (is_needed or both <= self.replicator.ring.committed.live)):
             return
         if not known and not overflowed and node_id < view.own_id:

@@ -67,7 +67,6 @@ class CatchUp:
         stores: returns the stores that ``ring`` places.
         has_failed: returns whether this node may have stale writes.
         unmet: returns the slots whose copies here do not follow their primaries. They are compared even if this node is in sync.
-            None means that copies have no histories.
         unready: returns the slots that must not be compared with a member yet.
 
     Attributes:
@@ -83,7 +82,7 @@ class CatchUp:
         clock: IReactorTime,
         stores: Callable[[], list[str]],
         has_failed: Callable[[], bool] = bool,
-        unmet: Callable[[], int | None] = lambda: None,
+        unmet: Callable[[], int] = lambda: 0,
         unready: Callable[[int], int] = lambda node_id: 0,
     ) -> None:
         self.on_in_sync: Listeners[[]] = Listeners()
@@ -129,7 +128,7 @@ class CatchUp:
 
     def recheck(self) -> None:
         """Apply a change in the results of ``unmet`` or ``unready``."""
-        if self._started and without(self._unmet() or 0, self._all_missing()):
+        if self._started and without(self._unmet(), self._all_missing()):
             self._refresh(self._ring.view)
         elif self._missing:
             self._request_missing()
@@ -163,11 +162,10 @@ class CatchUp:
 
     # Internals
 
-    def _moved_up(self, view: View, unmet: int | None) -> int:
+    def _moved_up(self, view: View, unmet: int) -> int:
         """Return the slots that a plan gives this node only in the stores with fewer replicas, by moving it up in their lists."""
-        counts = range(1, view.table.length) if unmet is not None else self._anti_entropy.replica_counts(self._stores())
-        slots = reduce(or_, (without(view.slots_of(count), view.has(count)) for count in counts), 0)
-        return slots if unmet is None else slots & unmet
+        slots = reduce(or_, (without(view.slots_of(count), view.has(count)) for count in range(1, view.table.length)), 0)
+        return slots & unmet
 
     def _all_missing(self) -> int:
         return reduce(or_, self._missing.values(), 0)
@@ -182,13 +180,12 @@ class CatchUp:
         agreed, link_to = self._ring.committed, self._anti_entropy.replicator.link_to
         syncing = view.own_id not in agreed.live
         # A node that is linked again counts before the cluster has marked it as up.
-        others = (node for node in set(agreed.other_nodes()) - agreed.live if not self._anti_entropy.holds_back(node))
-        unsynced = frozenset(node for node in others if node in agreed.syncing or link_to(node))
+        unsynced = frozenset(node for node in set(agreed.other_nodes()) - agreed.live if node in agreed.syncing or link_to(node))
         inputs = _Inputs(view, agreed, syncing, unsynced, self._former_slots(view))
         before, self._inputs = self._inputs, inputs
         has_failed_again = syncing and before is not None and inputs.ends_outage(before)
         unmet = self._unmet()
-        if before is not None and inputs.is_as(before) and not (has_failed_again or without(unmet or 0, self._all_missing())):
+        if before is not None and inputs.is_as(before) and not (has_failed_again or without(unmet, self._all_missing())):
             self._request_missing()
             return
         for job in self._jobs.values():
@@ -217,7 +214,7 @@ class CatchUp:
         self._syncing = syncing
         wanted = gained | self._moved_up(view, unmet) | (held | inputs.former if syncing else 0)
         for node_id in in_sync if unmet else ():
-            in_sync[node_id] = without(in_sync[node_id], unmet or 0)
+            in_sync[node_id] = without(in_sync[node_id], unmet)
         missing = without(wanted, orphans)
         for slots in in_sync.values():
             missing = without(missing, slots)
@@ -226,8 +223,8 @@ class CatchUp:
         in_sync[NO_NODE] = in_sync.get(NO_NODE, 0) | self._missing.pop(NO_NODE, 0)
         for node_id in sorted(unsynced) if wanted & orphans else ():
             slots = without(wanted & orphans & view.shared_with(node_id, length), in_sync.get(node_id, 0))
-            # With histories, only the primary merges copies.
-            self._add_missing(node_id, slots if unmet is None else slots & agreed.served_by((node_id, view.own_id)))
+            # Only the primary merges copies.
+            self._add_missing(node_id, slots & agreed.served_by((node_id, view.own_id)))
         for node_id, slots in agreed.by_primary(unmet).items() if unmet else ():
             # The copies may not have seen this ring yet.
             self._add_missing(node_id, 0 if node_id in (NO_NODE, view.own_id) else slots)
@@ -313,7 +310,7 @@ class CatchUp:
     def _job_done(self, job: SyncJob, in_sync: bool) -> None:
         source = job.node_id
         self._jobs.pop(source, None)
-        requested = without(self._in_flight.pop(source, 0), self._unmet() or 0)
+        requested = without(self._in_flight.pop(source, 0), self._unmet())
         missing = self._missing.get(source, 0)
         if in_sync and missing:
             self._in_sync[source] = self._in_sync.get(source, 0) | missing & requested

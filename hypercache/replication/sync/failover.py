@@ -35,7 +35,7 @@ from hypercache.replication.stream.unit_feed import UnitFeed
 from hypercache.replication.sync._limits import FAILOVER_MAX_SECONDS, FAILOVER_SUPPLY_SECONDS, HANDOVER_RETRY_SECONDS
 from hypercache.ring import View
 from hypercache.slots import ALL_SLOTS, SLOTS, slot_of
-from hypercache.wire import Capability, ErrorCode, Extension, More
+from hypercache.wire import ErrorCode, Extension, More
 from hypercache.wire.messages import FailoverRequest, FailoverResponse, GenericError
 
 if TYPE_CHECKING:
@@ -87,7 +87,6 @@ class Failover:
     Args:
         has_branch: returns whether this node has writes of its own in slots whose primary it is not.
         branches: returns those slots of a store. Their keys cannot be sent to a replica.
-        has_histories: returns whether the cluster has feature level 6 or a later one.
         is_awaited: returns whether a handover waits for a member.
 
     Attributes:
@@ -108,7 +107,6 @@ class Failover:
         clock: IReactorTime,
         boot_of: Callable[[int], int | None],
         has_branch: Callable[[], bool] = bool,
-        has_histories: Callable[[], bool] = bool,
         is_awaited: Callable[[int], bool] = lambda node_id: False,
         branches: Callable[[str], int] = lambda store: ALL_SLOTS,
     ) -> None:
@@ -116,7 +114,6 @@ class Failover:
         self._has_branch = has_branch
         self._handed_over_until: dict[tuple[int, int], int] = {}  # positions, by successor and replica
         self._branched_at: dict[int, int] = {}  # by member, the position in its stream when this node last made a branch
-        self._has_histories = has_histories
         self._stepped_down: dict[int, View] = {}  # as `FailedNode.view`, for the members that have had no failover since
         self._is_awaited = is_awaited
         self.begun: Listeners[[int]] = Listeners()
@@ -154,12 +151,6 @@ class Failover:
     def is_needed(self) -> bool:
         """Whether a replica that lacks units waits for this node. It would go on without them if this node stepped down."""
         return any(failed.unanswered & (failed.supplied | failed.lagging) for failed in self.failed.values())
-
-    def outcome_of(self, node_id: int, version: int) -> Outcome:
-        """Return the outcome for a member that has been out of sync since a ring version. It is UNKNOWN without a failover."""
-        if version > self._committed.version:
-            return Outcome.PENDING
-        return self.failed[node_id].outcome if node_id in self.failed else Outcome.UNKNOWN
 
     def has_complete_units(self, node_id: int) -> bool:
         """Return True if a member has not failed, and all its changes have arrived here in units."""
@@ -202,13 +193,13 @@ class Failover:
                 self._decide(failed)
         self._stepped_down = {node_id: view for node_id, view in self._stepped_down.items() if node_id not in after.live}
         if own in before.live and own in after.live:
-            # A member without a stream runs an older release.
+            # A member without a stream has sent this node nothing.
             left = dict.fromkeys((before.live - after.live) & self._inbound.by_node.keys(), before)
             for node_id, view in sorted((self._stepped_down | left).items()):
                 has_failed = node_id not in after.syncing or self.has_restarted(node_id)
                 if has_failed and (node_id in left or self._is_awaited(node_id)):
                     self._begin(node_id, view)
-                elif self._has_histories():
+                else:
                     self._stepped_down[node_id] = view
             for node_id in after.live - before.live:
                 self._on_in_sync(node_id, before)
@@ -221,7 +212,7 @@ class Failover:
         """Prepare a member's failover. It may fail before its first unit has arrived."""
         link = self._replicator.link_to(node_id)
         stream = self._inbound.by_node.get(node_id)
-        if stream is None and link is not None and self._has_histories():
+        if stream is None and link is not None:
             stream = self._inbound.of(link)
         if stream is not None and not any(view.served_by((node_id,)) for view in (before, *before.stores.values())):
             stream.rejoined()
@@ -325,9 +316,6 @@ class Failover:
         link = self._replicator.link_to(peer)
         if link is None:
             self._retry(failed, peer)
-        elif not link.capabilities & Capability.UNITS:
-            failed.awaited.remove(peer)
-            self._decide(failed)
         else:
             request = FailoverRequest(failed.node_id, failed.position, failed.torn)
             extension = Extension(more=More(view=self._committed.version))

@@ -66,7 +66,7 @@ class SyncGroups:
     """All groups of a node. ``has_failed`` is passed to `CatchUp`, as are ``unmet`` and ``unready`` with a store of the group.
 
     ``unfenced`` returns the members that are marked down but may still serve their unsharded stores. Their successors hold those.
-    ``has_histories`` and ``suspicion_seconds`` are passed to `Handover`, as is ``awaits_branch`` with a store of the group.
+    ``suspicion_seconds`` is passed to `Handover`, as is ``awaits_branch`` with a store of the group.
 
     Attributes:
         sharded: the group of all stores that have none of their own.
@@ -85,15 +85,13 @@ class SyncGroups:
         *,
         clock: IReactorTime,
         has_failed: Callable[[], bool] = bool,
-        unmet: Callable[[str], int | None] = lambda store: None,
+        unmet: Callable[[str], int] = lambda store: 0,
         unready: Callable[[str, int], int] = lambda store, node_id: 0,
         unfenced: Callable[[], set[int]] = set,
-        has_histories: Callable[[], bool] = bool,
         suspicion_seconds: Callable[[int], float] = lambda node_id: 0.0,
         awaits_branch: Callable[[str, int], bool] = lambda store, node_id: False,
     ) -> None:
         self._awaits_branch = awaits_branch
-        self._has_histories = has_histories
         self._suspicion_seconds = suspicion_seconds
         self._unfenced = unfenced
         self._logged_version = -1  # the ring version with which this node has last logged that it has caught up
@@ -316,7 +314,6 @@ class SyncGroups:
             clock=self._clock,
             stores=stores,
             store=name or "",
-            has_histories=self._has_histories,
             suspicion_seconds=self._suspicion_seconds,
             awaits_branch=partial(self._awaits_branch, name or ""),
         )

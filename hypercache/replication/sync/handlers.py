@@ -19,7 +19,6 @@ from hypercache.wire.messages import (
     FailoverRequest,
     GenericError,
     HandoverLagRequest,
-    HandoverRequest,
     JointDigest,
 )
 
@@ -66,7 +65,7 @@ def sync_handlers(
     source: HandoverSource,
     *,
     failover: Failover,
-    stale_writes: Gate,
+    gate: Gate,
     inbound: InboundStreams,
     after_relay: Callable[[int, Callable[[], Any], Any], Any] = lambda node_id, respond, refusal: respond(),
     copying: Callable[[str], int] = lambda store: 0,
@@ -74,7 +73,7 @@ def sync_handlers(
     """Return all sync handlers of a node. ``after_relay`` is `Relay.after_relay`, and ``copying`` is `Copies.copying`."""
 
     def digests(context: PeerContext, message: DigestRequest) -> Any:
-        if stale_writes.is_unannounced(context.link):
+        if gate.is_unannounced(context.link):
             return _FAILOVER_FIRST
         respond = partial(anti_entropy.compare_digests, message, context.stamp, _view(context))
         return after_relay(context.node_id, respond, _RELAY_FIRST)
@@ -82,14 +81,13 @@ def sync_handlers(
     def pull(context: PeerContext, message: PackedPull) -> Any:
         if message.is_truncated:
             return GenericError(ErrorCode.MALFORMED_MESSAGE, 0, "the list of records is truncated")
-        if stale_writes.is_unannounced(context.link):
+        if gate.is_unannounced(context.link):
             return _FAILOVER_FIRST
-        stale_writes.on_pull(context.link, _view(context))
         respond = partial(anti_entropy.serve_pull, context.node_id, message, _view(context), context.stamp)
         return after_relay(context.node_id, respond, _RELAY_FIRST)
 
     def admit(link: PeerLink, message: PackedRecords, extension: Extension | None) -> bool:
-        if not stale_writes.accepts(link, message.store, versions_of(message)):
+        if not gate.accepts(link, message.store, versions_of(message)):
             return False
         stream = inbound.of(link)
         if stream is not None and not _repeats_removals(anti_entropy.keyspace.stores.get(message.store), message):
@@ -111,8 +109,7 @@ def sync_handlers(
             lambda context, message: anti_entropy.take(applier, message, partial(admit, context.link, message, context.extension)),
         ),
         SyncHandler(FailoverRequest, lambda context, message: failover.answer(context.node_id, message, _view(context) or 0)),
-        SyncHandler(HandoverRequest, lambda context, message: source.respond(context.node_id, _view(context) or 0)),
-        SyncHandler(HandoverLagRequest, lambda context, message: source.respond_with_lag(context.node_id, _view(context) or 0)),
+        SyncHandler(HandoverLagRequest, lambda context, message: source.respond(context.node_id, _view(context) or 0)),
     ]
 
 

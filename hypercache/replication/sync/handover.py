@@ -1,8 +1,8 @@
 """Slot handover from a live primary: this node serves a slot only once it has all writes that the old primary accepted.
 
 A committed change reaches each member at a different time. The old primary accepts writes until it learns that it was replaced, and
-the last of them are in flight for a while after that. The new primary therefore sends a HandoverRequest. The old one responds when
-it has applied the same ring and every change is acknowledged (`hypercache.replication.sync.handover_source`).
+the last of them are in flight for a while after that. The new primary therefore sends a HandoverLagRequest. The old one responds
+when it has applied the same ring and every change is acknowledged (`hypercache.replication.sync.handover_source`).
 That suffices for a slot already synced with the old primary (`CatchUp`), which includes all slots moved by a plan, so
 commands on these slots wait for one round trip. Other slots are compared, and served batch by batch.
 
@@ -44,7 +44,7 @@ from hypercache.replication.sync.handover_source import STILL_SENDING, lagging_i
 from hypercache.ring import NO_NODE
 from hypercache.slots import SLOTS, first_of, flags_of, without
 from hypercache.wire import Extension, More
-from hypercache.wire.messages import HandoverLagRequest, HandoverLagResponse, HandoverRequest, HandoverResponse
+from hypercache.wire.messages import HandoverLagRequest, HandoverLagResponse
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -71,7 +71,6 @@ class Handover:
     Args:
         stores: returns the stores that ``ring`` places.
         store: the store whose own view ``ring`` shows; empty for the sharded stores.
-        has_histories: returns whether the cluster has feature level 6 or a later one. All members then accept HandoverLagRequest.
         suspicion_seconds: returns after how long a silence a member or this node is suspected.
         awaits_branch: returns whether an old primary has written the slots again in a partition. Only this node takes that branch.
 
@@ -96,7 +95,6 @@ class Handover:
         clock: IReactorTime,
         stores: Callable[[], list[str]],
         store: str = "",
-        has_histories: Callable[[], bool] = bool,
         suspicion_seconds: Callable[[int], float] = lambda node_id: 0.0,
         awaits_branch: Callable[[int], bool] = lambda node_id: False,
     ) -> None:
@@ -111,7 +109,6 @@ class Handover:
         self._ring = ring
         self._stores = stores
         self._store = store
-        self._has_histories = has_histories
         self._suspicion_seconds = suspicion_seconds
         self._awaits_branch = awaits_branch
         self._anti_entropy = anti_entropy
@@ -219,7 +216,7 @@ class Handover:
         """Treat the next connected replica of each of this node's slots as its old primary. Returns those nodes."""
         view, link_to = self._ring.view, self._anti_entropy.replicator.link_to
         # A node that is catching up offers its writes, and may take seconds to respond.
-        has_offers = self._has_histories() and len(view.table.members) > 2
+        has_offers = len(view.table.members) > 2
         candidates = view.live if has_offers else view.live | view.syncing
         linked = {node for node in candidates if node != view.own_id and link_to(node) is not None}
         reclaimed = view.by_first_of(without(int.from_bytes(view.owned), self.awaited), linked)
@@ -254,7 +251,7 @@ class Handover:
             suspended, self._suspended = self._suspended, {}
             for source, slots in suspended.items():
                 added[source] = added.get(source, 0) | slots & owned
-        elif self._has_histories():
+        else:
             for source in before.keys() - up:
                 self._suspended[source] = self._suspended.get(source, 0) | without(before[source], self._reclaimed)
         sources = (before.keys() | added.keys()) & up - {own}
@@ -279,7 +276,7 @@ class Handover:
         return found
 
     def _begin(self, source: int) -> None:
-        """Send a HandoverRequest to an old primary."""
+        """Send a HandoverLagRequest to an old primary."""
         retry = self._retries.pop(source, None)
         if retry is not None and retry.active():
             retry.cancel()
@@ -298,9 +295,8 @@ class Handover:
             return
         extension = Extension(more=More(view=self._ring.view.version))
         on_response = partial(self._on_response, source, slots)
-        request = HandoverLagRequest() if self._has_histories() else HandoverRequest()
         try:
-            self._requests[source] = link.ask(request, on_response, timeout=HANDOVER_MAX_SECONDS, extension=extension)
+            self._requests[source] = link.ask(HandoverLagRequest(), on_response, timeout=HANDOVER_MAX_SECONDS, extension=extension)
         except HyperCacheError:
             self._schedule_retry(source)
 
@@ -311,13 +307,11 @@ class Handover:
     def _on_response(self, source: int, slots: int, number: int, response: Message | RequestError) -> None:
         if self._requests.get(source) != number:
             return
-        if not isinstance(response, HandoverResponse | HandoverLagResponse):
+        if not isinstance(response, HandoverLagResponse):
             if response == STILL_SENDING:
                 self._extend(source)
             self._schedule_retry(source)
             return
-        if isinstance(response, HandoverResponse):
-            response = HandoverLagResponse(response.told, b"", b"")
         self._lagging[source] = lagging_in(response)
         self._await_named(unfinished_in(response), slots & self._by_source.get(source, 0))
         is_followed = source == self._followed and self._failover.has_complete_units(source)
@@ -424,8 +418,7 @@ class Handover:
         view, slots = self._ring.view, without(self._by_source.get(source, 0), self._reclaimed)
         if view is not self._ring.committed or view.own_id not in view.live:
             return False
-        # Below feature level 6, two new primaries could step down for each other.
-        others = view.live - {view.own_id} if self._has_histories() else view.live & {source}
+        others = view.live - {view.own_id}
         return bool(slots & Holders(view.table, view.table.length).held_by(others))
 
     def _complete(self, source: int, slots: int) -> int:

@@ -23,7 +23,7 @@ from hypercache.listeners import Listeners
 from hypercache.replication._limits import HANDOVER_MAX_SECONDS
 from hypercache.replication.stream.peer_feed import AckWatch
 from hypercache.wire import ErrorCode
-from hypercache.wire.messages import GenericError, HandoverLagResponse, HandoverResponse
+from hypercache.wire.messages import GenericError, HandoverLagResponse
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -59,7 +59,7 @@ def unfinished_in(response: HandoverLagResponse) -> set[int]:
 
 
 class HandoverSource:
-    """Handles HandoverRequest and HandoverLagRequest. ``unfinished`` is `SyncGroups.unfinished`.
+    """Handles HandoverLagRequest. ``unfinished`` is `SyncGroups.unfinished`.
 
     Attributes:
         lagging: called with a new primary and each other replica that the response names as lagging.
@@ -87,13 +87,6 @@ class HandoverSource:
         ring.changed.subscribe(self._ring_changed)
 
     def respond(self, node_id: int, version: int) -> Deferred[Message]:
-        """Like `respond_with_lag`, for a HandoverRequest."""
-        response = self.respond_with_lag(node_id, version)
-        return response.addCallback(
-            lambda found: HandoverResponse(found.has_sent_all) if isinstance(found, HandoverLagResponse) else found
-        )
-
-    def respond_with_lag(self, node_id: int, version: int) -> Deferred[Message]:
         """Respond once the member has been sent all writes that this node accepted.
 
         Args:

@@ -294,7 +294,6 @@ class Repair:
             if isinstance(response, DigestResponse) and response.slots == b"\0":
                 same.append(node_id)
             else:
-                # The slots differ, or the member runs an older release without JointDigest.
                 self._compare_singly((node_id,), store, slots)
             if in_flight:
                 return

@@ -26,7 +26,7 @@ RECEIVED: Final = "hypercache.received"
 REQUIRE_LOG: Final = b"REQUIRE-LOG"
 ALL_REPLICAS: Final = 1 << 30
 
-_UNKNOWN_REQUEST: Final = b"-ERR "
+_ERROR: Final = b"-ERR "
 
 
 class CountQuery(NamedTuple):
@@ -66,14 +66,7 @@ class Queries:
         def on_counts(replies: list[bytes]) -> None:
             done(least(map(_decode, replies)))
 
-        def on_replies(replies: list[bytes]) -> None:
-            if name == COPIED and any(each.startswith(_UNKNOWN_REQUEST) for each in replies):
-                # Release 0.4.0 and earlier take no token.
-                self._send(store, name, arguments[:1], on_counts, node)
-            else:
-                on_counts(replies)
-
-        self._send(store, name, arguments, on_replies, node)
+        self._send(store, name, arguments, on_counts, node)
 
     def count_durable(self, store: StoreLike, wanted: int, seconds: float, token: Hashable, done: Callable[[Copies], None]) -> None:
         """Make this node's writes durable, here and on the replicas that have them. Call ``done`` once with the result."""
@@ -164,13 +157,13 @@ def sync_log(server: ServerContext, done: Callable[[bool], None]) -> None:
 
 
 def _decode(reply: bytes) -> Copies:
-    """Decode a node's response. An error, such as that of an older node or of one that did not respond, counts as no copy."""
+    """Decode a node's response. An error, such as that of a node that did not respond, counts as no copy."""
     if reply.startswith(b"*"):
         return Copies(*(int(each[1:]) for each in elements(reply)))
     return Copies(0, int(reply[1:])) if reply.startswith(b":") else NOWHERE
 
 
 def _decode_received(reply: bytes) -> bool | None:
-    if reply == ZERO or reply.startswith(_UNKNOWN_REQUEST):
+    if reply == ZERO or reply.startswith(_ERROR):
         return False
     return reply == ONE or None

@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING
 
 from twisted.logger import Logger
 
-from hypercache.cluster.control.features import FEATURES
 from hypercache.routing._waits.forwarder import WaitForwarder
 
 if TYPE_CHECKING:
@@ -24,16 +23,7 @@ def forward_waits(
 ) -> None:
     """Send the waits of a server's clients to the primaries. ``timeout`` is ``cluster.forward_timeout``."""
     assert server.waiting is not None, "nodes and proxies have a clock"
-    level = FEATURES["FORWARDED_WAITS"].level
-    forwarder = WaitForwarder(
-        server.waiting,
-        router,
-        ring,
-        is_enabled=lambda: server.cluster.feature_level() >= level,
-        link_to=cluster_port.link_to,
-        clock=clock,
-        timeout=timeout,
-    )
+    forwarder = WaitForwarder(server.waiting, router, ring, link_to=cluster_port.link_to, clock=clock, timeout=timeout)
     cluster_port.add_handler(forwarder.handler())
     server.waiting.put_back_failed.subscribe(_report_lost_data)
 

@@ -14,7 +14,6 @@ from twisted.protocols.policies import WrappingFactory
 from hypercache.net.reactor.direct_send import DirectSend, event_loop_of
 from hypercache.net.tls.transport import TLSFactory, direct_socket
 from hypercache.roles.wiring.ports import CLUSTER_CLIENTS
-from hypercache.wire import Capability
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -141,8 +140,6 @@ def _replication(keyspace: Keyspace, replicator: RingReplicator) -> Iterator[str
             yield f"node {node_id} speaks only wire protocol version 0x01"
         elif peer.link.factory.settings.batch.delay:
             yield "cluster.batch_delay is set"
-        elif not peer.link.capabilities & Capability.UNITS:
-            yield f"node {node_id} runs an older release"
         elif peer.feed.is_behind:
             yield f"node {node_id} is catching up"
     for store in keyspace.all_stores():

@@ -120,10 +120,6 @@ class RaftWiring:
         self._subscribe(machine, sharding)
 
     def _subscribe(self, machine: ClusterMachine, sharding: ShardingWiring) -> None:
-        for follow in (sharding.replication.changes.follow_features, sharding.replication.replicator.follow_features):
-            self.features.changed.subscribe(follow)
-            follow(self.features.unsupported)
-
         def update_ring(before: ControlState, after: ControlState) -> None:
             sharding.ring.applied(after)
 

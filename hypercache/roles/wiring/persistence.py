@@ -10,7 +10,6 @@ from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.logger import Logger
 
 from hypercache.changes.stamps import ORIGIN_BITS
-from hypercache.cluster_state.state import LogPosition
 from hypercache.errors import StorageError
 from hypercache.limits import TOMBSTONE_SETTLE_SECONDS
 from hypercache.net.reactor.periodic import PeriodicTask
@@ -424,14 +423,6 @@ class LocalPersistence:
             self._saver.copies = encoded
             if self._log is not None:
                 self._log.add_copies(encoded)
-
-    def log_ends(self) -> list[LogPosition]:
-        """Return how far the log reaches for each boot that has files, with the current one last. It is empty without a log."""
-        if self._segments is None or self._recovery is None:
-            return []
-        sizes = dict(self._recovery.segments)
-        earlier = (LogPosition(boot, number, sizes[number]) for boot, number in self._recovery.last_segments.items())
-        return [*earlier, LogPosition(self._identity.boot, *self._segments.durable_end)]
 
     def sync(self, done: Callable[[bool], None]) -> None:
         """Make all changes so far durable. ``done`` gets False if there is no log, or the disk is full."""

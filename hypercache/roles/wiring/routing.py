@@ -193,7 +193,6 @@ class RoutingWiring:
         """Stop the fences."""
         self.fence.stop()
         self.reply_fence.stop()
-        self._sharding.partition_fence.stop()
 
     def _has_kept_sending(self, since: float) -> bool:
         """Return whether no link has been silent since a time. Only on an idle node is each write sure to have been sent."""

@@ -26,7 +26,6 @@ from hypercache.persistence.identity import Identity
 from hypercache.raft_stores.command_replay import Replayer
 from hypercache.releases import COPY_HISTORIES_LEVEL
 from hypercache.replication._branch_notices import BranchNotices
-from hypercache.replication._legacy.partition_fence import PartitionFence
 from hypercache.replication.clock_skew import ClockSkewMonitor
 from hypercache.replication.quorum._lease_barriers import LeaseBarriers
 from hypercache.replication.quorum.handlers import quorum_handlers
@@ -49,7 +48,7 @@ if TYPE_CHECKING:
 
     from hypercache.changes.dispatcher import Changes
     from hypercache.cluster.control.control_plane import ControlPlane
-    from hypercache.cluster_state.commands import ConfirmFailover, MemberLevel, ReportKeys
+    from hypercache.cluster_state.commands import MemberLevel, ReportKeys
     from hypercache.config import Settings
     from hypercache.net.tracing import Tracer
     from hypercache.replication._local_log import LocalLog
@@ -114,9 +113,7 @@ class ShardingWiring(DataPlane):
             changes=changes,
             boot=identity.boot,
             state=self._state,
-            log=log,
             was_member=bool(identity.cluster_id),
-            withholds=lambda node_id: self.partition_fence.withholds(node_id),
             feature_level=identity.feature_level,
             failover_after=settings.cluster.failover_seconds,
         )
@@ -146,15 +143,6 @@ class ShardingWiring(DataPlane):
             failover_after=settings.cluster.failover_seconds,
         )
         gate_slots(self.serving, self.ring, self.handover)
-        self.partition_fence: PartitionFence = PartitionFence(
-            self.serving,
-            self.ring,
-            self.replication,
-            self._state,
-            clock=reactor,
-            check_stall=lambda: keyspace.before_advance(),
-            silence=settings.cluster.suspicion_seconds,
-        )
         self.losses = LossMonitor(
             keyspace,
             self.ring,
@@ -186,9 +174,7 @@ class ShardingWiring(DataPlane):
         self.replication.failover.on_behind.subscribe(control.report_fitness)
         self.replication.groups.stuck.subscribe(control.report_fitness)
         control.leader_elected.subscribe(self.replication.groups.restart_timers)
-        self.replication.recorded_failovers.report_due.subscribe(control.report_fitness)
         self.replication.non_members.report_due.subscribe(control.report_fitness)
-        self.partition_fence.report_due.subscribe(control.report_fitness)
         self.losses.report_due.subscribe(control.report_fitness)
         # This node renews its lease, and grants leases while it is the Raft leader.
         seconds = self._settings.replication.lease
@@ -206,9 +192,7 @@ class ShardingWiring(DataPlane):
         barriers = LeaseBarriers(self.quorum, self._identity.boot, control, link_to=self.links.link_to, clock=self._reactor)
         service.granted.subscribe(barriers.granted)
         self.quorum.renew_lease.subscribe(renewer.renew_if_due, barriers.request_if_due)
-        cluster_port.add_handler(
-            self.partition_fence.handler(), self.branch_notices.handler(), barriers, *quorum_handlers(self.quorum, service)
-        )
+        cluster_port.add_handler(self.branch_notices.handler(), barriers, *quorum_handlers(self.quorum, service))
         cluster_port.watch_links(self.clock_skew, self.branch_notices)
 
     def watch_disks(self, control: ControlPlane, cluster_port: ClusterPort, doubt_view: Callable[[], None]) -> DiskMonitor:
@@ -335,14 +319,6 @@ class ShardingWiring(DataPlane):
         """Return whether too many voters cannot write for an entry to be committed."""
         return self.disks is not None and self.disks.is_log_blocked
 
-    def has_minority_writes(self) -> bool:
-        """Return whether this node has writes from a partition that the members would merge, and may have to discard."""
-        return self.partition_fence.has_minority_writes()
-
-    def must_fail_over(self) -> bool:
-        """Return whether this node must be marked down, so that those writes are discarded."""
-        return self.partition_fence.must_fail_over()
-
     def unsaved_since(self) -> int:
         """Return since when the disk may have keys that were deleted, in Unix milliseconds; 0 if it has none."""
         return 0 if self._local_log is None else self._local_log.unsaved_since()
@@ -366,14 +342,6 @@ class ShardingWiring(DataPlane):
     def keys_report(self) -> ReportKeys | None:
         """Return the command that records the stores with their first keys, if there are any."""
         return self.losses.keys_report()
-
-    def has_log(self) -> bool:
-        """Return whether the log of the stores has the history of each failover that this node has confirmed."""
-        return self.replication.recorded_failovers.has_log()
-
-    def failover_report(self) -> ConfirmFailover | None:
-        """Return a confirmation that the cluster state lacks from this node."""
-        return self.replication.recorded_failovers.next_report()
 
     def is_in_sync(self) -> bool:
         """Return whether this boot of the node holds all the data that the ring assigns to it, and can save it."""

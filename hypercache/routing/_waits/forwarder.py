@@ -104,7 +104,6 @@ class WaitForwarder:
     """Sends the waits of local clients to other nodes (`hypercache.resp.execution.waiters.Forwarder`).
 
     Args:
-        is_enabled: returns whether all members accept forwarded waits.
         link_to: returns the link to a member; None if it is unreachable.
         timeout: for how many seconds the primary may leave a `CANCEL` unanswered.
     """
@@ -115,13 +114,12 @@ class WaitForwarder:
         router: Router,
         ring: Ring,
         *,
-        is_enabled: Callable[[], bool],
         link_to: Callable[[int], PeerLink | None],
         clock: IReactorTime,
         timeout: float,
     ) -> None:
         self._waiting, self._router, self._ring = waiting, router, ring
-        self._is_enabled, self._link_to, self._clock, self._timeout = is_enabled, link_to, clock, timeout
+        self._link_to, self._clock, self._timeout = link_to, clock, timeout
         self._primaries: dict[PeerLink, _Primary] = {}
         self._tokens = count(1)
         self._check_call: Any = None
@@ -147,7 +145,7 @@ class WaitForwarder:
         if session.import_source or (client.reads_replica and not self._router.relays):
             return None
         node = self._primary_of(client)
-        if not node or node == view.own_id or not (self._is_enabled() and self._router.forwards(session)):
+        if not node or node == view.own_id or not self._router.forwards(session):
             return None
         if client.entry.may_write and (client.blocks.undo is None or session.server.admission.write_watch.is_on):
             # Its client may disconnect while the reply is on its way. During an import, this node checks each write.

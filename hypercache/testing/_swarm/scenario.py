@@ -7,8 +7,8 @@ from enum import StrEnum
 from typing import Any, Final
 
 from hypercache.cluster_state.state import Level
+from hypercache.releases import LOWEST_LEVEL
 
-HELD_LEVEL: Final = 5
 MAXMEMORY_BYTES: Final = 800_000
 SMALL_MAXMEMORY_BYTES: Final = 600_000
 
@@ -82,7 +82,7 @@ class SwarmScenario:
     has_few_tombstones: bool = False
     has_index: bool = False  # of the default store
     has_standby: bool = False
-    is_held: bool = False  # whether the cluster starts at `HELD_LEVEL`
+    is_held: bool = False  # whether the cluster starts at `LOWEST_LEVEL`
     out_after: int = 0  # ``raft.out_after``; 0 for a time longer than the run
     skew: float = 0.0  # the maximum difference between two clocks, in seconds
     stores: tuple[StoreSpec, ...] = ()
@@ -119,7 +119,7 @@ class SwarmScenario:
             "replication.outbox=12": self.has_small_outbox,
             "replication.tombstones_max=2": self.has_few_tombstones,
             "remote.listen=127.0.0.1:7381": self.has_standby,
-            f"cluster.max_feature_level={HELD_LEVEL}": self.is_held,
+            f"cluster.max_feature_level={LOWEST_LEVEL}": self.is_held,
         }
         return settings + [setting for setting, applies in optional.items() if applies]
 

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from hypercache.cluster_state.state import LogPosition
 from hypercache.resp.execution.refusing_log import RefusingLog
 from hypercache.store import DEFAULT_STORE
 from hypercache.testing.cluster._device import Device
@@ -47,7 +46,7 @@ class HostDisk:
         self.sync_seconds = 0.0  # maximum duration of a sync; 0 makes every change durable at once
         self.is_stalled = False  # whether syncs cannot complete
         self.device = Device("stores")
-        self.ends: list[LogPosition] = []  # for each boot whose records it has kept; the offset counts calls of `sync`
+        self.boots: list[int] = []  # those whose records it has kept
         self._random = rng
         self._copies = b""
         self._syncing: dict[str, StoreImage] | None = None
@@ -81,7 +80,7 @@ class HostDisk:
 
     def data_since(self) -> int:
         """Return the first boot whose records it has kept."""
-        return self.ends[0].boot
+        return self.boots[0]
 
     def saved_copies(self) -> bytes:
         """Return the histories of the copies that were loaded."""
@@ -91,13 +90,8 @@ class HostDisk:
         """Put the histories of the copies into the next image."""
         self._copies = encoded
 
-    def log_ends(self) -> list[LogPosition]:
-        """Return `ends`."""
-        return self.ends
-
     def sync(self, done: Callable[[bool], None]) -> None:
         """Call ``done`` once the current state is durable."""
-        self.ends[-1] = LogPosition(self.ends[-1].boot, offset=self.ends[-1].offset + 1)
         if not self.wait(done):
             done(True)
 
@@ -130,7 +124,7 @@ class HostDisk:
         """Lose a random part of the unsynced changes or, unless ``durable``, the synced epochs and some or all records."""
         rng, current = self._random, self.capture()
         if not durable:
-            self.ends = []
+            self.boots = []
             # Only a quorum store can tell that it has lost records.
             damaged = [name for name, image in current.items() if image.epochs and rng.random() < 0.5]
             self.images = {name: _damaged(current[name], rng) for name in damaged}

@@ -105,7 +105,7 @@ class SimulatedEnvironment(MachineEnvironment):
         persistence = SimulatedPersistence(self._host, self._clock)
         if self.settings.persistence.mode == "storage":
             # The stores have no log.
-            persistence.mode, persistence.log_ends, persistence.sync = "storage", list, lambda done: done(False)
+            persistence.mode, persistence.sync = "storage", lambda done: done(False)
         return persistence
 
     def queue_file(self) -> MemoryQueueFile:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from hypercache.cluster_state.state import LogPosition
 from hypercache.testing.cluster._device import Device, DiskFault
 from hypercache.testing.cluster._queue import MemoryQueueFile
 from hypercache.testing.cluster.disk import HostDisk
@@ -45,7 +44,7 @@ class Host(Machine[SimulatedNode]):
         (blocked.add if self.raft_device.is_blocked else blocked.discard)(self.number)
 
     def _assemble(self, clock: NodeClock) -> SimulatedNode:
-        self.disk.ends.append(LogPosition(self.identity.boot))
+        self.disk.boots.append(self.identity.boot)
         self.node = SimulatedNode(self._world, self, clock)
         self._world.started(self)
         return self.node
@@ -61,7 +60,7 @@ class Host(Machine[SimulatedNode]):
             self.disk.crash(durable=durable)
         else:
             # The queue is the only file with records.
-            self.disk.ends = []
+            self.disk.boots = []
         self.set_disk_faults()
 
 

@@ -26,7 +26,7 @@ class SimulatedPersistence:
 
     def __init__(self, host: Host, clock: NodeClock) -> None:
         self.levels = disk = host.disk
-        self.unsaved_since, self.log_ends, self.sync = disk.unsaved_since, disk.log_ends, disk.sync
+        self.unsaved_since, self.sync = disk.unsaved_since, disk.sync
         self.data_since, self.saved_copies, self.save_copies = disk.data_since, disk.saved_copies, disk.save_copies
         self.discards_at_stop = False
         self._host = host

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import msgspec
 
-from hypercache.releases import FEATURE_LEVEL, FIRST_COMMITTED_LEVEL
+from hypercache.releases import LOWEST_LEVEL
 from hypercache.testing.cluster.director import Director
 from hypercache.testing.cluster.faults import CLUSTER_FAULT_KINDS, MOVES, QUORUM_FAULT_KINDS, SERVING_FAULT_KINDS, ClusterFaults
 from hypercache.testing.cluster.serving.incidents import INCIDENTS
@@ -159,14 +159,13 @@ def double_faults(seed: int) -> ClusterScenario:
 
 def upgrades(seed: int) -> ClusterScenario:
     """One node at a time stops gracefully, and starts at the latest feature level. Only its own clients notice."""
-    rng = random.Random(seed)
-    durable, level = rng.choice((0.0, 1.0)), rng.randrange(FIRST_COMMITTED_LEVEL - 1, FEATURE_LEVEL)
+    durable = random.Random(seed).choice((0.0, 1.0))
     return ClusterScenario(
         weights=(128, 128, 128),
         faults=only(every=0.5, upgrade=3.0, singly=True, durable=durable),
         strict=True,
         must_succeed=True,
-        settings=("resp.databases=1", "cluster.forward_timeout=2", f"cluster.max_feature_level={level}"),
+        settings=("resp.databases=1", "cluster.forward_timeout=2", f"cluster.max_feature_level={LOWEST_LEVEL}"),
     )
 
 

@@ -76,26 +76,7 @@ class FailoverResponse(Message, frozen=True, gc=False):
     position: int  # as in the request, for the responder
     torn: bool
     supplied: bool  # the requester now has all changes that the responder has
-    begun: bytes = b""  # as in the responder's last unit of the failed primary; empty below feature level 6
-
-
-class PartitionRequest(Message, frozen=True, gc=False):
-    """Asks a member on which side of a partition it was, from feature level 5 on; answered by PartitionResponse."""
-
-    TYPE, ANSWER, IDEMPOTENT = 0x2C, 0x2D, True
-    PARTS = (u64("age_ms"), flag("has_writes"))
-    age_ms: int  # how long ago the sender was cut off from the majority
-    has_writes: bool  # it has minority writes, and sends them to a member that is cut off too
-
-
-class PartitionResponse(Message, frozen=True, gc=False):
-    """Response to PartitionRequest."""
-
-    TYPE = 0x2D
-    PARTS = (u64("ring_version"), flag("is_cut_off"), flag("had_majority"))
-    ring_version: int
-    is_cut_off: bool  # the responder is cut off now
-    had_majority: bool  # it has not been cut off, stalled or restarted in that time
+    begun: bytes = b""  # as in the responder's last unit of the failed primary
 
 
 class CopyReport(Message, frozen=True, gc=False):
@@ -463,36 +444,21 @@ class SlotRecords(Message, frozen=True, gc=False):
     records: tuple[QuorumRecord, ...]  # kind 3 marks an evicted record, which the storage tier has
 
 
-class HandoverRequest(Message, frozen=True, gc=False):
+class HandoverLagRequest(Message, frozen=True, gc=False):
     """Asks a former primary whether it has sent all its accepted writes to the sender, the new primary.
 
-    It is answered by HandoverResponse once the receiver has applied the ring version in the request (MORE tag 4).
+    It is answered by HandoverLagResponse once the receiver has applied the ring version in the request (MORE tag 4).
     """
-
-    TYPE, ANSWER, IDEMPOTENT = 0x71, 0x72, True
-    PARTS = (reserved(4),)
-
-
-class HandoverResponse(Message, frozen=True, gc=False):
-    """Response to HandoverRequest."""
-
-    TYPE = 0x72
-    PARTS = (flag("told"),)
-    told: bool  # all of the responder's accepted changes were sent before this; if false, the slots must be compared
-
-
-class HandoverLagRequest(Message, frozen=True, gc=False):
-    """Replaces HandoverRequest from feature level 6 on; answered by HandoverLagResponse."""
 
     TYPE, ANSWER, IDEMPOTENT = 0x55, 0x56, True
     PARTS = ()
 
 
 class HandoverLagResponse(Message, frozen=True, gc=False):
-    """Like HandoverResponse, with ids of earlier primaries to wait for, and each lagging member's id and position; u64 each."""
+    """Response to HandoverLagRequest, with earlier primaries to wait for, and each lagging member's id and position; u64 each."""
 
     TYPE = 0x56
     PARTS = (flag("has_sent_all"), length("unfinished", 2), blob("unfinished"), rest("lagging"))
-    has_sent_all: bool  # as the flag of `HandoverResponse`
+    has_sent_all: bool  # all of the responder's accepted changes were sent before this; if false, the slots must be compared
     unfinished: bytes  # the members that the sender was still waiting for when it lost the slots
     lagging: bytes  # the other members in sync that may lack changes; an acknowledged position is 0 if it is unknown

@@ -21,10 +21,7 @@ class KeepAlive(Message, frozen=True, gc=False):
     TYPE = 0x00
 
 
-_LARGE_UNITS_LEVEL: Final = 4
 _CUSTOM_FRAGMENTS_LEVEL: Final = 4
-_COPY_HISTORIES_LEVEL: Final = 6
-_MEMORY_REPORTS_LEVEL: Final = 7
 _LANES_LEVEL: Final = 7
 _HELLO: Final = (
     u8("lowest_version"),
@@ -61,21 +58,6 @@ class _Greeting(Message, frozen=True, gc=False):
     name: str
     client_address: str
     cluster_address: str
-
-    @property
-    def has_large_units(self) -> bool:
-        """Whether the node accepts replication units of any size, also as a storage node. ``clock`` carries its feature level."""
-        return self.clock >> 8 & 0xFF >= _LARGE_UNITS_LEVEL
-
-    @property
-    def has_copy_histories(self) -> bool:
-        """Whether the node's release knows CopyReport and BranchEnded."""
-        return self.clock >> 8 & 0xFF >= _COPY_HISTORIES_LEVEL
-
-    @property
-    def has_memory_reports(self) -> bool:
-        """Whether the node's release knows MemoryReport."""
-        return self.clock >> 8 & 0xFF >= _MEMORY_REPORTS_LEVEL
 
     @property
     def has_lanes(self) -> bool:

@@ -18,7 +18,6 @@ from tests.persistence.stores.nodes import StoreNode, client_of, copied, log_fil
 
 def started(node=None):
     node = node or StoreNode(SimulatedDisk(), *LOG)
-    node.changes.relocates = True
     return node, client_of(node)
 
 
@@ -65,13 +64,6 @@ def test_value_from_before_a_restart_is_not_logged_again(before, command, operat
     client.run(*create("a"))
     logged(node, client, *before.split(","))
     assert logged(*started(restarted(node)), command) == operations
-
-
-def test_log_has_whole_values_below_the_feature_level():
-    node, client = started()
-    node.changes.follow_features({"RELOCATIONS"})
-    client.run(*create("a"))
-    assert not {"MOVE", "SWAP"} & {*logged(node, client, "RENAME a b", "SWAPDB 0 1")}
 
 
 def test_outdated_version_does_not_survive_a_received_swap():

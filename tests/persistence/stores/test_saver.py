@@ -290,19 +290,6 @@ def test_mode_none_creates_no_files_and_no_journal() -> None:
     assert disk.names() == []
 
 
-@pytest.mark.parametrize("compacted", [False, True])
-def test_a_log_includes_a_synced_position_and_an_older_copy_does_not(compacted: bool) -> None:
-    node = StoreNode(SimulatedDisk(), *LOG)
-    older = copied(node.disk)
-    node.store.put(b"key", b"value")
-    node.settle()
-    (position,) = node.kept.log_ends()
-    if compacted:
-        node.save()
-    assert any(end.includes(position) for end in node.again(*LOG).kept.log_ends())
-    assert not any(end.includes(position) for end in node.again(*LOG, disk=older).kept.log_ends())
-
-
 def test_a_dropped_slot_is_compacted_out_of_the_log() -> None:
     node = StoreNode(SimulatedDisk(), *LOG)
     node.store.put(b"moved", b"1")

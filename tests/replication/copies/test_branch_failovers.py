@@ -14,7 +14,7 @@ from hypercache.wire import ErrorCode
 from hypercache.wire.messages import GenericError
 from tests.harness.simulated import KEYS
 from tests.replication.copies.test_clusters import cut_off, settle, stat
-from tests.replication.copies.test_replacement import sharded, values, with_histories
+from tests.replication.copies.test_replacement import sharded, values
 from tests.replication.sync.bank import Bank, await_balances, await_in_sync
 
 pytestmark = pytest.mark.medium
@@ -38,7 +38,6 @@ def separate_replicas(bank):
         cut_off(bank, number)
 
 
-@with_histories
 @pytest.mark.parametrize(
     ("lagging", "branching", "winner"),
     [
@@ -53,7 +52,7 @@ def separate_replicas(bank):
         ("third", "second third", "second"),
     ],
 )
-def test_the_longest_history_wins_and_then_a_copy_without_a_branch(feature_level, lagging, branching, winner):
+def test_the_longest_history_wins_and_then_a_copy_without_a_branch(lagging, branching, winner):
     bank = Bank("on")
     elected = elections(bank)
     bank.stall(*[getattr(bank, each) for each in lagging.split()])
@@ -99,9 +98,8 @@ def test_a_hold_that_begins_with_a_ring_change_starts_no_slot_election():
     assert elected == []
 
 
-@with_histories
 @pytest.mark.parametrize("writers", [(1, 2), (1, 2, 3)])
-def test_branches_are_replaced_although_the_outboxes_of_their_nodes_have_overflowed(feature_level, writers):
+def test_branches_are_replaced_although_the_outboxes_of_their_nodes_have_overflowed(writers):
     cluster = sharded("replication.outbox=1")
     for number in (2, 3):
         cluster.partition([number], range(1, number))

@@ -1,4 +1,4 @@
-"""Stale writes, merges and WAIT in simulated clusters, with the histories of copies and below their feature level."""
+"""Stale writes, merges and WAIT in simulated clusters."""
 
 from __future__ import annotations
 
@@ -13,7 +13,6 @@ from hypercache.changes.units import UnitHead
 from hypercache.cluster.control.plan_reports import PlanReports
 from hypercache.cluster.control.reconciler import Reconciler
 from hypercache.cluster_state.commands import MemberLevel, SetWeight
-from hypercache.releases import FEATURE_LEVEL
 from hypercache.replication._copies.copies import Copies
 from hypercache.replication._copies.rule import Role, Verdict
 from hypercache.replication.resolvers import ConflictResolvers
@@ -25,8 +24,6 @@ from hypercache.replication.sync.transfer import RecordTransfer
 from hypercache.slots import ALL_SLOTS, slot_of, slots_in
 from tests.harness.simulated import KEYS, SimulatedCluster
 from tests.replication.sync.bank import Bank, await_agreement, await_balances, await_in_sync, both, fail_with_a_stale_write, restart
-
-at_each_level = pytest.mark.usefixtures("feature_level")
 
 
 def cut_off(cluster, number):
@@ -72,7 +69,6 @@ def short_partition(*settings):
 
 
 @pytest.mark.medium
-@at_each_level
 @pytest.mark.parametrize("seconds", [0.1, 6.0], ids=["short", "long"])
 @pytest.mark.parametrize("outbox", [100_000, 1], ids=["hints", "overflow"])
 def test_a_key_whose_name_is_a_hash_tag_stays_with_its_transaction(seconds, outbox):
@@ -90,7 +86,6 @@ def test_a_key_whose_name_is_a_hash_tag_stays_with_its_transaction(seconds, outb
 
 
 @pytest.mark.medium
-@at_each_level
 @pytest.mark.parametrize("events", ["Ex", ""])
 @pytest.mark.parametrize("expires", ["before the partition heals", "during the catch-up"])
 def test_the_expiry_of_a_discarded_write_deletes_nothing(events, expires):
@@ -106,7 +101,7 @@ def test_the_expiry_of_a_discarded_write_deletes_nothing(events, expires):
         bank.heal()
         bank.run(2.0)
         bank.node(bank.first).sharding.replication.replicator.withholds = lambda node_id: False
-        bank.node(bank.first).sharding.replication.withholding_changed()
+        bank.node(bank.first).sharding.replication.replicator.poke()
         bank.node(bank.first).sharding.replication.groups.start()
     bank.run(0.5)
     bank.heal()
@@ -114,7 +109,6 @@ def test_the_expiry_of_a_discarded_write_deletes_nothing(events, expires):
 
 
 @pytest.mark.medium
-@at_each_level
 def test_wait_confirms_no_write_of_a_node_that_is_cut_off_again_while_it_catches_up():
     bank = Bank("on")
     cut_off(bank, bank.first)
@@ -134,7 +128,6 @@ def test_wait_confirms_no_write_of_a_node_that_is_cut_off_again_while_it_catches
     assert_write_is_reported_lost(client)
 
 
-@at_each_level
 def test_wait_does_not_count_a_replica_that_is_catching_up():
     bank = Bank("on")
     bank.node(bank.third).sharding.is_in_sync = bool
@@ -258,21 +251,6 @@ def test_a_report_of_being_in_sync_counts_only_in_its_ring_version():
 
 
 @pytest.mark.medium
-def test_level_6_waits_for_a_node_that_may_have_stale_writes():
-    bank = Bank("on", "cluster.max_feature_level=5")
-    for number in (bank.second, bank.third):
-        bank.world.hosts[number].is_upgraded = True
-        restart(bank, number, durable=True)
-        await_in_sync(bank, number)
-    bank.world.hosts[bank.first].is_upgraded = True
-    fail_with_a_stale_write(bank)
-    bank.transfer(bank.successor(), 1, 2, 5)
-    bank.start(bank.first)
-    await_balances(bank, [100, 95, 105])
-    assert (bank.state.feature_level, bank.state.failovers) == (FEATURE_LEVEL, {})
-
-
-@pytest.mark.medium
 def test_the_history_of_another_cluster_does_not_count():
     bank = Bank("on")
     fail_with_a_stale_write(bank)
@@ -384,7 +362,6 @@ def test_a_node_steps_down_to_compare_a_branch_of_a_slot_that_it_does_not_hold()
 
 
 @pytest.mark.medium
-@at_each_level
 def test_a_restart_copies_no_slot_that_would_go_stale():
     cluster = SimulatedCluster(3)
     cluster.ask(1, "HYPERCACHE.STORE", "CREATE", "s", "REPLICAS", 1)
@@ -414,7 +391,6 @@ def test_one_of_two_nodes_keeps_what_it_has_written_alone_after_a_restart():
 
 
 @pytest.mark.medium
-@at_each_level
 def test_a_node_that_is_cut_off_after_a_graceful_restart_tears_no_transaction():
     bank = Bank("on")
     bank.stop(bank.first, durable=True)
@@ -495,7 +471,6 @@ def test_a_failover_just_after_a_return_needs_no_step_down(meanwhile, log_lines)
     assert ([line for line in log_lines if "lacks changes" in line], merged) == ([], set())
 
 
-@at_each_level
 @pytest.mark.parametrize("sharding", ["on", "off"])
 def test_a_node_that_cannot_complete_a_handover_steps_down(sharding):
     cluster = SimulatedCluster(3, f"cluster.sharding={sharding}")
@@ -588,7 +563,6 @@ def test_an_elected_primary_does_not_wait_for_a_copy_that_it_replaces():
 
 
 @pytest.mark.medium
-@at_each_level
 def test_a_plan_copies_the_slots_again_that_were_dropped_after_an_abandoned_one():
     cluster = SimulatedCluster(3, "cluster.sharding=on", "replication.replicas=2")
     assert cluster.ask(1, "HYPERCACHE.STORE", "CREATE", "wide", "REPLICAS", 3) == b"OK"
@@ -606,7 +580,6 @@ def test_a_plan_copies_the_slots_again_that_were_dropped_after_an_abandoned_one(
 
 
 @pytest.mark.medium
-@at_each_level
 def test_no_plan_ends_with_a_node_that_is_stopping():
     cluster = SimulatedCluster(3, "raft.out_after=3")
     cluster.fill()
@@ -621,7 +594,6 @@ def test_no_plan_ends_with_a_node_that_is_stopping():
 
 
 @pytest.mark.medium
-@at_each_level
 def test_a_plan_waits_for_the_new_copies_of_a_store_with_fewer_replicas():
     cluster = SimulatedCluster(3, "cluster.sharding=on", "replication.replicas=2", "raft.out_after=6")
     assert cluster.ask(1, "HYPERCACHE.STORE", "CREATE", "wide", "REPLICAS", 3) == b"OK"
@@ -731,10 +703,10 @@ def test_a_primary_replicates_what_it_merges_into_a_store_with_a_resolver() -> N
 
 
 def test_a_stale_version_is_refused_if_a_discard_displaces_its_tombstone() -> None:
-    cluster = SimulatedCluster(3, "cluster.sharding=on", "cluster.max_feature_level=6", "replication.tombstones_max=1")
+    cluster = SimulatedCluster(2, "cluster.sharding=on", "replication.tombstones_max=1")
     store, gate = cluster.node(1).keyspace.stores["default"], cluster.node(1).sharding.replication.gate
     first, second = ((b"{%s}%d" % (cluster.key_of(1), number), store.next_stamp()) for number in range(2))
-    link = cluster.node(1).sharding.links.link_to(3)
+    link = cluster.node(1).sharding.links.link_to(2)
     with patch.object(gate, "_judged"), patch.object(gate, "_verdict", return_value=Verdict.DISCARD):
         assert gate.accepts(link, "default", [first])
         assert not gate.accepts(link, "default", [first, second])

@@ -18,8 +18,6 @@ from tests.search.nodes import apply, keys, simulated
 
 pytestmark = pytest.mark.medium
 
-with_histories = pytest.mark.parametrize("feature_level", [7, 6], indirect=True, ids="level {}".format)
-
 
 def sharded(*settings):
     cluster = SimulatedCluster(3, "cluster.sharding=on", *settings)
@@ -49,8 +47,7 @@ def lose_tombstones(cluster, *numbers):
             pass
 
 
-@with_histories
-def test_a_node_that_has_restarted_empty_overwrites_no_key(feature_level):
+def test_a_node_that_has_restarted_empty_overwrites_no_key():
     cluster = sharded()
     assert for_each_key(cluster.client(1), "SET", 1000) == {b"OK"}
     cluster.run(0.1)
@@ -61,7 +58,7 @@ def test_a_node_that_has_restarted_empty_overwrites_no_key(feature_level):
     assert (for_each_key(cluster.client(3), "INCR"), cluster.ask(3, "SET", "new", "key")) == ({1}, b"OK")
     settle(cluster)
     assert (values(cluster), stat(cluster, "hypercache_stale_writes") >= len(KEYS)) == ({b"1000"}, True)
-    assert values(cluster, ["new"]) == {b"key" if feature_level == 7 else None}
+    assert values(cluster, ["new"]) == {b"key"}
 
 
 @pytest.mark.parametrize("outbox", [100_000, 1], ids=["hints", "overflow"])
@@ -169,7 +166,7 @@ def test_a_node_that_is_cut_off_refuses_to_flush_an_exclusive_store(flush):
 
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize(("size", "replicas"), [(3, 3), (4, 3), (3, 2)])
-def test_a_flush_is_discarded_with_its_transaction(feature_level, size, replicas, restarts):
+def test_a_flush_is_discarded_with_its_transaction(size, replicas, restarts):
     bank = Bank("off", f"replication.replicas={replicas}", size=size)
     client = bank.client(bank.first)
     bank.partition([bank.first], set(bank.running()) - {bank.first})
@@ -219,9 +216,8 @@ def test_an_index_follows_the_keys_and_the_flush_that_its_node_drops():
         )
 
 
-@with_histories
 @pytest.mark.parametrize("cut", [1, 3])
-def test_a_failover_during_a_handover_discards_the_writes_of_the_old_primary(feature_level, cut):
+def test_a_failover_during_a_handover_discards_the_writes_of_the_old_primary(cut):
     cluster = sharded()
     cluster.kill(2, durable=True)
     cluster.run(3.0)
@@ -239,9 +235,8 @@ def test_a_failover_during_a_handover_discards_the_writes_of_the_old_primary(fea
     assert values(cluster, tagged) == {b"confirmed"}
 
 
-@with_histories
 @pytest.mark.parametrize("is_killed", [False, True])
-def test_branches_of_one_store_do_not_tear_another(feature_level, is_killed):
+def test_branches_of_one_store_do_not_tear_another(is_killed):
     bank = Bank("off")
     bank.set_sharding("on", "db1")
     for number in bank.replicas:
@@ -370,8 +365,7 @@ def test_a_deadline_is_told_from_a_value_before_a_partition_is_noticed(is_queued
     assert values(cluster, [key]) == {expected}
 
 
-@with_histories
-def test_a_node_that_has_lost_its_slots_returns_as_not_in_sync(feature_level):
+def test_a_node_that_has_lost_its_slots_returns_as_not_in_sync():
     bank = Bank("on", "raft.out_after=3")
     fail_over(bank, bank.first)
     bank.transfer(bank.second, 1, 2, 5)
@@ -398,7 +392,7 @@ def test_a_copy_is_incomplete_if_it_refuses_the_record_for_which_it_has_dropped_
 
 
 @pytest.mark.parametrize("outbox", [100_000, 1], ids=["hints", "overflow"])
-def test_a_stale_transaction_with_more_new_keys_than_there_are_tombstones_is_discarded(feature_level, outbox):
+def test_a_stale_transaction_with_more_new_keys_than_there_are_tombstones_is_discarded(outbox):
     bank, added = Bank("off", "replication.tombstones_max=2", f"replication.outbox={outbox}"), [f"{{t}}{each}" for each in range(8)]
     client = bank.client(bank.first)
     bank.partition([bank.first], [bank.second, bank.third])
@@ -410,9 +404,8 @@ def test_a_stale_transaction_with_more_new_keys_than_there_are_tombstones_is_dis
     assert (bank.ask(bank.first, "SET", "a", 1), bank.ask(bank.first, "WAIT", 2, 1000)) == (b"OK", 2)
 
 
-@with_histories
 @pytest.mark.parametrize(("out_after", "is_recorded"), [(600, False), (3, False), (600, True)])
-def test_the_writes_of_an_empty_node_overwrite_no_key_after_its_next_restart(feature_level, out_after, is_recorded):
+def test_the_writes_of_an_empty_node_overwrite_no_key_after_its_next_restart(out_after, is_recorded):
     cluster = sharded(f"raft.out_after={out_after}")
     for_each_key(cluster.client(1), "SET", 1000)
     cluster.run(0.1)
@@ -454,7 +447,7 @@ def test_the_hints_for_dropped_keys_do_not_block_the_feed_of_a_node_that_catches
         cluster.wait(lambda: feed.is_in_sync, 2)
 
 
-def test_a_node_gets_in_sync_only_after_its_flush_is_judged(feature_level):
+def test_a_node_gets_in_sync_only_after_its_flush_is_judged():
     bank = Bank("off")
     client = bank.client(bank.first)
     bank.partition([bank.first], [bank.second, bank.third])

@@ -8,7 +8,6 @@ import pytest
 
 from hypercache.limits import JOINT_ANSWERS_COUNT
 from hypercache.replication.stream.batched_acks import handle_batched_acks
-from hypercache.wire import Capability
 from hypercache.wire.messages import RecordsTaken, ReplicateResponse
 from tests.replication.test_ring import ReplicaRing
 
@@ -45,16 +44,6 @@ def test_requests_within_a_few_milliseconds_share_one_ack(pair: ReplicaRing) -> 
     pair.net.until(lambda: feed.is_in_sync)
     assert answers(reader) - before == 1
     assert len(pair.held(reader)) == 20
-
-
-def test_peer_without_batched_acks_gets_one_ack_per_request(pair: ReplicaRing) -> None:
-    writer, reader = pair.nodes
-    for link in reader.membership.links():
-        link.capabilities &= ~Capability.JOINT_ANSWERS
-    before = answers(reader)
-    tell(writer, 20)
-    pair.quiet()
-    assert answers(reader) - before == 20
 
 
 def test_flush_gets_its_acks_immediately(pair: ReplicaRing, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -13,12 +13,14 @@ from hypercache.changes.apply import Applier
 from hypercache.changes.record_batches import PROMPT
 from hypercache.changes.record_codec import EVICTED, RECORD, TOMBSTONE, entry
 from hypercache.changes.stamps import make_stamp
+from hypercache.changes.units import UNIT, UnitHead
 from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.replication.stream._limits import JOINT_ANSWERS_SECONDS
 from hypercache.replication.stream.batched_acks import BatchedAcks, handle_batched_acks
 from hypercache.replication.stream.handler import ReplicateHandler
+from hypercache.replication.stream.inbound import InboundStreams
 from hypercache.store import Keyspace
-from hypercache.wire import Capability, Extension, Operation, Status
+from hypercache.wire import Extension, Operation, Status
 from hypercache.wire.extension import encode_extended
 from hypercache.wire.messages import RecordsTaken, ReplicateData, ReplicateResponse, SlotRecords
 from tests.core.handing_over import receive_frames_in_python
@@ -42,7 +44,7 @@ class Replica:
         self.keyspace = Keyspace(origin=1, rng=random.Random(1))
         self.keyspace.advance(NOW_MS)
         self.store: Any = self.keyspace.by_name("default")
-        handler: Any = ReplicateHandler(Applier(self.keyspace), None, BatchedAcks(self.clock))
+        handler: Any = ReplicateHandler(Applier(self.keyspace), None, BatchedAcks(self.clock), InboundStreams())
         self.factory = peer_factory(handler, OneWayHandler(RecordsTaken, handle_batched_acks), clock=self.clock)
         self.factory.wall = lambda: NOW_MS / 1000
         self.looks = 0
@@ -50,7 +52,16 @@ class Replica:
         self.link, self.wire = linked(self.factory)
         extend(self.link)
         self.link.member = True
-        self.link.capabilities |= Capability.JOINT_ANSWERS
+        self.position = 0
+        # The compiled core applies only units that build on an earlier one.
+        assert self.read(self.unit(1000)) == {1000: TOGETHER}
+
+    def unit(self, number: int, *records: Any) -> bytes:
+        """Return the next unit."""
+        head = UnitHead(self.position + 1, self.position, 0, 0)
+        self.position += 1
+        batch = SlotRecords("default", records).encode_payload() if records else b""
+        return encode_extended(ReplicateData(UNIT, NOW_MS, "default", head.encode(), batch), Extension(number))
 
     def poll(self) -> None:
         self.looks += 1
@@ -82,12 +93,14 @@ def record(key: bytes, at: int, value: bytes = b"v") -> Any:
 def test_records_are_stored_and_acked_in_one_batch(replica: Replica) -> None:
     gone = entry(TOMBSTONE, b"a", make_stamp(NOW_MS, 2, 5))
     answers = replica.read(
-        run(7, record(b"a", 1), record(b"b", 2)) + run(9, gone, record(b"c", 6)) + run(11, record(b"b", 1, b"old"))
+        replica.unit(7, record(b"a", 1), record(b"b", 2))
+        + replica.unit(9, gone, record(b"c", 6))
+        + replica.unit(11, record(b"b", 1, b"old"))
     )
     assert {key: replica.store.get(key) for key in (b"a", b"b", b"c")} == {b"a": None, b"b": b"v", b"c": b"v"}
     assert replica.store.tombstone(b"a") == make_stamp(NOW_MS, 2, 5)
     assert answers == dict.fromkeys((7, 9, 11), TOGETHER)
-    assert replica.factory.metrics.meter(ReplicateData.TYPE).received == 3
+    assert replica.factory.metrics.meter(ReplicateData.TYPE).received == 4
 
 
 def test_uncommon_records_are_handled_correctly(replica: Replica) -> None:
@@ -113,16 +126,10 @@ def test_uncommon_records_are_handled_correctly(replica: Replica) -> None:
     assert {number: answers[number].status for number in (2, 4, 5)} == {2: Status.RETRY_LATER, 4: Status.SUCCESS, 5: Status.SUCCESS}
 
 
-def test_peer_without_batched_acks_gets_one_ack_per_request(replica: Replica) -> None:
-    replica.link.capabilities &= ~Capability.JOINT_ANSWERS
-    answers = replica.read(run(1, record(b"a", 1)) + run(2, record(b"b", 2)))
-    assert answers == {1: ReplicateResponse(0, 0), 2: ReplicateResponse(0, 0)}
-    assert replica.store.get(b"b") == b"v"
-
-
 def test_received_records_are_journaled_and_reported(replica: Replica) -> None:
     replica.keyspace.start_journals(lambda store: None, received=True)
-    replica.read(run(1, record(b"a", 1)))
+    replica.looks = 0
+    replica.read(replica.unit(1, record(b"a", 1)))
     assert replica.store.received == {b"a": 0}
     assert replica.looks
 
@@ -147,7 +154,7 @@ def test_acks_reach_their_pending_requests(replica: Replica) -> None:
 
 @pytest.mark.parametrize("change", ["aside", "arbiter", "bound", "node's bound", "replaced"])
 def test_store_state_is_rechecked_for_each_batch(replica: Replica, change: str) -> None:
-    assert replica.read(run(1, record(b"a", 1))) == {1: TOGETHER}
+    assert replica.read(replica.unit(1, record(b"a", 1))) == {1: TOGETHER}
     if change == "aside":
         replica.keyspace.undefined["default"] = replica.store
     elif change == "arbiter":
@@ -156,6 +163,6 @@ def test_store_state_is_rechecked_for_each_batch(replica: Replica, change: str) 
         del replica.keyspace.stores["default"]
     else:
         (replica.store if change == "bound" else replica.keyspace).maxmemory = 1
-    answer: Any = replica.read(run(2, record(b"b", 2)))[2]
+    answer: Any = replica.read(replica.unit(2, record(b"b", 2)))[2]
     assert answer == TOGETHER if change == "replaced" else answer.status == Status.RETRY_LATER
     assert replica.store.peek(b"b") is None

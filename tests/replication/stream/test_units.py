@@ -8,14 +8,12 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from twisted.internet.defer import ensureDeferred
 
-from hypercache.cluster.nodes.members import CAPABILITIES
 from hypercache.limits import DELTA_VALUE_MIN_BYTES, DRAIN_SECONDS
 from hypercache.raft_stores.command_replay import Replayer
 from hypercache.replication._limits import HANDOVER_MAX_SECONDS
 from hypercache.replication.stream.inbound import InboundStream, InboundStreams
 from hypercache.replication.wait import ReplicaAcks
 from hypercache.roles.process.step_down import deliver_bulk
-from hypercache.wire import Capability
 from tests.core.handing_over import receive_frames_in_python
 from tests.replication.test_ring import ReplicaRing
 
@@ -329,16 +327,6 @@ def test_a_replica_that_is_catching_up_is_not_in_sync_while_changes_arrive_singl
         net.clock.advance(0.001)
     net.until(lambda: not pair.is_torn, 1)
     assert pair.feed.fallbacks == 1
-
-
-def test_an_older_release_gets_single_changes(net: Network) -> None:
-    pair = Pair(net, announces={"capabilities": int(CAPABILITIES & ~Capability.UNITS)})
-    pair.store().put(b"small", b"v")
-    append(pair.store(), b"large")
-    pair.quiet()
-    assert pair.reader.contents() == pair.writer.contents()
-    assert not pair.feed.window.last_sent
-    assert not pair.is_torn
 
 
 def test_a_handover_waits_for_large_changes_in_transit(net: Network) -> None:

@@ -93,15 +93,13 @@ def await_in_sync(bank: Bank, *numbers: int) -> None:
 
 
 def await_agreement(bank: Bank, failed: int) -> None:
-    """Wait until a node's failover has ended on the running members that are in sync, and is on record where that is kept."""
+    """Wait until a node's failover has ended on the running members that are in sync."""
 
     def is_agreed() -> bool:
         state = bank.state
         live = [number for number in bank.running() if state.members[number].may_be_primary]
         failovers = [bank.node(number).sharding.replication.failover.failed.get(failed) for number in live]
-        record = state.failovers.get(failed)
-        is_recorded = state.feature_level >= 6 or (record and record.is_agreed and len(record.logged) == len(live))
-        return bool(is_recorded) and all(each and each.outcome is Outcome.IN_SYNC for each in failovers)
+        return all(each and each.outcome is Outcome.IN_SYNC for each in failovers)
 
     bank.wait(is_agreed, step=0.1)
 
@@ -111,4 +109,3 @@ def await_balances(bank: Bank, expected: list[int]) -> None:
     bank.run(3.0)
     assert bank.ask(bank.first, "MGET", *bank.accounts) == [b"%d" % each for each in expected]
     assert {tuple(bank.balances(number)) for number in bank.running()} <= {tuple(expected), (0, 0, 0)}
-    assert bank.first not in bank.state.failovers

@@ -15,11 +15,10 @@ from hypercache.replication.sync.failover import Outcome
 from hypercache.replication.sync.transfer import RecordTransfer
 from hypercache.ring import View
 from hypercache.slots import SLOTS, flags_of, slot_of
-from tests.conftest import below_level_6
 from tests.harness.simulated import SimulatedCluster
 from tests.replication.sync.bank import Bank, await_agreement, await_balances, await_in_sync, both, fail_with_a_stale_write, restart
 
-pytestmark = [pytest.mark.few_slots, pytest.mark.usefixtures("feature_level")]
+pytestmark = pytest.mark.few_slots
 
 
 def is_replaceable(bank: Bank) -> bool:
@@ -235,8 +234,7 @@ def test_a_stale_write_does_not_return_from_the_disk_after_another_restart() -> 
     bank.start(bank.first)
     bank.successor()
     bank.settle([100, 100, 100])
-    # Below level 7 the log keeps the stale write, so the record needs a later stamp.
-    assert bank.node(bank.first).keyspace.stores["default"].is_later(key, stale.stamp) == (bank.state.feature_level >= 7)
+    assert bank.node(bank.first).keyspace.stores["default"].is_later(key, stale.stamp)
     bank.kill(bank.first, durable=True)
     bank.start(bank.first)
     assert bank.balances(bank.first) == [100, 100, 100]
@@ -421,14 +419,14 @@ def test_a_log_from_before_the_failover_does_not_discard_the_failed_nodes_writes
 def test_an_older_copy_of_a_log_does_not_discard_the_failed_nodes_writes(restarts: int) -> None:
     bank = Bank("off")
     hosts, disk = bank.world.hosts, bank.world.hosts[bank.second].disk
-    copy = disk.capture(), list(disk.ends)
+    copy = disk.capture(), list(disk.boots)
     bank.transfer(bank.first, 0, 1, 30)
     bank.wait(lambda: bank.balances(bank.second) == bank.balances(bank.third) == [70, 130, 100])
     hosts[bank.first].die(durable=True)
     await_agreement(bank, bank.first)
     hosts[bank.third].die()
     hosts[bank.second].die(durable=True)
-    disk.images, disk.ends = copy
+    disk.images, disk.boots = copy
     for _ in range(restarts):
         restart(bank, bank.second, durable=True)
     hosts[bank.first].start()
@@ -448,27 +446,6 @@ def test_the_only_copy_of_a_store_with_one_replica_outlasts_a_restart_of_the_oth
     cluster.wait(lambda: cluster.state.in_ring(3), step=0.1)
     cluster.run(1.0)
     assert cluster.is_filled(1)
-
-
-@below_level_6
-def test_a_primary_that_restarts_in_the_middle_of_a_handover_is_compared_with_first() -> None:
-    bank = Bank("off")
-    bank.stall(bank.second, bank.third)
-    bank.transfer(bank.first, 0, 1, 30)
-    stepped_back = bank.node(bank.first).control.step_back()
-    bank.wait(lambda: stepped_back.called)
-    bank.run(0.02)
-    restart(bank, bank.first, durable=True)
-    # Its own catch-up would deliver the transfer, but too late.
-    bank.node(bank.first).sharding.replication.groups.stop()
-    bank.transfer(bank.successor(), 1, 2, 5)
-    bank.node(bank.first).sharding.replication.groups.start()
-    assert bank.balances(bank.second) == [70, 125, 105]
-    # At this level, a primary does not replicate what it has merged. The other replica gets it from background repair.
-    repair = bank.node(bank.second).sharding.replication.repair
-    rounds = repair.rounds
-    bank.wait(lambda: repair.rounds > rounds + 1, seconds=40, step=0.1)
-    await_balances(bank, [70, 125, 105])
 
 
 @pytest.mark.medium

@@ -8,15 +8,11 @@ from unittest.mock import patch
 import pytest
 
 from hypercache.cluster_state.commands import MemberLevel, SetWeight
-from hypercache.cluster_state.failovers import is_undecided
-from hypercache.replication._legacy.recorded_failovers import RecordedFailovers
-from hypercache.replication._legacy.switch import GateSwitch
-from hypercache.replication.sync.failover import Outcome
+from hypercache.replication._copies.gate import CopyGate
 from hypercache.slots import ALL_SLOTS, slot_of
-from tests.conftest import below_level_6
 from tests.replication.sync.bank import Bank, await_balances, await_in_sync, both, fail_with_a_stale_write, restart
 
-pytestmark = [pytest.mark.deterministic, pytest.mark.few_slots, pytest.mark.usefixtures("feature_level")]
+pytestmark = [pytest.mark.deterministic, pytest.mark.few_slots]
 
 SLOW_ELECTION = 6.0, 6.1
 
@@ -74,8 +70,8 @@ def test_a_failover_waits_until_a_silent_replica_is_marked_down(sharding):
     bank.transfer(bank.first, 0, 1, 30)
     bank.run(0.1)
     bank.kill(bank.first, durable=True)
-    # The third replica must fall silent just before the failover, which begins at once from level 6 on.
-    bank.run(0.001 if bank.state.feature_level >= 6 else 1.0)
+    # The third replica must fall silent just before the failover, which begins at once.
+    bank.run(0.001)
     bank.pause(bank.third)
     await_failure(bank, bank.first)
     bank.run(0.05)
@@ -216,7 +212,6 @@ def test_a_stale_write_does_not_return_with_a_replica_after_its_primary_has_lost
     await_in_sync(bank, bank.first)
     bank.resume(bank.second) if fault == "pause" else bank.start(bank.second)
     await_balances(bank, [100, 95, 105])
-    assert not bank.state.past_failovers
 
 
 @both
@@ -230,7 +225,7 @@ def test_a_late_replica_with_the_only_copy_keeps_it(sharding):
 
 
 @pytest.mark.parametrize("fault", ["kill", "pause"])
-def test_a_late_replica_merges_independent_keys_only_below_level_7(fault, feature_level):
+def test_a_late_replica_merges_no_independent_key(fault):
     bank = five_nodes("on")
     key = next(key for each in count() if slot_of(key := b"key%d" % each) == slot_of(bank.accounts[0].encode()))
     bank.stall(bank.third)
@@ -240,16 +235,15 @@ def test_a_late_replica_merges_independent_keys_only_below_level_7(fault, featur
     await_in_sync(bank, bank.first)
     bank.resume(bank.second) if fault == "pause" else bank.start(bank.second)
     await_balances(bank, [100, 100, 100])
-    # A copy with a history offers no key after a restart. From level 7 on, it offers only the writes of its own node.
-    is_merged = feature_level == 5 or (feature_level, fault) == (6, "pause")
-    assert bank.ask(bank.first, "GET", key) == (b"kept" if is_merged else None)
+    # A copy offers only the writes of its own node.
+    assert bank.ask(bank.first, "GET", key) is None
 
 
 def test_a_replica_that_has_refused_changes_gets_the_next_ones_as_soon_as_it_is_in_sync():
     bank = Bank("on")
     feed = replication(bank, bank.first).replicator.feeds[bank.third]
     into_third = replication(bank, bank.third).replicator.link_to(bank.first)
-    with patch.object(GateSwitch, "accepts_unit", lambda self, link, parts: link is not into_third):
+    with patch.object(CopyGate, "accepts_unit", lambda self, link, parts: link is not into_third):
         replication(bank, bank.third).inbound.by_node[bank.first].screened = True
         bank.transfer(bank.first, 0, 1, 30)
         bank.wait(lambda: feed.retry_at_ms > bank.node(bank.first).keyspace.now_ms + 3000)
@@ -275,40 +269,38 @@ def test_a_sync_of_a_former_ring_sends_nothing_to_a_node_that_does_not_hold_the_
 
 
 @both
-def test_a_node_that_has_caught_up_takes_no_stale_write_before_the_failover_is_confirmed(sharding):
+def test_a_node_that_has_caught_up_takes_no_stale_write(sharding):
     bank = five_nodes(sharding)
     bank.partition([bank.first], [number for number in bank.running() if number != bank.first])
     bank.transfer(bank.first, 0, 1, 30)
     bank.pause(bank.first)
     bank.kill(bank.second)
-    with patch.object(bank.node(bystanders(bank)[1]).sharding, "failover_report", lambda: None):
-        bank.transfer(bank.successor(), 1, 2, 5)
-        bank.start(bank.second)
-        await_in_sync(bank, bank.second)
-        bank.heal()
-        bank.resume(bank.first)
-        bank.run(5.0)
-        assert bank.balances(bank.second) == [100, 95, 105]
+    bank.transfer(bank.successor(), 1, 2, 5)
+    bank.start(bank.second)
+    await_in_sync(bank, bank.second)
+    bank.heal()
+    bank.resume(bank.first)
+    bank.run(5.0)
+    assert bank.balances(bank.second) == [100, 95, 105]
     await_balances(bank, [100, 95, 105])
 
 
 @both
-def test_a_pending_replica_takes_no_stale_write_before_the_failover_is_confirmed(sharding):
+def test_a_pending_replica_takes_no_stale_write(sharding):
     bank = five_nodes(sharding)
     bank.world.log.append(SetWeight(bank.second, 0))
     bank.wait(lambda: bank.node(bank.first).sharding.ring.view.pending, step=0.001)
     bank.partition([bank.first], [number for number in bank.running() if number != bank.first])
     bank.transfer(bank.first, 0, 1, 30)
     bank.pause(bank.first)
-    with patch.object(bank.node(bank.third).sharding, "failover_report", lambda: None):
-        bank.transfer(bank.successor(), 1, 2, 5)
-        bank.run(1.0)
-        (pending,) = (number for number in bystanders(bank) if any(bank.balances(number)))
-        bank.heal()
-        bank.partition([bank.first], [number for number in bank.running() if number not in (bank.first, pending)])
-        bank.resume(bank.first)
-        bank.run(2.0)
-        assert bank.balances(pending) == [100, 95, 105]
+    bank.transfer(bank.successor(), 1, 2, 5)
+    bank.run(1.0)
+    (pending,) = (number for number in bystanders(bank) if any(bank.balances(number)))
+    bank.heal()
+    bank.partition([bank.first], [number for number in bank.running() if number not in (bank.first, pending)])
+    bank.resume(bank.first)
+    bank.run(2.0)
+    assert bank.balances(pending) == [100, 95, 105]
     bank.heal()
     await_balances(bank, [100, 95, 105])
 
@@ -322,37 +314,3 @@ def test_an_undecided_record_does_not_keep_the_only_copy_from_its_replicas():
     bank.start(*bank.replicas)
     bank.run(3.5)
     assert bank.ask(bank.first, "INCRBY", bank.accounts[0], 1) == 101
-
-
-@below_level_6
-@pytest.mark.parametrize("cause", ["stepped down", "no replica in sync"])
-def test_the_members_decline_a_failover_that_they_cannot_confirm(cause):
-    bank = Bank("on")
-    if cause == "stepped down":
-        bank.stop(bank.first)
-    else:
-        for number in bank.replicas[1:]:
-            replication(bank, number).inbound.by_node[bank.first].torn = True
-        bank.kill(bank.first)
-    await_failure(bank, bank.first)
-    bank.wait(lambda: not is_undecided(bank.state, bank.state.failovers[bank.first]), seconds=1)
-    assert bank.state.failovers[bank.first].declined
-
-
-@below_level_6
-def test_the_changes_of_a_node_that_steps_down_arrive_before_any_member_declines():
-    bank = Bank("off")
-    bank.slow_down(0.4, [bank.first], [bank.third])
-    with patch.object(RecordedFailovers, "next_report", lambda self: None):
-        bank.transfer(bank.first, 0, 1, 30)
-        bank.node(bank.first).sharding.is_fit = bool
-        bank.world.log.append(MemberLevel(bank.first, 1, level=False))
-        bank.wait(lambda: bank.balances(bank.third) == [70, 130, 100], seconds=0.3)
-        assert is_undecided(bank.state, bank.state.failovers[bank.first])
-
-
-@below_level_6
-def test_a_node_does_not_decline_a_failover_that_its_ring_does_not_show_yet():
-    bank = Bank("on")
-    failover, version = replication(bank, bank.second).failover, bank.state.ring_version
-    assert [failover.outcome_of(bank.first, each) for each in (version, version + 1)] == [Outcome.UNKNOWN, Outcome.PENDING]

@@ -74,14 +74,13 @@ def test_a_tombstone_stays_until_the_next_snapshot_or_its_ttl(end: str) -> None:
         cluster.wait(lambda: not tombstones(), seconds=30 if end == "snapshot" else 100, step=1.0)
 
 
-@pytest.mark.parametrize("level", [4, 5])
-def test_a_node_that_is_down_holds_back_only_the_tombstones_of_its_slots(level: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster = Deleting(monkeypatch, f"cluster.max_feature_level={level}")
+def test_a_node_that_is_down_holds_back_only_the_tombstones_of_its_slots(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = Deleting(monkeypatch)
     held = cluster.held(5)
     assert 0 < len(held) < len(KEYS)
     cluster.kill(5, durable=True)
     cluster.delete_while_out(5)
-    assert cluster.buried() == (held if level == 5 else set(KEYS))
+    assert cluster.buried() == held
     cluster.assert_stays_deleted(5)
 
 

@@ -53,7 +53,6 @@ class Losses:
         self.flushes: list[Request] = []  # each FLUSHALL
         self.recovered_at: dict[StoreSpec, float] = {}  # when the operator has accepted the loss in a quorum store
         self.created_between: dict[StoreSpec, tuple[float, float]] = {}  # for the stores that the operator creates
-        self.held_until = inf if scenario.is_held else -inf  # when the operator has raised the feature level
         self.timeline = timeline
 
     # Writes
@@ -98,12 +97,11 @@ class Losses:
 
     def revivals(self, store: StoreSpec, write: Request, deletions: Iterable[Request]) -> Iterator[Excuse]:
         """Yield an excuse if a node may have missed a write and a deletion whose tombstone is gone, and its copy is merged."""
-        if not (store.is_async and self.scenario.has_few_tombstones):
+        if not (store.is_async and store.has_resolver and self.scenario.has_few_tombstones):
             return
         applied = [each for each in deletions if each.outcome is not Outcome.FAILED]
         for outage in self._outages_around(write):
-            is_merged = store.has_resolver or outage.start < self.held_until
-            if is_merged and any(self._overlaps(outage, each) for each in applied):
+            if any(self._overlaps(outage, each) for each in applied):
                 yield Excuse(Reason.NO_TOMBSTONE, outage.start)
 
     def may_return(self, store: StoreSpec, write: Request, deletion: Request) -> bool:
@@ -143,7 +141,7 @@ class Losses:
 
     def has_none_in_sync(self, store: StoreSpec, outage: Outage) -> bool:
         """Return whether all replicas of a slot may have been out of sync at once."""
-        if outage.lacks_majority and (outage.start < self.held_until or self.scenario.has_small_outbox):
+        if outage.lacks_majority and self.scenario.has_small_outbox:
             return True
         may_step_down = outage.may_lose_successor and self.scenario.on_partition == "serve"
         return self._behind_max(outage) + may_step_down >= store.replicas

@@ -26,8 +26,6 @@ class EqualCopies(Check):
             return
         stores = [each.store for each in stage.load.groups if each.store.is_async]
         may_be_held = any(stage.losses.has_none_in_sync(store, each) for store in stores for each in stage.timeline.outages)
-        # Below feature level 6, RECOVER of any store counts as such a loss.
-        may_be_held |= any(time < stage.losses.held_until for time in stage.losses.recovered_at.values())
         # A tombstone that only one replica has kept needs a repair round to reach the primary, and another for the others.
         extra_seconds = ReplicationSettings().repair_interval if stage.scenario.has_few_tombstones else 0.0
         if reason := self._wait(lambda: difference(world, world), extra_seconds):

@@ -117,10 +117,7 @@ class RaiseLevel(Action):
 
     def begin(self) -> None:
         """Send the command."""
-        self._send((_NODE, "RAISE-FEATURE-LEVEL"), self._raised)
-
-    def _raised(self) -> None:
-        self._stage.losses.held_until = min(self._stage.losses.held_until, self._stage.now)
+        self._send((_NODE, "RAISE-FEATURE-LEVEL"))
 
 
 # Stores

@@ -117,11 +117,11 @@ class Sessions(Register):
         return self.store.is_async and self._losses.scenario.memory is Memory.EVICTING
 
     def excuses(self, write: Request) -> Iterator[Excuse]:
-        """Yield the excuses. A later EXPIRE keeps its node's value at the primary, with a resolver, or at a held feature level."""
+        """Yield the excuses. A later EXPIRE keeps its node's value at the primary, or with a resolver."""
         earliest = write.sent_at - self._losses.scenario.skew
         later = (each for each in self.writes if each.outcome is not Outcome.FAILED and earliest <= each.ended_at)
         prolongs = [each for each in later if each.kind == "prolong"]
-        if self.store.has_resolver or (self.is_plain and write.sent_at < self._losses.held_until):
+        if self.store.has_resolver:
             yield from self._losses.conflicts(self.store, write, [each for each in prolongs if each.reply != 0])
         for excuse in super().excuses(write):
             yield excuse

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from hypercache.cluster_state.state import LogPosition, MemberState
+from hypercache.cluster_state.state import MemberState
 from hypercache.limits import TOMBSTONE_SETTLE_SECONDS
 from hypercache.listeners import Listeners
 from hypercache.slots import SLOTS
@@ -49,7 +49,7 @@ class CopiesNemesis(ClusterNemesis):
         self.injected: Listeners[[]] = Listeners()  # called after each fault
         self._scenario = scenario
         self._outages = outages
-        self._backups: dict[int, tuple[dict[str, StoreImage], list[LogPosition]]] = {}  # each node's older files
+        self._backups: dict[int, tuple[dict[str, StoreImage], list[int]]] = {}  # each node's older files
         self._is_flapping = False
         kinds: dict[Callable[[], None], float] = {partial(self._inject, kind): weight for kind, weight in scenario.faults.items()}
         self._scheduler = FaultScheduler(world.clock, world.random, kinds, self._pause)
@@ -94,18 +94,11 @@ class CopiesNemesis(ClusterNemesis):
         if victim is not None:
             self._stop_and_start(victim, self._random.choice((0.05, self._duration())))
 
-    def _upgrade(self) -> None:
-        held = [host for host in self._world.hosts.values() if host.is_running and not host.is_upgraded]
-        if held and self._outages.current is None:
-            held[0].is_upgraded = True
-            self._world.trace(f"node {held[0].number} is upgraded")
-            self._stop_and_start(held[0], 0.05)
-
     def _kill(self, host: Host) -> None:
         super()._kill(host)
-        if host.disk.ends and host.number in self._backups and self._random.random() < self._scenario.older_files:
+        if host.disk.boots and host.number in self._backups and self._random.random() < self._scenario.older_files:
             self._world.trace(f"node {host.number} gets older files")
-            host.disk.images, host.disk.ends = self._backups.pop(host.number)
+            host.disk.images, host.disk.boots = self._backups.pop(host.number)
 
     def _blackout(self) -> None:
         hosts = [host for host in self._world.hosts.values() if host.alive]
@@ -116,7 +109,7 @@ class CopiesNemesis(ClusterNemesis):
     def _back_up(self) -> None:
         for host in self._world.hosts.values():
             if host.is_running and (host.number not in self._backups or self._random.random() < 0.5):
-                self._backups[host.number] = host.disk.capture(), list(host.disk.ends)
+                self._backups[host.number] = host.disk.capture(), list(host.disk.boots)
         self._scheduler.after(_BACKUP_SECONDS, self._back_up)
 
     def _join(self) -> None:

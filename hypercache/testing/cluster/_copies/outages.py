@@ -25,7 +25,6 @@ class Outage:
     """The time from a failure or the start of a plan until the cluster is healthy again."""
 
     start: float
-    level: int  # the feature level at its start
     culprits: set[int]  # each node whose failure alone explains all faults
     end: float = inf
     complications: set[str] = field(default_factory=set)  # why it is more than the failure of one node among enough others
@@ -36,7 +35,7 @@ class Outage:
 
     def __str__(self) -> str:
         kind = ", ".join(sorted(self.complications)) or ("one node fails" if self.has_fault else "no node fails")
-        return f"{self.start:.2f} to {self.end:.2f} at level {self.level}: {kind}; {len(self.merged)} slots logged as merged"
+        return f"{self.start:.2f} to {self.end:.2f}: {kind}; {len(self.merged)} slots logged as merged"
 
 
 class Outages:
@@ -112,7 +111,7 @@ class Outages:
         world = self._world
         self._troubled_at = world.clock.seconds()
         if self.current is None:
-            self.all.append(Outage(self._troubled_at, world.log.state.feature_level, set(world.hosts)))
+            self.all.append(Outage(self._troubled_at, set(world.hosts)))
         return self.all[-1]
 
     def _is_in_sync(self, host: Host) -> bool:

@@ -11,9 +11,6 @@ import msgspec
 from hypercache.store import DEFAULT_STORE
 
 TYPES: Final = ("string", "list", "set", "hash", "zset", "stream")
-LEVEL_WITHOUT_EPOCHS: Final = 5
-"""The last feature level at which nodes do not log their merges."""
-
 JOINS_MAX_COUNT: Final = 2
 
 _SIZES: Final = {2: 6, 3: 52, 4: 18, 5: 15, 6: 3, 7: 3, 8: 1, 9: 2}
@@ -22,7 +19,6 @@ _SIZES: Final = {2: 6, 3: 52, 4: 18, 5: 15, 6: 3, 7: 3, 8: 1, 9: 2}
 _FAULTS: Final = {"crash": 2.0, "stop": 1.0, "sleep": 1.0, "isolate": 1.0, "cut_off": 3.0, "flap": 2.0, "reset": 0.5, "slow": 0.7}
 _MOVES: Final = {"join": 0.7, "leave": 0.7, "weigh": 0.5}
 _WIDE_FAULTS: Final = {"split": 1.5, "blackout": 0.3, "lag": 0.5, "depose": 0.5}
-_HELD_EVERY_COUNT: Final = 10
 _SICK_REMAINDERS: Final = (3, 6)
 
 
@@ -50,7 +46,6 @@ class CopiesScenario(msgspec.Struct, frozen=True, kw_only=True):
     node_ids: tuple[int, ...] = ()  # of the founders and of the nodes that join; empty for 1, 2, ...
     zones: int = 0
     skew: float = 0.0  # maximum clock error in seconds
-    held: int = 0  # the number of nodes that start with ``cluster.max_feature_level`` at `LEVEL_WITHOUT_EPOCHS`
     source_nodes: int = 0  # if not 0, the cluster begins as the standby of one with so many nodes, and is promoted by force
     # The store
     store: str = DEFAULT_STORE
@@ -89,17 +84,15 @@ class CopiesScenario(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def copies_scenario_of(seed: int) -> CopiesScenario:
-    """Return the scenario for a seed. In every tenth, some or all nodes hold the feature level; in two others, disks fail."""
+    """Return the scenario for a seed. In two of ten, disks fail."""
     rng = random.Random(f"copies {seed}")
 
     def with_probability(probability: float) -> bool:
         return rng.random() < probability
 
-    is_held = seed % _HELD_EVERY_COUNT == _HELD_EVERY_COUNT - 1
-    # Below the level with epochs, any second failure excuses a violation.
-    singly = with_probability(0.5) or is_held
-    nodes = max(rng.choices(list(_SIZES), list(_SIZES.values()))[0], 3 if is_held else 2)
-    replicas = max(rng.choice((1, 2, 2, 2, 3, 3, 3, 3, 3, 3)), 2 if is_held else 1)
+    singly = with_probability(0.5)
+    nodes = rng.choices(list(_SIZES), list(_SIZES.values()))[0]
+    replicas = rng.choice((1, 2, 2, 2, 3, 3, 3, 3, 3, 3))
     is_named = with_probability(0.3)
     mode = rng.choice([Mode.ON, Mode.OFF, Mode.AUTO, *([Mode.SCRIPTS, Mode.CROSS_SLOT] if nodes <= replicas else [])])
     backing = rng.choices(("none", "tier", "source"), (7, 1.5, 1.5))[0]
@@ -109,18 +102,14 @@ def copies_scenario_of(seed: int) -> CopiesScenario:
         faults[rng.choice(("crash", "cut_off", "flap"))] = 2.0
     if with_probability(0.25):
         faults["age"] = 1.5
-    if seed % _HELD_EVERY_COUNT in _SICK_REMAINDERS:
+    if seed % 10 in _SICK_REMAINDERS:
         faults["sick_disk"] = 4.0
-    held = rng.choice((1, 1, 2, nodes)) if is_held else 0
-    if held and with_probability(0.6):
-        faults["upgrade"] = 4.0
     node_ids = tuple(rng.getrandbits(64) for _ in range(nodes + JOINS_MAX_COUNT))
     return CopiesScenario(
         nodes=nodes,
         node_ids=node_ids if with_probability(0.5) else (),
         zones=rng.choice((0, 0, 0, 2, 3)),
         skew=rng.choice((0.0, 0.0, 0.05, 2.0)),
-        held=held,
         source_nodes=min(rng.choice((1, 1, 3)), replicas if mode is Mode.CROSS_SLOT else 3) if backing == "source" else 0,
         store="named" if is_named else DEFAULT_STORE,
         replicas=replicas,
@@ -143,6 +132,6 @@ def copies_scenario_of(seed: int) -> CopiesScenario:
         older_files=rng.choice((0.0, 0.4)),
         groups=rng.choice((3, 10, 20)),
         group_transactions=rng.choice((6, 12, 30)),
-        outbox=8 if with_probability(0.15) and not is_held else 0,
-        out_after=3 if with_probability(0.15) and not is_held else 0,
+        outbox=8 if with_probability(0.15) else 0,
+        out_after=3 if with_probability(0.15) else 0,
     )

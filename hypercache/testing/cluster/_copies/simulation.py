@@ -16,7 +16,7 @@ from hypercache.testing._runner import Preset, collecting_afterwards, run_preset
 from hypercache.testing.cluster._copies.load import MAXMEMORY_BYTES, CopiesLoad
 from hypercache.testing.cluster._copies.nemesis import CopiesNemesis
 from hypercache.testing.cluster._copies.outages import Outages
-from hypercache.testing.cluster._copies.scenarios import LEVEL_WITHOUT_EPOCHS, CopiesScenario, Mode, copies_scenario_of
+from hypercache.testing.cluster._copies.scenarios import CopiesScenario, Mode, copies_scenario_of
 from hypercache.testing.cluster._copies.transactions import TTL_MAX_MS, Key, ids_in
 from hypercache.testing.cluster._copies.verdict import Tally, Verdict
 from hypercache.testing.cluster._events import Events
@@ -72,9 +72,8 @@ class _Run(Preset[CopiesOutcome]):
         world = self.world = World(
             seed, [_VNODES_COUNT] * size, [0.0] * size, _settings(scenario), node_ids=scenario.node_ids, zones=zones
         )
-        for index, host in enumerate(world.hosts.values()):
+        for host in world.hosts.values():
             host.ahead = world.random.uniform(-1, 1) * scenario.skew
-            host.is_upgraded = index >= scenario.held
         size = scenario.source_nodes
         self._source = World(seed, [_VNODES_COUNT] * size, [0.0] * size, _settings(scenario), neighbour=world) if size else world
         self._worlds = world.link.worlds
@@ -276,8 +275,6 @@ def _settings(scenario: CopiesScenario) -> list[str]:
         settings.append(f"raft.out_after={scenario.out_after}")
     if scenario.has_tier:
         settings.append("persistence.mode=storage")
-    if scenario.held:
-        settings.append(f"cluster.max_feature_level={LEVEL_WITHOUT_EPOCHS}")
     if scenario.has_expired_events:
         settings.append("resp.notify_keyspace_events=Ex")
     if scenario.source_nodes:

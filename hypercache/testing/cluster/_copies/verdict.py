@@ -4,7 +4,6 @@ Nothing excuses a violation while one node at a time fails, in a store with two 
 After any other outage, these do:
 
 - a node has logged that it has merged the slot, or served it without the agreed history;
-- the outage began at a feature level at which nodes do not log that;
 - for a lost transaction that WAIT has confirmed: all nodes that had it failed before all replicas had it.
 """
 
@@ -13,7 +12,6 @@ from __future__ import annotations
 from dataclasses import astuple, dataclass
 from typing import TYPE_CHECKING, Final
 
-from hypercache.testing.cluster._copies.scenarios import LEVEL_WITHOUT_EPOCHS
 from hypercache.testing.cluster._copies.transactions import TTL_MAX_MS
 
 if TYPE_CHECKING:
@@ -116,10 +114,7 @@ class Verdict:
         if transaction.is_at_source and self._is_copy_partial:
             return True
         slots = transaction.slots
-        return any(
-            each.complications and (each.level <= LEVEL_WITHOUT_EPOCHS or not each.merged.isdisjoint(slots))
-            for each in self._outages.since(transaction.sent_at)
-        )
+        return any(each.complications and not each.merged.isdisjoint(slots) for each in self._outages.since(transaction.sent_at))
 
     def _have_witnesses_failed(self, transaction: Transaction) -> bool:
         """Return whether more nodes than WAIT has counted failed before all replicas had it, among them all that had it."""

@@ -1,6 +1,7 @@
-"""Discards a stale flush or swap by overwriting: the primary writes its records again above that floor, and then takes it.
+"""Discards a stale swap by overwriting: the primary writes its records again above that floor, and then takes it.
 
 A storage tier may have records that no memory has. The primary loads and rewrites those too, and refuses the floor until then.
+Only a member without the tier can have made such a swap.
 """
 
 from __future__ import annotations
