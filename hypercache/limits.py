@@ -121,7 +121,7 @@ WAIT_RESPONSE_SECONDS: Final = 0.25
 WAIT_INTERRUPTED_MAX_COUNT: Final = 16
 # The approximate size of a batch of records.
 REPLICATION_RUN_BYTES: Final = 64 * KIB
-# Beyond this size of a replication unit, a replica that is catching up or runs an earlier release gets the changes singly.
+# Beyond this size of a replication unit, a replica that is catching up gets the changes singly.
 UNIT_MAX_BYTES: Final = 16 * MIB
 # From this size of a value on, a unit has a new deadline without the value.
 UNIT_DEADLINE_ONLY_MIN_BYTES: Final = KIB

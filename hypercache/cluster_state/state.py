@@ -24,7 +24,7 @@ ORDERED_SLOTS: Final = 1 << 10
 """The capability that every member needs if the cluster uses ordered slot placement."""
 
 ZONES: Final = 1 << 14
-"""`hypercache.wire.Capability.ZONES`."""
+"""The capability that every cache node and proxy needs before replicas are spread over zones."""
 
 UNSHARDED_STORES: Final = 1 << 14
 """The capability that every cache node and proxy needs before a store is unsharded."""

@@ -10,7 +10,7 @@ from twisted.python.failure import Failure
 
 from hypercache.cluster.nodes.members import announcement_of
 from hypercache.errors import RemoteError
-from hypercache.releases import FEATURE_LEVEL, describe_level
+from hypercache.releases import LOWEST_LEVEL, describe_level
 from hypercache.remote._limits import REMOTE_DIAL_SECONDS, REMOTE_WINDOW_BYTES
 from hypercache.remote.channel import Channel
 
@@ -45,9 +45,9 @@ def within(seconds: float, clock: IReactorTime, result: Deferred[Any], reason: s
 def require_recent_release(link: PeerLink) -> None:
     """Raise RemoteError if the node at the other end is older than the previous release."""
     level = 0 if link.greeting is None else announcement_of(link.greeting).level
-    if level < FEATURE_LEVEL - 1:
+    if level < LOWEST_LEVEL:
         raise RemoteError(
-            f"a source and its standby require {describe_level(FEATURE_LEVEL - 1)}, but one has {describe_level(level)}; upgrade it"
+            f"a source and its standby require {describe_level(LOWEST_LEVEL)}, but one has {describe_level(level)}; upgrade it"
         )
 
 

@@ -73,56 +73,12 @@ class Capability(IntFlag):
     SIGNING = 1 << 4
     TRACING = 1 << 5
     STAMPS = 1 << 6
-    TYPES = 1 << 7
-    """Non-string values, transactions and pub/sub."""
-    FIELDS = 1 << 8
-    """Hashes with per-field TTLs."""
-    USERS = 1 << 9
-    """Enforces ACLs and understands the log entries that change users."""
-    ORDERED_SLOTS = 1 << 10
-    """Understands rings whose slots are placed in order."""
-    JOINT_ANSWERS = 1 << 11
-    """Accepts one RecordsTaken for several ReplicateData."""
-    # Do not reuse bit 12: some nodes use it for HMAC seals.
+    # Do not reuse bits 7 to 12 and 14 (`hypercache.cluster.nodes.members.CAPABILITIES`). Some nodes read bit 12 as HMAC seals.
     SEALS = 1 << 13
     """On signed links, accepts one Seal per write."""
-    DRAINING = 1 << 14
-    """Understands QuorumPause, and closes its clients before it is removed from the cluster."""
     RELAY = 1 << 15
     """Relays the links of other nodes, and accepts relayed links."""
-
-    # The features of level 3 share a bit, and later ones have none (`hypercache.cluster.control.features`).
-    # Bits 16 to 31 belong to plug-ins.
-    BARRIERS = DRAINING
-    """Understands Barrier and ParameterOverrides, and accepts ClusterState and Interests above 64 KiB."""
-    INSPECTION = DRAINING
-    """Answers InspectRequest."""
-    DATABASE_MAP = DRAINING
-    """Follows the cluster's mapping of database numbers to stores."""
-    DATABASE_RULES = DRAINING
-    """Enforces the ACL rules that limit a user to some databases."""
-    READ_SETS = DRAINING
-    """As the Raft leader, checks the large values that a script or transaction has read against its log."""
-    PLUGIN_WRITES = DRAINING
-    """Stores and patches blobs, and applies the effects of plug-in commands in raft stores."""
-    UNITS = DRAINING
-    """Replicates atomically, in units, and answers FailoverRequest."""
-    FIELD_OPTIONS = DRAINING
-    """Accepts the options of HEXPIRE, HGETEX and HSETEX in any order."""
-    NEWER_COMMANDS = DRAINING
-    """Runs conditional SET, DELEX, MSETEX and the other small data commands of Redis 8 and Valkey 9."""
-    STREAM_REFERENCES = DRAINING
-    """Replays XDELEX, XACKDEL, and trims with KEEPREF, DELREF or ACKED."""
-    FILL_LEASES = DRAINING
-    """Runs HYPERCACHE.FETCH and HYPERCACHE.RELEASE."""
-    TAGS = DRAINING
-    """Stores the tags of records."""
-    UNSHARDED = DRAINING
-    """Supports unsharded stores."""
-    S3FIFO = DRAINING
-    """Has the eviction policy ``s3fifo``."""
-    ZONES = DRAINING
-    """Computes replica lists that are spread over zones."""
+    # Bits 16 to 31 belong to plug-ins. A feature has no bit, but a level (`hypercache.cluster.control.features`).
 
 
 class RelayKind(IntEnum):
@@ -151,8 +107,8 @@ class CommandFlag(IntFlag):
     KEPT = 1 << 3
     """The sender briefly retains the commands, so a ReplicateData to it may refer to a value in them."""
     IMPORT_SOURCE = 1 << 4
-    """The commands are an importer's, and see expired keys. Requires feature level 4."""
+    """The commands are an importer's, and see expired keys."""
     POSITIONS = 1 << 5
-    """From now on, replies on this link may begin with a position (`hypercache.wire.positions`). Earlier releases ignore it."""
+    """From now on, replies on this link may begin with a position (`hypercache.wire.positions`)."""
     RESENT = 1 << 6
-    """A `hypercache.wire._lost_requests.LostRequest` precedes the commands, which may have run there. Requires feature level 6."""
+    """A `hypercache.wire._lost_requests.LostRequest` precedes the commands, which may have run there."""

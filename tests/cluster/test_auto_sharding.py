@@ -11,8 +11,7 @@ from hypercache.cluster.nodes.members import CAPABILITIES
 from hypercache.cluster_state.commands import AddMember, CreateStore, proposal
 from hypercache.cluster_state.report import GroupStatus, status_report
 from hypercache.cluster_state.sharding import sharding_of
-from hypercache.cluster_state.state import NodeKind, Use
-from hypercache.wire import Capability
+from hypercache.cluster_state.state import UNSHARDED_STORES, NodeKind, Use
 from tests.harness.simulated import SimulatedClient, SimulatedCluster
 
 HINT = "CROSSSLOT Keys in request don't hash to the same slot; to allow that, run HYPERCACHE.STORE SET default SHARDING off"
@@ -358,7 +357,7 @@ def test_sharding_on_clears_the_record() -> None:
 def test_stores_are_sharded_while_a_member_runs_an_earlier_release() -> None:
     cluster = SimulatedCluster(3)
     assert cluster.ask(1, "MSETNX", "a", 1, "b", 2) == 1
-    proxy = AddMember(9, "", NodeKind.PROXY, int(CAPABILITIES & ~Capability.UNSHARDED), boot=1, vnodes=0)
+    proxy = AddMember(9, "", NodeKind.PROXY, int(CAPABILITIES) & ~UNSHARDED_STORES, boot=1, vnodes=0)
     cluster.node(1).control.propose(proposal(proxy))
     cluster.wait(lambda: cluster.serving() == [1, 2, 3], 1.0)
     assert str(cluster.ask(2, "MSETNX", "x", 1, "y", 2)).startswith("CROSSSLOT")

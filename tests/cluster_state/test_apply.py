@@ -31,11 +31,19 @@ from hypercache.cluster_state.commands import (
 )
 from hypercache.cluster_state.entries import EntryKind, split_entry
 from hypercache.cluster_state.plans import PlanData, encode_plan
-from hypercache.cluster_state.state import ControlState, Level, MemberState, NodeKind, RingMember, decode_state, encode_state
+from hypercache.cluster_state.state import (
+    ORDERED_SLOTS,
+    ControlState,
+    Level,
+    MemberState,
+    NodeKind,
+    RingMember,
+    decode_state,
+    encode_state,
+)
 from hypercache.errors import MalformedMessageError
 from hypercache.limits import MAX_NODES_COUNT, STORES_MAX_COUNT
 from hypercache.slots import Placement
-from hypercache.wire import Capability
 from tests.cluster_state.plane import CLUSTER, Plane, founded, node
 
 # Founding
@@ -65,7 +73,7 @@ def test_invalid_founder_creates_no_cluster() -> None:
 
 def test_ordered_placement_requires_the_ordered_slots_capability() -> None:
     plane = Plane()
-    knows = int(Capability.ORDERED_SLOTS)
+    knows = ORDERED_SLOTS
     assert plane.code(FoundCluster(CLUSTER, node(1, capabilities=knows), placement=9)) is Code.INVALID
     assert plane.code(FoundCluster(CLUSTER, node(1, capabilities=knows), placement=Placement.IN_ORDER)) is Code.OK
     assert plane.code(node(2)) is Code.INVALID

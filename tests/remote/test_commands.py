@@ -11,7 +11,7 @@ from hypercache.cluster.nodes.members import announcement_of
 from hypercache.cluster_state.feature_level import Announcement
 from hypercache.errors import TransferError
 from hypercache.framework.link_context import LinkContext
-from hypercache.releases import FEATURE_LEVEL, describe_level
+from hypercache.releases import LOWEST_LEVEL, describe_level
 from hypercache.remote._limits import REMOTE_SILENCE_SECONDS
 from hypercache.transfer.loader import check_fatal
 from hypercache.wire.messages import Hello, HelloReply
@@ -298,8 +298,8 @@ def test_a_cluster_before_the_previous_release_is_refused(monkeypatch: pytest.Mo
 
     def announced(greeting: Hello | HelloReply) -> Announcement:
         found = announcement_of(greeting)
-        return replace(found, level=FEATURE_LEVEL - 2) if greeting.node_id == node_id else found
+        return replace(found, level=LOWEST_LEVEL - 1) if greeting.node_id == node_id else found
 
     monkeypatch.setattr("hypercache.remote.connection.announcement_of", announced)
-    assert f"but one has {describe_level(FEATURE_LEVEL - 2)}" in str(remote(source, "ADD", "dr", *standby.addresses))
+    assert f"but one has {describe_level(LOWEST_LEVEL - 1)}" in str(remote(source, "ADD", "dr", *standby.addresses))
     assert not source.state.remotes and not standby.state.remotes

@@ -47,7 +47,6 @@ from hypercache.errors import HyperCacheError
 from hypercache.limits import HEARTBEAT_INTERVAL_SECONDS, SUSPICION_PAUSE_SECONDS
 from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.raft import ProgressState, Raft, State
-from hypercache.wire import Capability
 from hypercache.wire.messages import ClosedPorts, Suspicion
 
 if TYPE_CHECKING:
@@ -546,5 +545,5 @@ def _is_outdated(state: ControlState, reported: AddMember) -> bool:
 
 def _is_draining(state: ControlState, member: Member) -> bool:
     """Return True if a leaving member owns no more slots but may still have clients."""
-    has_clients = member.node_type != NodeKind.STORAGE and bool(member.capabilities & Capability.DRAINING)
+    has_clients = member.node_type != NodeKind.STORAGE and member.extended
     return member.state is MemberState.LEAVING and has_clients and not member.gone and not state.in_ring(member.node_id)

@@ -5,11 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
-from twisted.logger import Logger
 
-from hypercache.cluster._limits import SMALL_MESSAGE_BYTES
 from hypercache.cluster_state.state import ControlState, encode_state
-from hypercache.wire import Capability
 from hypercache.wire.messages import ClusterState
 
 if TYPE_CHECKING:
@@ -18,8 +15,6 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime
 
     from hypercache.net.peers.protocol import PeerLink
-
-_log = Logger()
 
 
 class StatePusher:
@@ -37,7 +32,7 @@ class StatePusher:
     def link_up(self, link: PeerLink) -> None:
         """Send the state to a newly linked member."""
         if link.extended and self._state().cluster_id:
-            self._send(link)
+            link.send(self._current())
 
     def changed(self) -> None:
         """Schedule a push. Changes within one reactor iteration are coalesced."""
@@ -54,18 +49,7 @@ class StatePusher:
         state = self._state()
         for link in self._links():
             if link.extended and not state.in_group(link.node_id):
-                self._send(link)
-
-    def _send(self, link: PeerLink) -> None:
-        message = self._current()
-        if len(message.state) <= SMALL_MESSAGE_BYTES or link.capabilities & Capability.BARRIERS:
-            link.send(message)
-        elif not self._state().in_group(link.node_id):
-            _log.warn(
-                "the cluster state has {size} bytes, which is too large for the release that node {node} runs; upgrade that node",
-                size=len(message.state),
-                node=self._state().format_nodes(link.node_id),
-            )
+                link.send(self._current())
 
     def _current(self) -> ClusterState:
         state = self._state()

@@ -19,19 +19,11 @@ if TYPE_CHECKING:
     from hypercache.cluster_state.state import ControlState
     from hypercache.wire.messages import Hello, HelloReply, NodeJoinRequest, NodeJoinResponse
 
+_FEATURE_BITS: Final = 0x4F80
+"""Bits 7 to 11 and 14. Release 0.7.0 disables features if a member lacks one, and so do the rules for old log entries."""
+
 CAPABILITIES: Final = (
-    Capability.STAMPS
-    | Capability.MULTIPLEXING
-    | Capability.TRACING
-    | Capability.SIGNING
-    | Capability.TYPES
-    | Capability.FIELDS
-    | Capability.FIELD_OPTIONS
-    | Capability.USERS
-    | Capability.ORDERED_SLOTS
-    | Capability.JOINT_ANSWERS
-    | Capability.SEALS
-    | Capability.DRAINING
+    Capability.STAMPS | Capability.MULTIPLEXING | Capability.TRACING | Capability.SIGNING | Capability.SEALS | _FEATURE_BITS
 )
 """The capabilities of every node of this release. Compression and TLS depend on settings."""
 

@@ -365,7 +365,7 @@ cdef bint set_with_options(Engine engine, Request* request, Argument* a, OutputB
             expires = True
             i += 1
         elif i + 1 < request.count and is_word(&a[i], b"TAGS", 4) and to_int64(a[i + 1].ptr, a[i + 1].size, &tag_count):
-            if engine.core.lacks_features or a[2].size > INLINE_MAX_BYTES or not 0 < tag_count <= request.count - i - 2:
+            if a[2].size > INLINE_MAX_BYTES or not 0 < tag_count <= request.count - i - 2:
                 return False
             if not build_tag_list(&a[i + 2], <int>tag_count, engine.core.scratch, &tags):
                 return False
@@ -373,7 +373,7 @@ cdef bint set_with_options(Engine engine, Request* request, Argument* a, OutputB
         else:
             return False
         i += 1
-    if comparison and (condition or engine.core.lacks_features):
+    if comparison and condition:
         return False
     if condition or comparison or returns_old or keeps:
         if not engine.find(request, &record):

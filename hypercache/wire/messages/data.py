@@ -80,7 +80,7 @@ class FailoverResponse(Message, frozen=True, gc=False):
 
 
 class CopyReport(Message, frozen=True, gc=False):
-    """The histories of the sender's copies of slots, from feature level 6 on; answered by CopyReportResponse."""
+    """The histories of the sender's copies of slots; answered by CopyReportResponse."""
 
     TYPE, ANSWER, IDEMPOTENT = 0x2E, 0x2F, True
     PARTS = (u64("ring_version"), flag("is_settled"), flag("is_recipient_in_sync"), rest("copies"))
@@ -110,7 +110,7 @@ class OfferedWrite(Message, frozen=True, gc=False):
 
 
 class Offer(Message, frozen=True, gc=False):
-    """Offers the primary the writes or the floor of a copy that it replaces, from feature level 7 on; answered by OfferResponse."""
+    """Offers the primary the writes or the floor of a copy that it replaces; answered by OfferResponse."""
 
     TYPE, ANSWER, IDEMPOTENT = 0x57, 0x58, True
     PARTS = (
@@ -138,7 +138,7 @@ class OfferResponse(Message, frozen=True, gc=False):
 
 
 class MemoryReport(Message, frozen=True, gc=False):
-    """Tells a member of release 0.7.0 or later that the sender is near a memory limit; answered by MemoryReportResponse."""
+    """Tells a member that the sender is near a memory limit; answered by MemoryReportResponse."""
 
     TYPE, ANSWER = 0x59, 0x5A
     PARTS = (
@@ -172,7 +172,7 @@ class MemoryReportResponse(Message, frozen=True, gc=False):
 
 
 class BranchEnded(Message, frozen=True, gc=False):
-    """Tells a member of release 0.6.0 or later that writes which the sender accepted while it was cut off may be discarded."""
+    """Tells a member that writes which the sender accepted while it was cut off may be discarded."""
 
     TYPE = 0x36
     PARTS = (u64("count"),)
@@ -180,7 +180,7 @@ class BranchEnded(Message, frozen=True, gc=False):
 
 
 class FeedRequest(Message, frozen=True, gc=False):
-    """Asks a member for the next page of an outbound feed, from feature level 5 on; answered by FeedResponse."""
+    """Asks a member for the next page of an outbound feed; answered by FeedResponse."""
 
     TYPE, ANSWER, IDEMPOTENT = 0x28, 0x29, True
     PARTS = (rest("poll"),)
@@ -196,7 +196,7 @@ class FeedResponse(Message, frozen=True, gc=False):
 
 
 class RemoteRequest(Message, frozen=True, gc=False):
-    """A piece of a request of a source or standby cluster, from feature level 5 on; answered by RemoteResponse."""
+    """A piece of a request of a source or standby cluster; answered by RemoteResponse."""
 
     TYPE, ANSWER = 0x2A, 0x2B
     PARTS = (u8("place"), rest("piece"))

@@ -114,7 +114,7 @@ class PlanReport(Message, frozen=True, gc=False):
     slots_total: int  # the slots that it gains
     records: int  # records received for them
     bytes: int
-    view: int = 0  # the ring version that the report refers to, with quorum stores or from feature level 5 on; else 0
+    view: int = 0  # the ring version that the report refers to
 
 
 class Barrier(Message, frozen=True, gc=False):
@@ -140,7 +140,7 @@ class BarrierPassed(Message, frozen=True, gc=False):
 
 
 class DiskReport(Message, frozen=True, gc=False):
-    """Gives a cache node of release 0.6.0 or later the state of the sender's disks, for 2 s; never answered."""
+    """Gives a cache node the state of the sender's disks, for 2 s; never answered."""
 
     TYPE = 0x3D
     PARTS = (u8("raft"), u8("data"))

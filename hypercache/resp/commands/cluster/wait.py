@@ -117,7 +117,7 @@ _internal = partial(command, group="server", between_nodes=True)
 
 
 def _token_and_seconds(session: Session, args: list[bytes]) -> tuple[Hashable, float]:
-    """Return the options of a query, which earlier releases and the compiled core leave out."""
+    """Return the options of a query, which the compiled core leaves out."""
     if len(args) < 4:
         return None, WAIT_RESPONSE_SECONDS
     seconds = min(_parse_timeout(args[3]) / 1000, WAIT_REPEATED_RESPONSE_SECONDS)
