@@ -66,10 +66,9 @@ OPERATORS_MAX_COUNT: Final = 32
 TRAFFIC_INTERVAL_SECONDS: Final = 2.0
 # The lag at which the cluster's health is degraded.
 HEALTH_LAG_SECONDS: Final = 5.0
-# A loss of data is a warning at first, and then a notice until it is no longer reported. One more record replaces the oldest.
+# A loss of data is a warning at first, and then a notice until it is no longer reported.
 LOSS_WARNING_SECONDS: Final = 3600.0
 LOSS_REPORT_SECONDS: Final = 86_400.0
-LOSS_RECORDS_MAX_COUNT: Final = 32
 
 # Peer links and replication
 

@@ -23,7 +23,7 @@ from hypercache.cluster_state.effects import Effect
 from hypercache.cluster_state.remotes import covers
 from hypercache.cluster_state.sharding import is_async, is_numbered
 from hypercache.cluster_state.state import Absence, Loss, LossKind
-from hypercache.limits import LOSS_RECORDS_MAX_COUNT, LOSS_REPORT_SECONDS
+from hypercache.limits import LOSS_REPORT_SECONDS
 from hypercache.releases import COPY_HISTORIES_LEVEL
 from hypercache.slots import from_bitmap, to_bitmap, without
 
@@ -33,6 +33,9 @@ if TYPE_CHECKING:
     from hypercache.cluster_state.commands import Command, ReportKeys
     from hypercache.cluster_state.state import ControlState
     from hypercache.ring import View
+
+LOSS_RECORDS_MAX_COUNT: Final = 32
+"""One more record replaces the oldest."""
 
 LOSSES_LEVEL: Final = 5
 """The feature level from which losses are counted. Members of earlier releases would not apply the rules."""
