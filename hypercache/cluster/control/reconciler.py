@@ -366,7 +366,6 @@ class Reconciler:
             return confirmation
         if (known.failover_ms, known.lease_ms) != self._timeouts_ms:
             return ReportTimeouts(own.node_id, own.boot, *self._timeouts_ms)
-        # An earlier release would ignore the zone, and so lack it after its upgrade.
         zone = self._zone if known.zone != self._zone and supports_zones(state) else None
         if own.cluster_client_address not in (None, known.cluster_client_address) or zone is not None:
             return UpdateMember(own.node_id, cluster_client_address=own.cluster_client_address, zone=zone)
