@@ -35,7 +35,6 @@ FIRST_COMMITTED_LEVEL: Final = 4
 COPY_HISTORIES_LEVEL: Final = 6
 """From this level on, the history of each copy of a slot decides which one wins (docs/internals/copies.md)."""
 
-
 USER_SOURCES_LEVEL: Final = 8
 """From this level on, the cluster records each member's users file and passwords (docs/guide/users.md)."""
 

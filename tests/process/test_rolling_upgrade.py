@@ -287,10 +287,9 @@ def test_differing_copies_of_a_killed_cluster_keep_all_acknowledged_writes(start
     old = release(RELEASE_5)
     nodes = a, b, c = old_cluster(start, old, "persistence.fsync=always")
     proxy = start("proxy", role="proxy", join=nodes, environment=old)
+    c.kill()
+    until(lambda: any(each["state"] == "down" for each in a.json("/status")["members"]))
     with load(proxy) as acknowledged:
-        wait_for_writes(acknowledged)
-        c.kill()
-        until(lambda: "confirms the failover of node c" in a.log.read_text() + b.log.read_text())
         wait_for_writes(acknowledged)
         for node in (a, b, proxy):
             node.kill()

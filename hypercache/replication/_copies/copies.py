@@ -109,6 +109,10 @@ class Copies:
         """Note the data that the stores have loaded. With ``has_queue``, the data comes from the storage tier's queue."""
         self._startup.load(files, has_queue=has_queue)
 
+    def follow_raise(self, before: ControlState, after: ControlState) -> None:
+        """Pass each change of the cluster state to `StartingData.follow_raise`, also in a replay."""
+        self._startup.follow_raise(before, after, self._ring.committed.own_id)
+
     def ignore_while(self, is_former_self: Callable[[], bool]) -> None:
         """Ignore the replayed states in which an earlier node with this id and boot number was in sync. Its data is gone."""
         self._is_former_self = is_former_self
