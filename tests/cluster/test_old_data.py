@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from msgspec.structs import replace
 
+from hypercache.cluster.nodes.members import TYPES_BIT
 from hypercache.cluster_state.apply import apply
 from hypercache.cluster_state.commands import SetWeight, proposal
 from hypercache.cluster_state.feature_level import Announcement, raise_of_old_data
@@ -152,6 +153,16 @@ def test_a_new_node_follows_no_cluster_that_another_member_holds_too_low(net: Ne
     net.run(5)
     assert (new.linked(), new.cluster_state.version) == (set(), 0)
     assert any(line.startswith("node n1 (") and line.endswith(UPGRADE_PATH) for line in log_lines)
+
+
+def test_a_storage_node_that_holds_only_strings_is_refused(net: Network, log_lines: list[str]) -> None:
+    (node,) = cluster(net, 1)
+    storage = net.replica(2, join=(node,), follows=NodeKind.STORAGE)
+    facts = storage.membership.facts
+    storage.membership.facts = replace(facts, capabilities=facts.capabilities & ~TYPES_BIT)
+    net.run(5)
+    assert (node.linked(), len(node.cluster_state.members)) == (set(), 1)
+    assert any(line.endswith("holds only strings; upgrade the backend plug-in") for line in log_lines)
 
 
 @pytest.mark.parametrize("level", [0, 4, 5, 6])

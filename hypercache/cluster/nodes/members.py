@@ -19,6 +19,9 @@ if TYPE_CHECKING:
     from hypercache.cluster_state.state import ControlState
     from hypercache.wire.messages import Hello, HelloReply, NodeJoinRequest, NodeJoinResponse
 
+TYPES_BIT: Final = 1 << 7
+"""A storage node of release 0.7.0 lacks this bit if its backend holds only strings."""
+
 _FEATURE_BITS: Final = 0x4F80
 """Bits 7 to 11 and 14. Release 0.7.0 disables features if a member lacks one, and so do the rules for old log entries."""
 

@@ -19,7 +19,15 @@ from hypercache.cluster.links.connector import Connector, build_join_request
 from hypercache.cluster.nodes._site import Site
 from hypercache.cluster.nodes.duplicate_nodes import are_duplicates, probe_incumbent, reject_own_id
 from hypercache.cluster.nodes.history import History
-from hypercache.cluster.nodes.members import Member, MembershipAuthority, NodeFacts, announcement_of, hello_clock, node_hash
+from hypercache.cluster.nodes.members import (
+    TYPES_BIT,
+    Member,
+    MembershipAuthority,
+    NodeFacts,
+    announcement_of,
+    hello_clock,
+    node_hash,
+)
 from hypercache.cluster_state.feature_level import Announcement, level_refusal
 from hypercache.cluster_state.state import ControlState, format_node
 from hypercache.errors import ConfigurationError
@@ -517,6 +525,9 @@ class Membership:
             return UPGRADE_PATH if announced.level < FEATURE_LEVEL else ""
         if not identity.cluster_id and announced.allowed < LOWEST_LEVEL:
             return UPGRADE_PATH
+        if greeting.node_type == NodeType.STORAGE and not announced.capabilities & TYPES_BIT:
+            # It would drop the other values.
+            return "its storage backend holds only strings; upgrade the backend plug-in"
         return level_refusal(announced.level, identity.feature_level)
 
     def _refuse_old_release(self, link: PeerLink) -> str:
