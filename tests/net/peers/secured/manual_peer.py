@@ -11,6 +11,7 @@ from twisted.internet.endpoints import TCP4ClientEndpoint, connectProtocol
 from twisted.internet.protocol import Protocol
 
 from hypercache.net.tls.port import channel_binding
+from hypercache.releases import FEATURE_LEVEL
 from hypercache.wire import Capability, Decoder, Extension, encode_extended
 from hypercache.wire.events import Extended
 from hypercache.wire.messages import AuthProof, AuthResult, GenericError, Hello, HelloReply
@@ -56,7 +57,7 @@ class ManualPeer(Protocol):
             "boot": 1,
             "cluster_id": 0,
             "node_type": 1,
-            "clock": int(time.time() * 1000) << 16,
+            "clock": int(time.time() * 1000) << 16 | FEATURE_LEVEL << 8,
             "nonce": random.Random(time.perf_counter_ns()).randbytes(32),
             "max_frame": 64 << 20,
             "schema_hash": 0,
