@@ -127,16 +127,16 @@ def test_node_failure_aborts_the_plan_and_the_next_starts_from_the_active_ring()
     assert len(filling.plans) == 2
 
 
-def test_leader_failure_aborts_the_plan_and_the_new_node_still_gets_its_share() -> None:
+def test_a_plan_waits_for_a_failed_leader_and_the_new_node_still_gets_its_share() -> None:
     net = settled(4)
     _, filling = joining(net, 5)
     net.until(lambda: target(net.leader.state) == (1, 2, 3, 4, 5))
     dead = net.leader
     dead.kill()
     net.until(lambda: net.leader.node_id != dead.node_id and net.states()[dead.node_id] is DOWN)
-    net.until(lambda: net.leader.state.plan is None)
     filling.done = 10
     net.run(OUT_SECONDS - 3)
+    assert target(net.leader.state) == (1, 2, 3, 4, 5)
     assert net.ring() == (1, 2, 3, 4), "who is down may be back before long"
     net.until(lambda: net.ring() == (2, 3, 4, 5), 10)
     wait_for_agreement(net)

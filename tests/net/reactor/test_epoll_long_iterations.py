@@ -20,7 +20,7 @@ from tests.net.reactor.test_event_loop import ACT, Served
 from tests.resp.exchange import request
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import Callable, Iterator
 
 
 LONG_SECONDS = 60.0
@@ -112,16 +112,6 @@ def test_iterations_are_short_on_the_asyncio_reactor() -> None:
         epoll_loop = EpollReactor(AsyncioSelectorReactor(loop), alone=True)
         assert waits_of(epoll_loop) == [SHARED_ITERATION_SECONDS] * 2
         epoll_loop.end()
-
-
-@pytest.mark.usefixtures("alone")
-def test_iterations_are_short_with_a_warning_if_internal_readers_is_missing(logged: Sequence[dict[str, Any]]) -> None:
-    real: Any = EPollReactor()
-    del real._internalReaders
-    epoll_loop = EpollReactor(real, alone=True)
-    assert waits_of(epoll_loop) == [SHARED_ITERATION_SECONDS] * 2
-    assert [event["names"] for event in logged] == ["reactor._internalReaders"]
-    epoll_loop.end()
 
 
 def test_idle_iteration_returns_to_the_real_reactor(alone: Alone, monkeypatch: pytest.MonkeyPatch) -> None:

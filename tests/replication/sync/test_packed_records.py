@@ -29,7 +29,7 @@ def test_has_only_tombstones(kinds):
     assert packed(*kinds)[1].has_only_tombstones() == (RECORD not in kinds)
 
 
-def test_new_node_decodes_no_record(net, monkeypatch):
+def test_a_node_that_catches_up_decodes_no_record(net, monkeypatch):
     ring = GivenRing(2)
     old = net.replica(1, ring=ring)
     new = net.replica(2, join=(old,), ring=ring)
@@ -39,7 +39,7 @@ def test_new_node_decodes_no_record(net, monkeypatch):
         old.store().put(key, b"v")
     net.until(old.is_in_sync)
     monkeypatch.setattr(SlotRecords, "decode_payload", None)
-    ring.become([old], live=[old, new], pending=[new])
+    ring.become([old, new], live=[old], syncing=[new])
     net.until(lambda: new.store().count == len(KEYS), 60)
 
 
