@@ -68,12 +68,13 @@ def assert_whole(node: Node, keys: list[bytes]) -> None:
 
 
 @pytest.mark.medium
-def test_no_node_serves_or_changes_the_cluster_state_until_the_last_one_has_started(net: Network) -> None:
+def test_no_node_serves_or_changes_the_cluster_state_until_the_last_one_has_started(net: Network, log_lines: list[str]) -> None:
     keys = stopped_cluster(net)
     nodes = start(net, 1, 2)
     leader = leader_of(net, nodes)
     version = leader.cluster_state.version
     net.run(10)
+    assert any(line.startswith("the raise of the feature level waits for node n3 (") for line in log_lines)
     for node in nodes:
         assert "waits for node n3 (" in not_ready(node)
         assert "hypercache node remove" in not_ready(node)

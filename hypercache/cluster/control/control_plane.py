@@ -284,6 +284,7 @@ class ControlPlane:
             consensus,
             state=lambda: self.state,
             announced=membership.announcements,
+            obstacle=self.raise_obstacle,
             done=reconciler.start,
             clock=self._clock,
         )

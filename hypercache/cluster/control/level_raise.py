@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from twisted.logger import Logger
+
 from hypercache.cluster_state.commands import proposal
 from hypercache.cluster_state.feature_level import raise_of_old_data
 from hypercache.errors import HyperCacheError
@@ -24,6 +26,7 @@ if TYPE_CHECKING:
     from hypercache.persistence.identity import Identity
     from hypercache.raft_driver.driver import Consensus
 
+_log = Logger()
 _CHECK_SECONDS: Final = 0.02
 
 
@@ -37,6 +40,7 @@ class LevelRaise:
         *,
         state: Callable[[], ControlState],
         announced: Callable[[], Mapping[int, Announcement]],
+        obstacle: Callable[[], str],
         done: Callable[[], None],
         clock: IReactorTime,
     ) -> None:
@@ -44,6 +48,8 @@ class LevelRaise:
         self._consensus = consensus
         self._state = state
         self._announced = announced
+        self._obstacle = obstacle  # returns what the raise waits for
+        self._logged = ""
         self._done = done
         self._periodic = PeriodicTask(self._check, clock)
 
@@ -63,6 +69,9 @@ class LevelRaise:
             self.stop()
             self._done()
             return None
+        if (obstacle := self._obstacle()) != self._logged:
+            self._logged = obstacle
+            _log.info("the raise of the feature level waits for {obstacle}", obstacle=obstacle)
         raft = self._consensus.raft
         # Until an entry of this term is applied, the state may lack members.
         if not self._consensus.leads or raft.log.term_of(raft.log.applied) != raft.term:
