@@ -8,8 +8,6 @@ If they are installed, ``peers`` also runs memcached, and ``consensus`` runs etc
 PySyncObj and gRPC need ``pip install -c locks/bench.txt -e '.[bench]'``.
 """
 
-from __future__ import annotations
-
 import importlib
 import signal
 import sys

@@ -4,8 +4,6 @@ Run ``python -m benchmarks.amp_peer CERTIFICATES`` for the server, and add its p
 of `benchmarks.messages`, or ``-`` for no TLS.
 """
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Client side of a benchmark process pair: reads one task per line from standard input and prints its timing."""
 
-from __future__ import annotations
-
 import sys
 import time
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """Connections that send one request, and then only read."""
 
-from __future__ import annotations
-
 import os
 import select
 import socket

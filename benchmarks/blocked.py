@@ -4,8 +4,6 @@ The parts are ``single``, ``node`` and ``proxy``. The wait queues are Python, an
 messages. No cost grows with the number of waiters, whereas Valkey retries all consumers of a group after each XADD.
 """
 
-from __future__ import annotations
-
 import resource
 import select
 import socket

@@ -1,7 +1,5 @@
 """The CPU cost of the memory budget: a full cache near its `memory.limit`, beside the same cache without one."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import ExitStack
 from statistics import median

@@ -1,7 +1,5 @@
 """HyperCache and its peer for the `full-cache` and `large-cache` benchmarks, as nodes that can fail, return and join."""
 
-from __future__ import annotations
-
 import math
 import tempfile
 import time

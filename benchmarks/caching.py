@@ -4,8 +4,6 @@ The libraries use redis-py with hiredis, and their default options unless a row 
 argument and a ``dict`` of 5 items. The node and the caller run on different cores, in interleaved turns of 20 ms.
 """
 
-from __future__ import annotations
-
 import asyncio
 import multiprocessing
 import os

@@ -3,8 +3,6 @@
 Every data command must occur here or in `benchmarks.variations`: `tests/benchmarks/test_cases.py` checks that.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from benchmarks.cases import Case, Data, cases, linear

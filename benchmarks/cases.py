@@ -13,8 +13,6 @@ A template is a list of commands, separated by ``;``. It has the words of `bench
 Members are numbers of 16 digits, so that they are also valid as scores.
 """
 
-from __future__ import annotations
-
 import re
 from itertools import chain, repeat
 from typing import TYPE_CHECKING, Final

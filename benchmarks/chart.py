@@ -3,8 +3,6 @@
 The SVG file lists its figures in its description. A test compares that list with the tables, and needs no matplotlib.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple

@@ -1,7 +1,5 @@
 """Client-side CPU cost of a GET: `hypercache.client` compared with redis-py's asyncio client, on the same redis-server."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from statistics import median

@@ -1,7 +1,5 @@
 """Closed-loop load generator: each client sends its next put when the last is confirmed. Every response is checked."""
 
-from __future__ import annotations
-
 import random
 import select
 import socket

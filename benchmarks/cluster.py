@@ -4,8 +4,6 @@ With fewer cores than processes, requests per second mostly reflect scheduling, 
 `nodes with a core each` is derived from CPU time: the throughput of three nodes with one core each, relative to one node.
 """
 
-from __future__ import annotations
-
 import re
 import subprocess
 from statistics import median

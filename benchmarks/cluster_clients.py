@@ -4,8 +4,6 @@ SET is compared with a redis-server with two replicas, and GET with a Redis Clus
 time of all server processes, from the first connection until replication has finished.
 """
 
-from __future__ import annotations
-
 import subprocess
 import time
 from contextlib import ExitStack, contextmanager

@@ -6,8 +6,6 @@ In each row, the peer is the same figure for the smallest size, so the ratio is 
 until it is marked down. ``--only computed`` builds clusters with random node ids, 128 vnodes and three replicas.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import time

@@ -1,7 +1,5 @@
 """Multi-process clusters on loopback."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import tempfile

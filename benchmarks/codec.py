@@ -1,7 +1,5 @@
 """Microbenchmark of message encoding and decoding."""
 
-from __future__ import annotations
-
 import time
 from functools import partial
 from statistics import median

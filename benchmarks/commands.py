@@ -24,8 +24,6 @@ On three nodes, replication and the log add these costs:
 - Earlier changes are sent before a script starts, at most 500 times per second.
 """
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 from statistics import geometric_mean, median
 from typing import TYPE_CHECKING, Final

@@ -7,8 +7,6 @@ The published figures are from rounds of 1.5 s, with 10,000 keys, 100-byte value
 timeout.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import shutil
 import tempfile

@@ -1,7 +1,5 @@
 """A TCP relay on localhost that adds latency without limiting the throughput."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from contextlib import closing, contextmanager, suppress

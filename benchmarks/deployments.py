@@ -11,8 +11,6 @@ Most of the cost of a resumed TLS session is Twisted's connection set-up. One jo
 request finds cold CPU caches, and periodic tasks take a large share. The cost per job falls as the rate of jobs rises.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

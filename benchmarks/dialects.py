@@ -3,8 +3,6 @@
 Requests are encoded in advance if possible, and every response is checked.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """Disk latency of a durable 100-byte append: the lower limit for any synced log."""
 
-from __future__ import annotations
-
 import os
 import time
 from statistics import median

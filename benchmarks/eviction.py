@@ -12,8 +12,6 @@ store.
 random.
 """
 
-from __future__ import annotations
-
 import functools
 import heapq
 import itertools

@@ -4,8 +4,6 @@ The three nodes have a sharded store without persistence. Most of the lag is the
 shorter wait costs more CPU time.
 """
 
-from __future__ import annotations
-
 import time
 from contextlib import ExitStack, contextmanager
 from statistics import median

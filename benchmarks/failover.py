@@ -11,8 +11,6 @@ Sentinel's fastest safe settings are ``down-after-milliseconds 1000``, ``min-rep
 Only Valkey's primary fails, and its planned stop begins with SENTINEL FAILOVER.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import tempfile

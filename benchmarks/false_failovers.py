@@ -7,8 +7,6 @@ Each part runs for 10 minutes, while a client of each node writes to each kind o
 - ``slow-command``: each node in turn runs a script that takes 5 s, with 5 s between the scripts.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Cuckoo filters: lookup speed for present and absent keys, insertion speed and size."""
 
-from __future__ import annotations
-
 import time
 from functools import partial
 from statistics import median

@@ -4,8 +4,6 @@ It writes 1,000,000 items of 100 bytes, removes 90 % of them, and writes 5,000 v
 process shrinks. The figures exclude the empty process. In a cluster, ``used_memory`` includes tombstones for a minute or more.
 """
 
-from __future__ import annotations
-
 import socket
 import time
 from contextlib import ExitStack

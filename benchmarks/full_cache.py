@@ -21,8 +21,6 @@ Five nodes with TLS and a log are slow because a primary sends to four nodes, an
 tombstones for the evictions that it has missed, and these displace keys.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 import subprocess

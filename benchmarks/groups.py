@@ -1,7 +1,5 @@
 """Three-member Raft groups of etcd and HyperCache, both with 100 ms heartbeats and a 1,000 ms election timeout."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import shutil

@@ -4,8 +4,6 @@ Run ``python -m benchmarks.grpc_peer threads|aio CERTIFICATES`` for the server, 
 selects the gRPC API, and the second is as for `benchmarks.amp_peer`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

@@ -1,7 +1,5 @@
 """Parts of `peers` that compare memory per key, latency during background work, and restart time."""
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 import time

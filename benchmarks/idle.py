@@ -1,7 +1,5 @@
 """Memory cost of idle connections. Also checks that other clients are still served."""
 
-from __future__ import annotations
-
 import resource
 import socket
 

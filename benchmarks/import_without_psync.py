@@ -4,8 +4,6 @@ The rate is that of 200,000 of 1,000,000 small keys that change at once, in one 
 once for each database that has keys.
 """
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

@@ -4,8 +4,6 @@ Both builds index the existing keys at the same time on one core, and then take 
 words, for phrases and frequencies, and the original, for SORTBY.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from concurrent.futures import ThreadPoolExecutor

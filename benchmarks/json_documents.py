@@ -3,8 +3,6 @@
 Small documents have 200 bytes, in 10,000 keys, with 50 connections. The large one has 1 MiB, and each write changes its length.
 """
 
-from __future__ import annotations
-
 import random
 from statistics import median
 from time import process_time

@@ -1,7 +1,5 @@
 """Realistic cache values: JSON records."""
 
-from __future__ import annotations
-
 import json
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """A steady stream of writes, and the time until they can be read at another server."""
 
-from __future__ import annotations
-
 import itertools
 import random
 import socket

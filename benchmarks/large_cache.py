@@ -14,8 +14,6 @@ at another node during ``stop``. A node is in sync when all nodes are ready and 
 its link is up. On two cores, the longest waits in ``load`` are times in which the node was not scheduled.
 """
 
-from __future__ import annotations
-
 import math
 import random
 import time

@@ -1,7 +1,5 @@
 """Failover time: how long a group confirms no writes after its leader is killed, while clients retry at all members."""
 
-from __future__ import annotations
-
 import contextlib
 import select
 import socket

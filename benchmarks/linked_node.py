@@ -3,8 +3,6 @@
 Run as ``python -m benchmarks.linked_node DIRECTORY OVERRIDE …``.
 """
 
-from __future__ import annotations
-
 import random
 import socket
 import struct

@@ -4,8 +4,6 @@ Each process pair is started once, with one core per process, and each round mea
 besides wall time, because other load on the machine affects it less.
 """
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 import sys

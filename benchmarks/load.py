@@ -1,7 +1,5 @@
 """Wrapper for the load generator `load.c`, which repeats one request and uses less CPU than any of the servers."""
 
-from __future__ import annotations
-
 import atexit
 import itertools
 import shutil

@@ -4,8 +4,6 @@ Run ``python -m benchmarks.message_peer annotated|parts|node CERTIFICATES`` for 
 ``node``, the server is a cache node, and its messages are annotated. CERTIFICATES is as for `benchmarks.amp_peer`.
 """
 
-from __future__ import annotations
-
 import sys
 import tempfile
 from pathlib import Path

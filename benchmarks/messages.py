@@ -6,8 +6,6 @@ A run takes about 7 minutes, or 2 without gRPC. The rates are measured with 64 r
 with one. gRPC carries raw bytes, without Protocol Buffers.
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib.util
 import os

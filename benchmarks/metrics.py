@@ -3,8 +3,6 @@
 Both ends run in this process on a node's reactor, and the handler does nothing. The overhead is smaller for real traffic.
 """
 
-from __future__ import annotations
-
 import time
 from statistics import median
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """Cases for `peers`: client, server and function commands."""
 
-from __future__ import annotations
-
 from benchmarks.requests import Case
 
 _FEW_COUNT = 10_000

@@ -1,7 +1,5 @@
 """A server and a client process, each on its own core. The client runs tasks (`benchmarks.asking`)."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 import sys

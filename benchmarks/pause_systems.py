@@ -1,7 +1,5 @@
 """HyperCache and its peer for the `pauses` benchmark, with the operations that differ between them."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import tempfile

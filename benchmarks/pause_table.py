@@ -4,8 +4,6 @@ Valkey's counterpart of a backup is BGSAVE, and that of a join or a copy to a st
 ``snapshot-write`` writes to the large value or to 10 % of the keys. In ``peer-restart-write``, the replica misses writes to 9 %.
 """
 
-from __future__ import annotations
-
 import socket
 import ssl
 import time

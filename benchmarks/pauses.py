@@ -17,8 +17,6 @@ The known long waits have three causes. A change of the ring updates all slots i
 moves the store's primary. Indexing parses a large JSON document in one call.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from contextlib import ExitStack

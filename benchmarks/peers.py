@@ -5,8 +5,6 @@ every reply. A part of ``--only`` is a string command such as ``GET``, or a grou
 ``memory``. An unknown name lists all parts.
 """
 
-from __future__ import annotations
-
 import resource
 import shutil
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """SET throughput in each persistence mode, compared with no persistence."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from statistics import median
 from typing import Final

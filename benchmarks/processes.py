@@ -1,7 +1,5 @@
 """Starting, pinning and monitoring the processes under test."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,7 +1,5 @@
 """Client program: ``python -m benchmarks.program NAME PORT COUNT DEPTH`` prints its CPU seconds for COUNT GETs."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

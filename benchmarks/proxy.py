@@ -4,8 +4,6 @@ On two cores, the proxy gets one, and the client shares the other with the serve
 one each. So the proxy's own CPU time per request is reported besides requests per second.
 """
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 from contextlib import ExitStack, contextmanager

@@ -1,7 +1,5 @@
 """The part of `peers` that compares the cost of PUBLISH with different subscribers."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from itertools import product
 from statistics import median

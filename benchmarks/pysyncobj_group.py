@@ -1,7 +1,5 @@
 """A three-process PySyncObj group. It is started for each measurement, because it uses CPU even when idle."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 import sys

@@ -8,8 +8,6 @@ configurations add the syncs that Raft requires and the other systems perform: f
 leader before counting itself, once per batch. Votes are not synced.
 """
 
-from __future__ import annotations
-
 import select
 import sys
 import time

@@ -3,8 +3,6 @@
 The traffic is 500 requests per second, of which 20 % are writes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import time

@@ -1,7 +1,5 @@
 """Two clusters whose remote ports have TLS, and are behind relays with a round trip of 100 ms."""
 
-from __future__ import annotations
-
 import math
 import subprocess
 import sys

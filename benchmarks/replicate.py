@@ -1,7 +1,5 @@
 """100-byte ReplicateData messages applied and acknowledged per second, compared with redis-server's SET at -P 64."""
 
-from __future__ import annotations
-
 import os
 import random
 import socket

@@ -1,7 +1,5 @@
 """Result types and their output as tables."""
 
-from __future__ import annotations
-
 import math
 import os
 import platform

@@ -1,7 +1,5 @@
 """The words and the encoding of requests, and the cases for `peers`: string commands and scripts, from many connections."""
 
-from __future__ import annotations
-
 from hashlib import sha1
 
 import msgspec

@@ -3,8 +3,6 @@
 The commands are written in pipelines of 16, and the server is then killed. Neither server rewrites its log.
 """
 
-from __future__ import annotations
-
 import re
 import tempfile
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Microbenchmark of the hash ring: lookups, and the construction of slot tables and views."""
 
-from __future__ import annotations
-
 import random
 import time
 from statistics import median

@@ -7,8 +7,6 @@ In sharded and ``quorum`` stores, two of three commands are forwarded. A ``raft`
 confirms that it still leads, unless ``raft.lease`` is set.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 import click

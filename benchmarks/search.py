@@ -1,7 +1,5 @@
 """Search: the CPU time of KNN against numpy, of a tag query in a large and a small index, and of writes next to an index."""
 
-from __future__ import annotations
-
 import time
 from functools import partial
 from statistics import median

@@ -1,7 +1,5 @@
 """HyperCache, Valkey and Redis, started with equivalent settings."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

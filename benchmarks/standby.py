@@ -5,8 +5,6 @@ Both clusters have sharded stores. The remote port has TLS, and relays add a rou
 change, which takes more than the target of 30 % of a SET.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 import time

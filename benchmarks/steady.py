@@ -1,7 +1,5 @@
 """Open-loop load generator: sends requests at a fixed rate regardless of earlier replies, and checks each reply."""
 
-from __future__ import annotations
-
 import random
 import select
 import socket

@@ -1,7 +1,5 @@
 """Storage tier: its cost for SET, and the read-through rate."""
 
-from __future__ import annotations
-
 import tempfile
 import time
 from contextlib import ExitStack, closing, contextmanager

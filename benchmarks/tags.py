@@ -4,8 +4,6 @@
 names, and a script deletes them.
 """
 
-from __future__ import annotations
-
 import socket
 import time
 from typing import Final

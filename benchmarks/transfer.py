@@ -5,8 +5,6 @@ RESTORE and SAVE. The times exclude the command's start-up of about 1 s, which a
 field TTLs and the types of plug-ins are encoded and decoded in Python, which is slower and not measured.
 """
 
-from __future__ import annotations
-
 import re
 import resource
 import socket

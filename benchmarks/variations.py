@@ -1,7 +1,5 @@
 """What else is going on while the `commands` benchmark runs a sample of everyday cases."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

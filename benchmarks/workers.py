@@ -8,8 +8,6 @@ costs more than loopback. In the measurement, all servers share one core, and ``
 worker.
 """
 
-from __future__ import annotations
-
 from statistics import median
 
 import psutil

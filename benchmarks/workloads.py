@@ -1,7 +1,5 @@
 """Request sequences for the eviction benchmark: recorded traces and synthetic patterns."""
 
-from __future__ import annotations
-
 import itertools
 import lzma
 import math

@@ -1,7 +1,5 @@
 """Checks that a plug-in's function has done its work. A coroutine, a generator and a Deferred are true, and may be iterable."""
 
-from __future__ import annotations
-
 from concurrent.futures import Future
 from inspect import isasyncgen, isawaitable, iscoroutine, isgenerator
 from typing import Any, Final

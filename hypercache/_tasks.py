@@ -8,8 +8,6 @@ Twisted's `Cooperator` does not serve here. It runs a task in every tick, wherea
 a share of the CPU time to clients. It cannot run a first slice at once, and its tick never ends on a simulated clock.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from math import inf
 from typing import TYPE_CHECKING, Final

@@ -38,8 +38,6 @@
     └── CommandError            carries the RESP error line for the client
 """
 
-from __future__ import annotations
-
 from typing import ClassVar
 
 

@@ -8,8 +8,6 @@ two plug-ins with one name, that of the module whose name sorts first wins. A pl
 A module in ``plugins.disabled`` is not imported.
 """
 
-from __future__ import annotations
-
 from zope.interface import Attribute, Interface
 
 

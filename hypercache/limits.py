@@ -4,8 +4,6 @@ These are the limits that several packages share, or that the compiled core uses
 ``_limits.py``. Some are the defaults of settings (``hypercache.config``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

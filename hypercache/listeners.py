@@ -1,7 +1,5 @@
 """Typed subscriptions to the events of one object."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import ParamSpec
 

@@ -1,7 +1,5 @@
 """Masks secrets in what people see: settings, error messages and representations of objects."""
 
-from __future__ import annotations
-
 import re
 from typing import TYPE_CHECKING, Any, Final
 

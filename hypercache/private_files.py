@@ -1,7 +1,5 @@
 """Files and directories that only their owner can access, whatever the umask."""
 
-from __future__ import annotations
-
 import os
 import stat
 from contextlib import suppress

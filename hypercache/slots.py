@@ -1,7 +1,5 @@
 """Hash slots, as in Redis Cluster: CRC16 of the key or of its hash tag, modulo 16384."""
 
-from __future__ import annotations
-
 import sys
 from array import array
 from binascii import crc_hqx

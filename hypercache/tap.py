@@ -1,7 +1,5 @@
 """The ``twistd hypercache ROLE`` plug-in: parses the options, reads the settings and builds the service."""
 
-from __future__ import annotations
-
 import os
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Token bucket rate limiter. It uses integer arithmetic, so rounding errors do not accumulate."""
 
-from __future__ import annotations
-
 from fractions import Fraction
 from typing import Final
 

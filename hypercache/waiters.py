@@ -1,7 +1,5 @@
 """Callbacks that wait for a condition, and are woken by the events that can change it instead of polling."""
 
-from __future__ import annotations
-
 from functools import partial
 from math import inf
 from typing import TYPE_CHECKING

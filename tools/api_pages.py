@@ -4,8 +4,6 @@ Each section of that page becomes one page, except that all zope interfaces are 
 Run it as ``python -m tools.api_pages``.
 """
 
-from __future__ import annotations
-
 import re
 import textwrap
 from importlib import import_module

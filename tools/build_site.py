@@ -6,8 +6,6 @@ links lead to, into a folder with the layout of the repository. A linked source 
 link thus leads to a page or an image, which are the links that Zensical checks.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

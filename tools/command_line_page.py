@@ -3,8 +3,6 @@
 Run it as ``python -m tools.command_line_page``.
 """
 
-from __future__ import annotations
-
 import inspect
 import re
 from collections import Counter

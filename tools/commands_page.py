@@ -1,8 +1,6 @@
 #!/usr/bin/env python3
 """Generates docs/reference/commands.md from the command table and the notes in this file."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 from pathlib import Path

@@ -1,8 +1,6 @@
 #!/usr/bin/env python3
 """Copies the version from hypercache/version.py into the files that must repeat it."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Final

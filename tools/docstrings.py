@@ -4,8 +4,6 @@ The imported object says where it is defined, which resolves lazy exports. The t
 attributes have no docstrings at run time, and because annotations would print differently on each Python version.
 """
 
-from __future__ import annotations
-
 import ast
 import dataclasses
 import enum

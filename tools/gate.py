@@ -7,8 +7,6 @@ The make targets install what each part needs first (docs/internals/testing.md).
 a test of a trial could not run.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import json

@@ -1,8 +1,6 @@
 #!/usr/bin/env python3
 """Generates etc/helm/settings.json from the setting declarations. The chart checks the value `settings` against it."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any, Final

@@ -1,8 +1,6 @@
 #!/usr/bin/env python3
 """Generates etc/kubernetes.yaml from the Helm chart with its default values. `make manifest` installs Helm first."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -5,8 +5,6 @@ In `.pxi` files, cython-lint checks only the layout. So it gets one `.pyx` file 
 mapped back to the source files.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

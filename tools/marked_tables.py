@@ -1,8 +1,6 @@
 #!/usr/bin/env python3
 """Regenerates the tables of messages, metrics and reasons between the markers in docs."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

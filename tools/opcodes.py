@@ -4,8 +4,6 @@
 To add a compiled command, add its name here, run `make pages`, and implement it in the handler of its family.
 """
 
-from __future__ import annotations
-
 import textwrap
 from pathlib import Path
 from typing import Final

@@ -5,8 +5,6 @@ The page lists the names. This tool imports them and describes each as an `Entry
 recorded ones. An entry holds only what is equal on all Python versions.
 """
 
-from __future__ import annotations
-
 import dis
 import enum
 import inspect

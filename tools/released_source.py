@@ -1,7 +1,5 @@
 """The released commits, and their source from the git history."""
 
-from __future__ import annotations
-
 import io
 import subprocess
 import tarfile

@@ -1,8 +1,6 @@
 #!/usr/bin/env python3
 """Generates docs/reference/settings.md from the setting declarations and the comments in etc/node.toml."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Final

@@ -16,8 +16,6 @@ A redis-py test counts only if it passes against redis-server, or tests JSON or 
 with ``search.relevance = true``. One of them may fail only with an error that names the missing feature that it is listed under.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

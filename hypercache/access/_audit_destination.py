@@ -1,7 +1,5 @@
 """The places to which ``audit.file`` can refer: an inherited descriptor, a FIFO or device, or a file that is rotated."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

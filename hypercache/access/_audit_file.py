@@ -1,7 +1,5 @@
 """Writes audit events to ``audit.file`` in a thread, so that a slow disk delays no client."""
 
-from __future__ import annotations
-
 import json
 from math import inf
 from queue import SimpleQueue

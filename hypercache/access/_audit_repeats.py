@@ -3,8 +3,6 @@
 The limits apply to each *source* alone: one kind of event of one user and subject.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec

@@ -4,8 +4,6 @@ An attempt goes from one authenticator to the next until one accepts or refuses 
 delays only the attempts that reach it. All work runs in short steps, so that many logins at once delay no other client.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from functools import partial
 from math import isnan

@@ -1,7 +1,5 @@
 """The factory of the bundled authenticator, and the lookup of those that ``resp.authenticators`` names."""
 
-from __future__ import annotations
-
 import re
 from typing import TYPE_CHECKING, Any, Final
 

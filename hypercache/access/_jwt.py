@@ -1,7 +1,5 @@
 """The authenticator ``jwt``, which accepts a signed JSON Web Token as the password. It follows RFC 8725."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """Finds the ACL user for the claims of a verified token."""
 
-from __future__ import annotations
-
 import re
 from typing import TYPE_CHECKING, Any, Final
 

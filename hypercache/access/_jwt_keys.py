@@ -1,7 +1,5 @@
 """Keeps the keys of an issuer current."""
 
-from __future__ import annotations
-
 import time
 from functools import partial
 from typing import TYPE_CHECKING, Any

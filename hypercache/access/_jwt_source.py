@@ -1,7 +1,5 @@
 """Reads and parses the keys of an issuer, from a file or a URL."""
 
-from __future__ import annotations
-
 import json
 import re
 import ssl

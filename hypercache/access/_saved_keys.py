@@ -1,7 +1,5 @@
 """``token-keys-*.json``: the last good keys of an issuer's URL, for a start while the provider is down."""
 
-from __future__ import annotations
-
 import hashlib
 from contextlib import suppress
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """How many of its clients' commands a node forwards, and the advice of ``hypercache doctor`` if that is most of them."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.admin._limits import DOCTOR_FORWARDED_INTERVALS_COUNT, DOCTOR_FORWARDED_PER_SECOND, DOCTOR_FORWARDED_SHARE

@@ -1,7 +1,5 @@
 """Describes the section ``losses`` of `/stats`, for the log and the health report (docs/guide/troubleshooting.md)."""
 
-from __future__ import annotations
-
 from itertools import groupby
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """The sizing rule (docs/guide/sizing.md#memory), and the findings about a member's memory."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from hypercache.admin._limits import DOCTOR_MAXMEMORY_SHARE, HEALTH_MEMORY_SHARE, SIZING_PROCESS_BYTES

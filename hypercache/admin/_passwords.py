@@ -4,8 +4,6 @@ The hash of a password can be guessed offline, and links need no TLS. So a membe
 with a key from a one-time X25519 exchange. The report has only numbers, which are equal for equal passwords.
 """
 
-from __future__ import annotations
-
 import hashlib
 from typing import TYPE_CHECKING, Any, Final
 

@@ -1,7 +1,5 @@
 """Lets the handler of an HTTP request continue as a task of the scheduler (`hypercache._tasks`)."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING
 

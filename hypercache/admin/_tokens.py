@@ -1,7 +1,5 @@
 """The health reasons and the findings of ``hypercache doctor`` that concern the issuers of tokens."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from hypercache.admin._limits import HEALTH_TOKEN_KEYS_SECONDS

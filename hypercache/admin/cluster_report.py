@@ -1,7 +1,5 @@
 """The report of `/cluster`: this node's status, each member's own report, and the health verdict."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 

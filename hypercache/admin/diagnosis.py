@@ -1,7 +1,5 @@
 """Checks of a cluster's configuration, for ``hypercache doctor``. They add to the health reasons of `/cluster`."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.admin._forwarding import forwarding_findings

@@ -1,7 +1,5 @@
 """Generates the tables of docs/reference/metrics.md from the metric declarations."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from hypercache.admin import metrics

@@ -1,7 +1,5 @@
 """The Redis and Valkey servers that follow the cluster, in the statistics of their gateway and in the report of `/cluster`."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import TYPE_CHECKING, Any
 

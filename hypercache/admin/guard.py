@@ -1,7 +1,5 @@
 """The login that the admin port requires of other machines."""
 
-from __future__ import annotations
-
 from base64 import b64decode
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """The health verdict of a cluster and its reasons, derived from the report of `/cluster`."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final
 

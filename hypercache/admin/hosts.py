@@ -4,8 +4,6 @@ Any web site can point its own name at this machine, and so become the same orig
 then sends that name in the Host header.
 """
 
-from __future__ import annotations
-
 import platform
 import re
 from typing import TYPE_CHECKING, Final

@@ -1,7 +1,5 @@
 """HTTP routes of the admin port."""
 
-from __future__ import annotations
-
 import re
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final

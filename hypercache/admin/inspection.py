@@ -1,7 +1,5 @@
 """Queries to the members over the cluster's links, so that one admin port can report on all of them."""
 
-from __future__ import annotations
-
 import inspect
 from typing import TYPE_CHECKING, Any
 

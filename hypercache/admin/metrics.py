@@ -3,8 +3,6 @@
 The tables in docs/reference/metrics.md are generated from them by tools/marked_tables.py.
 """
 
-from __future__ import annotations
-
 from enum import Enum
 from typing import Final
 

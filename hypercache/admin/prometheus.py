@@ -1,7 +1,5 @@
 """Prometheus exposition of the values in `/stats` (docs/reference/metrics.md)."""
 
-from __future__ import annotations
-
 import re
 from copy import copy
 from typing import TYPE_CHECKING, Any, Final

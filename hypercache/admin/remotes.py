@@ -1,7 +1,5 @@
 """The replication between this cluster and others, in a node's statistics and in the report of `/cluster`."""
 
-from __future__ import annotations
-
 import re
 from typing import TYPE_CHECKING, Any, Final
 

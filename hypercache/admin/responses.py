@@ -1,7 +1,5 @@
 """Response bodies of the admin port."""
 
-from __future__ import annotations
-
 import json
 from typing import TYPE_CHECKING, Any, Final
 

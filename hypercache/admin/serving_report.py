@@ -1,7 +1,5 @@
 """What `Serving` decides on one node, as the field ``serving`` of its part of `/cluster` (docs/reference/metrics.md)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from hypercache.serving import REASONS, Event, Request, Serving, Verdict

@@ -1,7 +1,5 @@
 """The recent traffic of a member: requests, latencies and hits per interval, and their sum over several members."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final
 

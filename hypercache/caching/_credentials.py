@@ -1,7 +1,5 @@
 """Logs redis-py's connections in with a token, and renews it."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import os

@@ -1,7 +1,5 @@
 """The current token from a file or a callback. The Python client and the command line use this module too."""
 
-from __future__ import annotations
-
 import base64
 import json
 import logging

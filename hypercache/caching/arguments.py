@@ -1,7 +1,5 @@
 """Encodes an argument as a text that is the same in every process. `CachedFunction.key` states the rule."""
 
-from __future__ import annotations
-
 import builtins
 import dataclasses
 import re

@@ -1,7 +1,5 @@
 """The objects that `cached_batch` returns."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass

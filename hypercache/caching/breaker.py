@@ -7,8 +7,6 @@ It sends ``PEXPIRE key 1 GT`` for each such key, which changes no value but ends
 holds that lease, the key is computed once more.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time

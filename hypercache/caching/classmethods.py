@@ -4,8 +4,6 @@
 are those of the unbound function. Nor does it pass on ``__set_name__``, so a hook is left in the body of the class instead.
 """
 
-from __future__ import annotations
-
 import gc
 import inspect
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Creates redis-py clients from URLs, and hides the differences between the kinds of client."""
 
-from __future__ import annotations
-
 import inspect
 import math
 import os

@@ -5,8 +5,6 @@ computes the value itself if it reaches a computation that it is part of. A chai
 A cycle then requires a batch or recursion, so only such callers stop waiting after 1 s.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time

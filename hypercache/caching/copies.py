@@ -1,7 +1,5 @@
 """Copies the data in an argument, for a computation that must not see later changes."""
 
-from __future__ import annotations
-
 import copy
 import dataclasses
 import gc

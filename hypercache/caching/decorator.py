@@ -1,7 +1,5 @@
 """The decorators `cached` and `cached_batch`."""
 
-from __future__ import annotations
-
 import inspect
 import pickle
 import sys

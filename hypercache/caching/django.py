@@ -1,7 +1,5 @@
 """A Django cache backend: ``"BACKEND": "hypercache.caching.django.HyperCache"``."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """The commands of the Django backend. They sign each value that they write, and verify each value that they read."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from functools import partial

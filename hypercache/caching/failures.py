@@ -6,8 +6,6 @@ overwrites the notice if it exists. A waiter that gets the next lease reads the 
 The notice is ``KEY:hypercache-failure``, and expires after two lease times.
 """
 
-from __future__ import annotations
-
 import pickle
 from contextlib import suppress
 from typing import Final

@@ -1,7 +1,5 @@
 """Reads cached values, or computes and stores them under fill leases. A single call is a batch of one key."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import math

@@ -1,7 +1,5 @@
 """Resets the library's state: between tests, and in a forked process, which inherits locks and sockets but not their threads."""
 
-from __future__ import annotations
-
 import os
 from abc import ABC, abstractmethod
 from typing import Final

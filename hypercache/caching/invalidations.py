@@ -1,7 +1,5 @@
 """Remembers what this process has invalidated, so that its next call uses no older local copy and joins no older computation."""
 
-from __future__ import annotations
-
 import threading
 from collections import OrderedDict
 from collections.abc import Iterable

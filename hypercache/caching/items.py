@@ -1,7 +1,5 @@
 """The state of a call for each of its keys."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Derives cache keys and tags from the arguments of a call. A key is the same in every process."""
 
-from __future__ import annotations
-
 import inspect
 import re
 from annotationlib import Format

@@ -1,7 +1,5 @@
 """The local tier: copies of one function's results in the process. `tracking` adds them, and removes those that change."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import AsyncIterator, Hashable, Iterator, MutableMapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Names a cached function, and refuses a name that may also stand for another function."""
 
-from __future__ import annotations
-
 import inspect
 import weakref
 from collections import OrderedDict

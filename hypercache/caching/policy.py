@@ -1,7 +1,5 @@
 """The options of a cached function, checked and converted to milliseconds."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from dataclasses import dataclass

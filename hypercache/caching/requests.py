@@ -1,7 +1,5 @@
 """Sends the commands of one call, and handles their errors: an exhausted pool is waited for, and a dead node is skipped."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from functools import partial

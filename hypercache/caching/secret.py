@@ -1,7 +1,5 @@
 """The secret of a deployment. It separates the keys and tags from those of other deployments, and signs the values."""
 
-from __future__ import annotations
-
 import hmac
 import os
 from collections.abc import Iterable

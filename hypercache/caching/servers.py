@@ -1,7 +1,5 @@
 """A process's state for one cache. All functions and clients that use the cache share it."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from functools import lru_cache
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Counts what a cached function does, and reports it to listeners."""
 
-from __future__ import annotations
-
 import logging
 import math
 import time

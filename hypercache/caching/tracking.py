@@ -7,8 +7,6 @@ its invalidation then arrive in order on one connection, and callers never wait 
 ``SENTINEL ckquorum``.
 """
 
-from __future__ import annotations
-
 import math
 import selectors
 import socket

@@ -3,8 +3,6 @@
 The coroutines of `SyncTransport` never suspend, and `run_sync` runs them without an event loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import math

@@ -1,7 +1,5 @@
 """Converts results to and from what is stored. A serializer reads only bytes whose signature has been verified."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from .policy import Serializer

@@ -1,7 +1,5 @@
 """The encoding of frozen records (`hypercache.store._frozen_record`) as a job of a `hypercache._tasks.WorkQueue`."""
 
-from __future__ import annotations
-
 from itertools import chain
 from typing import TYPE_CHECKING, Protocol
 

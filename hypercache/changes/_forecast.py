@@ -1,7 +1,5 @@
 """Checks the parts of a unit that build on a version, in order, before any of them is applied."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.changes._relocation_codec import other_store_in, sides_in

@@ -1,7 +1,5 @@
 """Replaces the large values in a received message by their `DecodedAhead`, so that applying the message takes little time."""
 
-from __future__ import annotations
-
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final
 

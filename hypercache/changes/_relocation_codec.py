@@ -1,7 +1,5 @@
 """The operations MOVE and SWAP of ReplicateData (docs/reference/wire-protocol.md), for units and the store log."""
 
-from __future__ import annotations
-
 import struct
 from typing import TYPE_CHECKING, Final, NamedTuple
 

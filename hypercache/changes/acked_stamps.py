@@ -3,8 +3,6 @@
 A version is identified by its stamp (`hypercache.changes.stamps`). A delta consists of the commands that changed the value.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.changes._limits import ACKNOWLEDGED_KEY_MAX_BYTES, ACKNOWLEDGED_MAX_COUNT

@@ -1,7 +1,5 @@
 """Applies replicated changes to the local stores (wire-protocol.md, section 1; consistency.md, rules 7 to 9)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from hypercache.changes.merge import VersionedStore, receive, received_vector

@@ -7,8 +7,6 @@ so frequent writes to one key are cheap.
 No sink gets the changes of a script that is still suspended.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from hypercache.changes.journal import drain_journal

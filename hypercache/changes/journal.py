@@ -1,7 +1,5 @@
 """Reads a store's journal of changed keys."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Protocol
 
 from hypercache.changes.outbox import Change

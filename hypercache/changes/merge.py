@@ -4,8 +4,6 @@ A flush applies to a merged record as it would to the original writes. Entries o
 ``replication.tombstone_ttl``, and those of removed nodes, are pruned.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import TYPE_CHECKING, Any, Final, Protocol
 

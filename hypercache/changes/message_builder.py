@@ -1,7 +1,5 @@
 """Builds the ReplicateData request that sends a key's current state to one peer."""
 
-from __future__ import annotations
-
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 

@@ -1,7 +1,5 @@
 """Outbox: a deduplicated FIFO queue of the keys still to be sent to a replica or written to the disk log."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from itertools import islice, repeat
 from typing import TYPE_CHECKING, Any

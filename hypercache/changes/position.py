@@ -1,7 +1,5 @@
 """How far a node's stream of units has come."""
 
-from __future__ import annotations
-
 
 class StreamPosition:
     """The replicator sets these numbers, and the compiled core reads them.

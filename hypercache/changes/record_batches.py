@@ -4,8 +4,6 @@ Most records consist only of key, value, deadline and stamp. The compiled core c
 and leaves the rare cases to Python.
 """
 
-from __future__ import annotations
-
 import struct
 from collections import defaultdict
 from typing import TYPE_CHECKING, Any, Final

@@ -6,8 +6,6 @@ mistakes them for strings: ReplicateData uses a separate operation, which such a
 kind with a clock far in the future, which it answers with RETRY_LATER.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, Final
 

@@ -4,8 +4,6 @@ The clock's upper 48 bits are Unix milliseconds, its lower 16 a counter whose ov
 ints compares (hlc, origin).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 COUNTER_BITS: Final = 16

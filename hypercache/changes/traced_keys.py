@@ -1,7 +1,5 @@
 """Keeps the trace context of each traced write, by key, until the change is sent to the peers."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.changes._limits import TRACED_KEY_MAX_BYTES, TRACED_KEYS_MAX_COUNT

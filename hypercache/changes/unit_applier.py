@@ -1,7 +1,5 @@
 """Applies a replication unit: checks all its changes first, then applies them without yielding."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.changes._forecast import Forecast, move_in, swap_in

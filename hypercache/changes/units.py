@@ -5,8 +5,6 @@ flag `Operation.PART`, which the replica only stores. The last has the operation
 its value an optional batch of records, and its ``ttl`` the latest stamp time in the unit, in Unix milliseconds.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import TYPE_CHECKING, Final, NamedTuple
 

@@ -4,8 +4,6 @@ A write is identified by its stamp: the node and that node's clock. A version th
 neither has seen the other, they conflict and a resolver decides (`decide`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final, Protocol
 

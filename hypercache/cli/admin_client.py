@@ -1,7 +1,5 @@
 """Reads the report of a cluster from an admin port, or through a client port."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

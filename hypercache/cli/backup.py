@@ -1,7 +1,5 @@
 """``hypercache backup``, ``restore`` and ``export``."""
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final
 

@@ -1,7 +1,5 @@
 """``hypercache certs``: a private CA and the certificates of a cluster."""
 
-from __future__ import annotations
-
 import json
 import os
 import tempfile

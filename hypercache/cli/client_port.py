@@ -1,7 +1,5 @@
 """The options that select a cluster's client port."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final

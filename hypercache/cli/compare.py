@@ -1,7 +1,5 @@
 """``hypercache compare``."""
 
-from __future__ import annotations
-
 import os
 from typing import Any, Final
 

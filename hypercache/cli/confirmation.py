@@ -1,7 +1,5 @@
 """The question before a command discards data."""
 
-from __future__ import annotations
-
 import sys
 from typing import Final
 

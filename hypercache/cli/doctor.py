@@ -1,7 +1,5 @@
 """``hypercache doctor``: problems of a running cluster, and what to do about them."""
 
-from __future__ import annotations
-
 import json
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """``hypercache inspect``, ``encode`` and ``schema``: convert frames to text and back."""
 
-from __future__ import annotations
-
 import json
 import sys
 from typing import TYPE_CHECKING, Any, BinaryIO, Final

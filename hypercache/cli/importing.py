@@ -1,7 +1,5 @@
 """``hypercache import``."""
 
-from __future__ import annotations
-
 import signal
 import sys
 from contextlib import closing, contextmanager, suppress

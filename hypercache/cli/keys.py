@@ -1,7 +1,5 @@
 """``hypercache keygen``: HMAC keys for node authentication."""
 
-from __future__ import annotations
-
 import json
 import secrets
 import time

@@ -1,7 +1,5 @@
 """The ``hypercache`` command and its subcommands, grouped by task."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import click

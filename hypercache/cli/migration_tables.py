@@ -1,7 +1,5 @@
 """The tables of ``hypercache status`` for a migration: running imports, and external replicas."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from rich.table import Table

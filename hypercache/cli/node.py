@@ -1,7 +1,5 @@
 """``hypercache node``: drain and remove members."""
 
-from __future__ import annotations
-
 import json
 import sys
 import time

@@ -1,7 +1,5 @@
 """Click parameter type for file paths, with ``~`` expansion."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import click

@@ -1,7 +1,5 @@
 """``hypercache plugins``: lists the plug-ins and their errors."""
 
-from __future__ import annotations
-
 import click
 import msgspec
 from twisted.internet.task import Clock

@@ -1,7 +1,5 @@
 """``hypercache rebalance``: progress of the current rebalancing plan."""
 
-from __future__ import annotations
-
 import time
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """``hypercache recover``: start a new majority from one survivor."""
 
-from __future__ import annotations
-
 import json
 import os
 from datetime import UTC, datetime

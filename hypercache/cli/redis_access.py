@@ -1,7 +1,5 @@
 """Converts the directives of a ``redis.conf`` that decide who can connect, and how. Each is carried over or refused."""
 
-from __future__ import annotations
-
 import re
 import ssl
 from hashlib import sha256

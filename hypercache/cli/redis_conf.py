@@ -1,7 +1,5 @@
 """Converts a ``redis.conf`` or ``valkey.conf`` to HyperCache settings."""
 
-from __future__ import annotations
-
 import glob
 import os
 from pathlib import Path

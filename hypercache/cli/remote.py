@@ -1,7 +1,5 @@
 """``hypercache remote``: set up, watch and promote a standby cluster."""
 
-from __future__ import annotations
-
 import json
 import math
 import os

@@ -1,7 +1,5 @@
 """The table of remotes, for ``hypercache status`` and ``hypercache remote status``."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final
 

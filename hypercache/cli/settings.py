@@ -1,7 +1,5 @@
 """``hypercache config``: check, show and convert settings."""
 
-from __future__ import annotations
-
 import os
 import sys
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """``hypercache status``: the cluster as seen by one node."""
 
-from __future__ import annotations
-
 import json
 from typing import Any, Final
 

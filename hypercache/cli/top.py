@@ -1,7 +1,5 @@
 """``hypercache top``: a live view of the cluster's load."""
 
-from __future__ import annotations
-
 import json
 import time
 from contextlib import nullcontext, suppress

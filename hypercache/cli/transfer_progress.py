@@ -1,7 +1,5 @@
 """Progress and result of the subcommands that move data."""
 
-from __future__ import annotations
-
 import json
 import sys
 import time

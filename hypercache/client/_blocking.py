@@ -1,7 +1,5 @@
 """Runs a blocking command as several shorter ones, between which its connection can renew its token."""
 
-from __future__ import annotations
-
 import math
 from typing import TYPE_CHECKING, Any, Final
 

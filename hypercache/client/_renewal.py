@@ -1,7 +1,5 @@
 """Gives new connections the current token, and logs the open ones in again when it changes."""
 
-from __future__ import annotations
-
 import math
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """The client's view of the cluster: the slot map and one link per server."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 

@@ -1,7 +1,5 @@
 """Command metadata for the client: key positions, and whether a command is retryable or blocking."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec

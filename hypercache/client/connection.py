@@ -1,7 +1,5 @@
 """Pipelined connection to a RESP server. Replies are matched to requests in order."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final

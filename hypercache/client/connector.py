@@ -1,7 +1,5 @@
 """Connection setup: TCP, optional TLS, and the HELLO handshake."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from functools import partial

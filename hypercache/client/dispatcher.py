@@ -1,7 +1,5 @@
 """Request routing, redirects, retries and timeouts."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final
 

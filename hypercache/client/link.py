@@ -1,7 +1,5 @@
 """On-demand connection with reconnect back-off."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from twisted.internet.defer import CancelledError, Deferred

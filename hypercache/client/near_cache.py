@@ -1,7 +1,5 @@
 """Client-side cache, invalidated by the server (CLIENT TRACKING)."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import TYPE_CHECKING, Any, Final
 

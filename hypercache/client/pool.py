@@ -1,7 +1,5 @@
 """Pool of dedicated connections, for blocking commands and transactions with WATCH."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Any
 

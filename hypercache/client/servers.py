@@ -1,7 +1,5 @@
 """Parser for server addresses: HOST:PORT, HOST, ``redis://``, ``rediss://`` and ``unix:``."""
 
-from __future__ import annotations
-
 from typing import Final
 from urllib.parse import parse_qsl, unquote, urlsplit
 

@@ -1,7 +1,5 @@
 """Pub/sub subscriptions that survive reconnects."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import TYPE_CHECKING, Any, Final
 

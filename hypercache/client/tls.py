@@ -1,7 +1,5 @@
 """Client-side TLS: trusted CAs and the client certificate."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from OpenSSL import crypto

@@ -1,7 +1,5 @@
 """Parsers for topology replies: CLUSTER SLOTS, HYPERCACHE.NODE LIST and redirects."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from hypercache.errors import ConfigurationError

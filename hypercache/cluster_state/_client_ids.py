@@ -5,8 +5,6 @@ serves clients before it has joined, and every member can compute where a client
 accept n connections each share an id with a probability of 2n / 2^53.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import xxhash

@@ -6,8 +6,6 @@ hold all copies of a slot. Release 0.5.0 applies the same log, so the results of
 It applies to the replay of old logs, and until the members that were out of sync at the raise to level 6 have returned.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """The members that hold each slot of a store, and which of them have its data."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, NamedTuple
 
 from hypercache.cluster_state.sharding import anchor_slot, is_async, is_numbered

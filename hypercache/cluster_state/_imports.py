@@ -3,8 +3,6 @@
 docs/internals/external-replicas.md has the rule.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec.structs import replace

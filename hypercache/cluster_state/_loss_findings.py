@@ -8,8 +8,6 @@ A slot election drops the open epochs from a history. So a holder that returns w
 although its copy was not the latest.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Pure functions that decide whether other nodes can take the work of a node with a sick disk (docs/internals/disk-faults.md)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import msgspec

@@ -3,8 +3,6 @@
 Nothing here raises: an invalid command yields a refusal, and all members refuse a malformed entry.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """Control plane commands, their results, and the encoding of both."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 import msgspec

@@ -1,7 +1,5 @@
 """Cluster state transitions that create, change, drop and empty stores, or accept a quorum store's data loss."""
 
-from __future__ import annotations
-
 import re
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """Return type of the cluster state transitions: the new state and the command's result."""
 
-from __future__ import annotations
-
 import msgspec
 
 from hypercache.cluster_state.commands import Code

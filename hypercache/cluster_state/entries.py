@@ -5,8 +5,6 @@ both before it appends the entry, so that every member applies it with the same 
 If import mode is on at the leader, it also sets the highest bit of the kind, and the entry removes no expired keys.
 """
 
-from __future__ import annotations
-
 import struct
 from enum import IntEnum
 from typing import Final

@@ -11,8 +11,6 @@ record ends, a `PastFailover` remains until those members have caught up too.
 Only feature levels 4 and 5 have these records. They are still applied when an old log is replayed.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace

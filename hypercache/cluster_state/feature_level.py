@@ -4,8 +4,6 @@ The members' levels are not in the log. An older leader would not record them, a
 differently. So each node knows them only from the Hellos on its current links, and a member without a link has announced nothing.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import msgspec

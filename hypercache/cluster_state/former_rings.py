@@ -15,8 +15,6 @@ Any node may have any slot while a base peer is a member. After these events, th
 - a plan ends while there are 8 former rings: for the members of the ring that the plan ends.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace

@@ -4,8 +4,6 @@ Actions run one at a time: each is committed or abandoned before the next is cho
 Raft configuration, so none runs twice.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """State transitions for function libraries."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import msgspec

@@ -7,8 +7,6 @@ Operators see a loss only for stores that had held a key, which a node reports w
 does not depend on that report.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """The control plane's state machine."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from hypercache.cluster_state.apply import apply_configuration, apply_encoded

@@ -5,8 +5,6 @@ setting changes. A dead member that is leaving leaves the Raft group at once. If
 up and hands them over. The last 1,024 removed ids are remembered.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 import msgspec

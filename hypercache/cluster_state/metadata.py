@@ -3,8 +3,6 @@
 Only members with feature level 4 know the entries, so a transition must not change the state of a cluster that has none.
 """
 
-from __future__ import annotations
-
 import re
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """Rebalancing plans. A plan holds the target ring that will become the active ring (consistency.md, rule 12)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 import msgspec

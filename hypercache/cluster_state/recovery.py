@@ -1,7 +1,5 @@
 """The cluster state from which one survivor starts a new majority (docs/guide/disaster-recovery.md)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace

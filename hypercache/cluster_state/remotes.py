@@ -1,7 +1,5 @@
 """The remotes of a cluster: which stores each covers, and the definitions that a standby copies (docs/internals/standby.md)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 import msgspec

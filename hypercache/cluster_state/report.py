@@ -1,7 +1,5 @@
 """The JSON report of `hypercache status`."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import TYPE_CHECKING, Any, Final
 

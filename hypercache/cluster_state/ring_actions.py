@@ -4,8 +4,6 @@ Progress reports are soft state. Nodes repeat them, so a new leader has them all
 changes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import TYPE_CHECKING
 

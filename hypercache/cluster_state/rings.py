@@ -1,7 +1,5 @@
 """State transitions for the ring and for rebalancing plans (consistency.md, rules 6 and 12)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import msgspec

@@ -4,8 +4,6 @@ A choice takes effect through a rebalancing plan, which the leader starts when `
 plans change the ring version, so a member of an earlier release, which ignores these commands, still counts it correctly.
 """
 
-from __future__ import annotations
-
 import re
 from typing import TYPE_CHECKING, Final
 

@@ -4,8 +4,6 @@ While ``quorum`` stores exist, the ring version also increases with each change 
 The default replica count is the first node's ``replication.replicas``.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Mapping
 from enum import IntEnum, StrEnum

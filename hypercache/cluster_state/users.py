@@ -1,7 +1,5 @@
 """State transitions for ACL users. Their rules are opaque here."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import msgspec

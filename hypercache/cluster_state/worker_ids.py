@@ -4,8 +4,6 @@ Each worker is a member. Its id is derived from that of its proxy, so it is the 
 whose worker it is. The hash is cryptographic because the proxy's credentials are valid for these ids.
 """
 
-from __future__ import annotations
-
 from hashlib import sha256
 from typing import TYPE_CHECKING
 

@@ -4,8 +4,6 @@ A ring records zones only if they have an effect and all cache nodes and proxies
 same replica lists.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import TYPE_CHECKING, Final
 

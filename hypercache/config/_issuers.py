@@ -1,7 +1,5 @@
 """The issuers of tokens: ``[jwt]``, and the sections ``[jwt.NAME]``, which have the same settings."""
 
-from __future__ import annotations
-
 import re
 from typing import Any, Final
 

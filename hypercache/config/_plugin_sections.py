@@ -1,7 +1,5 @@
 """The sections ``[plugins.NAME]``. They are read as text, and parsed once the plug-ins have declared their settings."""
 
-from __future__ import annotations
-
 import tomllib
 from contextlib import suppress
 from functools import partial

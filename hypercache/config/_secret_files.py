@@ -1,7 +1,5 @@
 """Reads a secret from the file that a setting names."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from hypercache.config.pipes import PIPES

@@ -1,7 +1,5 @@
 """The defaults that follow from ``cluster.failover_after`` (docs/internals/failover.md). A value that is given always stands."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from hypercache.config._limits import DEFAULT_LEASE_SECONDS, RAFT_ELECTION_SECONDS, RAFT_HEARTBEAT_SECONDS

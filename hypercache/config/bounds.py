@@ -1,7 +1,5 @@
 """`Spec`, the type annotation that declares a setting's unit, range and other constraints."""
 
-from __future__ import annotations
-
 from typing import Final, Literal, NamedTuple
 
 MAX_INTEGER: Final = (1 << 63) - 1

@@ -1,7 +1,5 @@
 """Case-insensitive lookup of names that a user typed, with "did you mean" suggestions."""
 
-from __future__ import annotations
-
 import difflib
 from typing import TYPE_CHECKING
 

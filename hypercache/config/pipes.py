@@ -4,8 +4,6 @@ A process reads a file several times: to validate it, to use it, after a change 
 delivered. That is a fact of the process, like its descriptors, which is why this module has state.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import select

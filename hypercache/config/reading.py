@@ -1,7 +1,5 @@
 """Reads settings from all sources. Options override the environment, which overrides the file."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Decoding of user-supplied text files: byte order marks, UTF-16, UTF-32 and any line ending."""
 
-from __future__ import annotations
-
 import io
 import json
 from pathlib import Path

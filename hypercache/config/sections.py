@@ -1,7 +1,5 @@
 """All settings, by section. Each field declares its type, rules and default."""
 
-from __future__ import annotations
-
 from functools import cache
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Annotated, Any, Final, get_type_hints

@@ -1,7 +1,5 @@
 """Reads and writes settings as TOML."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 from itertools import accumulate

@@ -1,7 +1,5 @@
 """Parsing and validation of a setting's value."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The compiled core. Importing this package raises `CoreUnavailableError` unless the core was built from the current sources."""
 
-from __future__ import annotations
-
 import mmap
 from importlib import import_module
 from importlib.util import find_spec

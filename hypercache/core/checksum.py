@@ -5,8 +5,6 @@ registers dirty. That slows later code until they are cleared: an HMAC of 100 by
 plaintext link takes 5% longer. A SHA-512 call clears them in 0.4 µs.
 """
 
-from __future__ import annotations
-
 from hashlib import sha512
 from typing import TYPE_CHECKING, Final
 from zlib import crc32 as crc32_of_short

@@ -11,8 +11,6 @@ because the core imports them.
 - `Any` is a stored value, or an attribute declared with an interface.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Protocol, Self, TypeVar
 
 if TYPE_CHECKING:

@@ -1,7 +1,5 @@
 """The codecs of `hypercache.values.rdb`, using the compiled core for the values that it handles."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from hypercache.core._compiled import crc64, rdb_decode, rdb_encode, rdb_items, rdb_stream_node

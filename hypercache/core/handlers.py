@@ -5,8 +5,6 @@ other handler, such as that of a plug-in, gets every message through ``handle``.
 one fails at start-up instead of silently running on the Python path.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, Any
 

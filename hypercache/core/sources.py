@@ -1,7 +1,5 @@
 """Identifies the sources of the compiled core. `tools/build_core.py` runs this file by its path, so it imports no other."""
 
-from __future__ import annotations
-
 import hashlib
 from pathlib import Path
 from typing import Final

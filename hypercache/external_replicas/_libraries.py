@@ -1,7 +1,5 @@
 """The function libraries that one replica gets. Their trial loads can take seconds, so a thread waits for them."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from twisted.logger import Logger

@@ -1,7 +1,5 @@
 """The replication stream of one replica. An *offset* counts its bytes."""
 
-from __future__ import annotations
-
 from collections import deque
 
 

@@ -1,7 +1,5 @@
 """The cluster as one Redis server: its databases, its functions and its identity."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec

@@ -4,8 +4,6 @@ A replica does not report errors. So a command is sent only if Redis 7.0, Redis 
 did, at any time. `tests/external_replicas/test_deltas.py` runs each one against them.
 """
 
-from __future__ import annotations
-
 import re
 from typing import TYPE_CHECKING, Final
 

@@ -15,8 +15,6 @@ of them.
 - The delivery count after XCLAIM with FORCE depends on the feature level, so it is sent as RETRYCOUNT.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from functools import partial
 from itertools import chain

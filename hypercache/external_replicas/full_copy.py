@@ -3,8 +3,6 @@
 For a client without the capability ``eof``, the file is first collected in an unnamed temporary file in ``node.data_dir``.
 """
 
-from __future__ import annotations
-
 import tempfile
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final

@@ -1,7 +1,5 @@
 """Admits the replicas of a node: each PSYNC continues a stream, starts a full copy, or is refused."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import TYPE_CHECKING, Final
 

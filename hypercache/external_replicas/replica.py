@@ -3,8 +3,6 @@
 A full copy has the offset 1. After an end mark, the stream waits for the first acknowledgement, and RedisShake sends none for 0.
 """
 
-from __future__ import annotations
-
 import math
 from enum import Enum, auto
 from typing import TYPE_CHECKING, Final

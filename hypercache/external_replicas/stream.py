@@ -1,7 +1,5 @@
 """Composes the replication stream of one replica from units, and measures its lag. It does no I/O."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import TYPE_CHECKING, Final, NamedTuple
 

@@ -8,8 +8,6 @@ bits. Integers are little-endian, and bit ``n`` is ``1 << n % 8`` in byte ``n //
 ``b = murmur64(item, a)``.
 """
 
-from __future__ import annotations
-
 import math
 import struct
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """The ``BF.*`` commands, with the replies and error texts of Redis 8."""
 
-from __future__ import annotations
-
 import re
 from functools import partial
 from typing import TYPE_CHECKING, Final

@@ -8,8 +8,6 @@ The blob has the format byte, the little-endian `_HEADER`, and the buckets of ea
 the number of buckets, which is a power of 2.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 from typing import Final

@@ -1,7 +1,5 @@
 """The ``CF.*`` commands, with the replies and error texts of Redis 8."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Final
 

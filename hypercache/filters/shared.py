@@ -1,7 +1,5 @@
 """Argument parsing, memory checks and chunked dumps for both kinds of filter."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 

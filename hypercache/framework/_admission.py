@@ -1,7 +1,5 @@
 """Validation of the plug-ins that links use. `hypercache.plugin_loader.validation` adds the other interfaces."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter, defaultdict
 from typing import TYPE_CHECKING, Any, Final

@@ -1,7 +1,5 @@
 """Limits the harm of an exception in a plug-in's hook, frame layer or auth provider."""
 
-from __future__ import annotations
-
 from functools import partial
 from inspect import iscoroutine, iscoroutinefunction
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """Runs the message plug-ins of one node or program: their handlers, hooks and metrics."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Any
 

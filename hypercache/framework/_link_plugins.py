@@ -1,7 +1,5 @@
 """The plug-ins of a program: those that it passes, and the installed auth providers and frame layers."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import suppress
 from functools import cache

@@ -1,7 +1,5 @@
 """The metrics of plug-ins. They pass through ``/stats`` as numbers, so that a proxy can add up those of its workers."""
 
-from __future__ import annotations
-
 import json
 from math import isfinite
 from typing import TYPE_CHECKING, Any, Final

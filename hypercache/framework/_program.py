@@ -1,7 +1,5 @@
 """The links and plug-ins of one program, from their start to their stop."""
 
-from __future__ import annotations
-
 import random
 import secrets
 import time

@@ -6,8 +6,6 @@ which fails with installers that preserve file times, in a directory that is oft
 start-up, so a cache would save nothing.
 """
 
-from __future__ import annotations
-
 import importlib
 import os
 import pkgutil

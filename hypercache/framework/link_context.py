@@ -1,7 +1,5 @@
 """Links between peers that form no cluster: those of `hypercache.listen` and `hypercache.connect`, and of the remote port."""
 
-from __future__ import annotations
-
 import random
 import secrets
 from functools import reduce

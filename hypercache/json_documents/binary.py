@@ -4,8 +4,6 @@ A document is one CBOR item (RFC 8949), which may be in a zstd frame. An array o
 RFC 8746, or a private one for bfloat16, and the little-endian numbers in a byte string.
 """
 
-from __future__ import annotations
-
 import io
 import json
 import math

@@ -1,7 +1,5 @@
 """The conditions of JSONPath filters."""
 
-from __future__ import annotations
-
 import operator
 import re
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """The entry in MODULE LIST, and the conversion from and to Redis' RDB format."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

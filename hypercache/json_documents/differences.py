@@ -1,7 +1,5 @@
 """Finds the ranges in which a document's new text differs from the old, so that only those are replicated."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Reading and writing the blob of a document, and what the commands share."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterable, Sequence
 from functools import wraps
 from typing import TYPE_CHECKING, Any, Final

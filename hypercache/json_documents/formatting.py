@@ -1,7 +1,5 @@
 """Replies that contain values: JSON text with optional whitespace, and RESP."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Final

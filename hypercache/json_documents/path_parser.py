@@ -3,8 +3,6 @@
 It accepts RFC 9535 without functions, and what Redis adds: ``=~``, a dot before a bracket, and punctuation in unquoted names.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Final, NoReturn

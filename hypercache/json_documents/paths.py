@@ -1,7 +1,5 @@
 """Compiled JSONPath and legacy paths. The search plug-in uses this module too."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 from itertools import takewhile
 from typing import Any, Final

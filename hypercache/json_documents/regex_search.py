@@ -4,8 +4,6 @@ The timeout of the `regex` package counts CPU time, which passes slowly on a bus
 moment starts again in a thread, and the command stops waiting for it at the deadline.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from threading import Thread
 from typing import Any, Final

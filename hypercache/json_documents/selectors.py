@@ -4,8 +4,6 @@ A document is decoded on demand: a value stays `msgspec.Raw` until a segment loo
 the untouched values unchanged.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Iterator
 from itertools import islice
 from time import monotonic

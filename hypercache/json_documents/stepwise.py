@@ -1,7 +1,5 @@
 """Evaluates paths in steps, for the search plug-in. Its limits count operations instead of time, so all replicas agree."""
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final

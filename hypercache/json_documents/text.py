@@ -1,7 +1,5 @@
 """JSON text: decoding, encoding, and the limits on nesting and numbers."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """The commands that change numbers, strings, Booleans and arrays. They skip matches of other types."""
 
-from __future__ import annotations
-
 import math
 import operator
 import re

@@ -1,7 +1,5 @@
 """Compares all values of two operands of a filter in linear time, instead of pair by pair."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterable
 from typing import Any, Final
 

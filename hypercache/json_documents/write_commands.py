@@ -1,7 +1,5 @@
 """The commands that set, merge and delete values of any type."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from msgspec import Raw

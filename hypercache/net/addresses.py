@@ -1,7 +1,5 @@
 """Parsing and formatting of addresses: ``host:port`` and ``[v6]:port``."""
 
-from __future__ import annotations
-
 import ipaddress
 from typing import Final, NamedTuple
 

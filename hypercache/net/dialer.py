@@ -1,7 +1,5 @@
 """Outbound links: connection, handshake, fallback to the base protocol, and reconnection with backoff."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final
 

@@ -1,7 +1,5 @@
 """Parsing of listen settings: a Twisted endpoint string, a port number, HOST:PORT, or ``off``."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from pathlib import Path

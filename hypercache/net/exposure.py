@@ -4,8 +4,6 @@
 to each login too (`is_protected`). So does the admin port to each request (`hypercache.admin.guard`).
 """
 
-from __future__ import annotations
-
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Final
 

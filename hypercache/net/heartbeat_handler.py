@@ -1,7 +1,5 @@
 """Handler for Heartbeat messages."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from zope.interface import implementer

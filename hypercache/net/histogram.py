@@ -1,7 +1,5 @@
 """Latency histogram with fixed buckets and constant memory."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from typing import TYPE_CHECKING, Any, Final
 

@@ -1,7 +1,5 @@
 """Derives a link's limits and announced capabilities (signing, compression, TLS) from the settings."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from msgspec import convert

@@ -1,7 +1,5 @@
 """Log rate limiter for errors that any remote host can trigger. Metrics still count every error."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from hypercache.limits import REPORTS_SECONDS

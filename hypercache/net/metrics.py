@@ -1,7 +1,5 @@
 """Metrics of the cluster protocol: counters and latencies per message type, and link counters (docs/reference/metrics.md)."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from typing import TYPE_CHECKING, Annotated, Any, Final, get_type_hints
 

@@ -5,8 +5,6 @@ from starting. So the first node also listens on an abstract Unix socket named a
 use connects to that socket; the first node closes the port and then the connection.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import struct

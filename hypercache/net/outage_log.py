@@ -1,7 +1,5 @@
 """Outage log: one line when failures start, occasional reminders, and one line on recovery."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from twisted.logger import LogLevel

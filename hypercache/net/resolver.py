@@ -1,7 +1,5 @@
 """Resolution of a host name to all its IP addresses."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred

@@ -1,7 +1,5 @@
 """Handler for SchemaRequest, which returns the declarations of all known messages, including those of plug-ins."""
 
-from __future__ import annotations
-
 import json
 from functools import cached_property
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """The services of a node that are available to a plug-in."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 

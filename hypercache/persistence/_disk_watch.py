@@ -3,8 +3,6 @@
 A write may take 0.1 s longer per MiB. A disk that is not healthy is tested with an empty batch at least once per second.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import TYPE_CHECKING, Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """``site.json``: where a member has last run (`hypercache.cluster.nodes._site`)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Annotated, Final
 
 import msgspec

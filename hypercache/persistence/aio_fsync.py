@@ -4,8 +4,6 @@ Neither Python nor libc wraps these calls, so the syscall numbers and struct lay
 `KernelSync` raises OSError if the platform lacks or denies them.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

@@ -1,7 +1,5 @@
 """Detects another process on this machine that runs on a copy of the same data directory."""
 
-from __future__ import annotations
-
 import errno
 import secrets
 import socket

@@ -1,7 +1,5 @@
 """The entries that belong to a role in its data directory, and their modes."""
 
-from __future__ import annotations
-
 import re
 import stat
 from typing import TYPE_CHECKING, Final

@@ -1,7 +1,5 @@
 """Read-only probe that finds which node owns the data in a data directory."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 

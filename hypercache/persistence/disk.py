@@ -5,8 +5,6 @@ Until then a crash may keep any subset of the sectors; a lost sector reads as ze
 were kept. `hypercache.testing` has an in-memory directory that simulates this.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import weakref

@@ -1,7 +1,5 @@
 """The nodes that this node has agreed to as founders of its cluster (`hypercache.cluster.nodes.bootstrap`)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 import msgspec

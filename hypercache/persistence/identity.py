@@ -1,7 +1,5 @@
 """Persistent node identity: node id, boot number, cluster id and feature level, stored in the data directory."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 from contextlib import contextmanager

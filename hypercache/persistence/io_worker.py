@@ -4,8 +4,6 @@ A thread can do any work, but passing the GIL back and forth costs more than a s
 the page cache, and the kernel syncs them asynchronously (`hypercache.persistence.aio_fsync`).
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from collections import deque

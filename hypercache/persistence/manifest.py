@@ -4,8 +4,6 @@ The manifest lists files with their minimum sizes. Active segments are prealloca
 it. It still holds after a crash, but not after a file was deleted, emptied or truncated.
 """
 
-from __future__ import annotations
-
 import re
 import threading
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """``parameters.json``: a member's copy of the cluster-wide values from CONFIG SET (`hypercache.cluster.clients.overrides`)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 import msgspec

@@ -3,8 +3,6 @@
 Base of the Raft log and the store log, which differ in their records and durability guarantees.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from contextlib import suppress

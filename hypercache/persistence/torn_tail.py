@@ -5,8 +5,6 @@ can tear only the last. Sector writes are atomic, so the missing data is either 
 present from start to end without such a hole was written completely, and may have been acknowledged.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from hypercache.core.checksum import crc32

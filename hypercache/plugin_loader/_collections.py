@@ -4,8 +4,6 @@ An overlay implements only what the built-in commands use. A plug-in may use wha
 `deque` or a sequence, or what the compiled class of a large one offers. Operations that need all elements anyway work on a copy.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import ItemsView, KeysView, MutableSequence, ValuesView
 from functools import cached_property

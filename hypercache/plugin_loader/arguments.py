@@ -1,7 +1,5 @@
 """Checks the keys, deadlines and values that plug-ins pass to a store, so that a replica or a log never gets an invalid one."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from numbers import Number
 from typing import Any, Final

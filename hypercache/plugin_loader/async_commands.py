@@ -3,8 +3,6 @@
 Each run is a walk (`hypercache.resp.execution.incremental`). Closing the walk cancels whatever it waits for.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from operator import call
 from typing import TYPE_CHECKING, Any, Final

@@ -1,7 +1,5 @@
 """The session of a plug-in's asynchronous command, and the commands that it calls."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred, succeed

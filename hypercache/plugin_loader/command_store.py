@@ -11,8 +11,6 @@ or not. So the primary never has a change that its replicas and its log lack.
 | a small collection | a copy | stores a copy | |
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.limits import DELTA_VALUE_MIN_BYTES, RAFT_BLOB_MAX_BYTES

@@ -1,7 +1,5 @@
 """Wraps plug-in commands, so that an exception, an invalid reply or a forbidden write fails only that command."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Final
 

@@ -3,8 +3,6 @@
 `hypercache.plugin_loader.commands` does the same for commands, and `hypercache.values.registry` for data types.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Any
 

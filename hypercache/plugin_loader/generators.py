@@ -1,7 +1,5 @@
 """Turns a plug-in's generator into a walk (`hypercache.resp.execution.incremental`) whose faults harm only its command."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from functools import partial
 from operator import call

@@ -1,7 +1,5 @@
 """The services and message handlers of a node's plug-ins."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import msgspec

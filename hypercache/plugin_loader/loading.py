@@ -1,7 +1,5 @@
 """Loads the plug-in package into a `Plugins` registry."""
 
-from __future__ import annotations
-
 import sys
 from typing import TYPE_CHECKING, Any
 

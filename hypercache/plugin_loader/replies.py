@@ -1,7 +1,5 @@
 """Checks what plug-in commands return."""
 
-from __future__ import annotations
-
 import inspect
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Detection of slow plug-in calls. A node has one thread, so a slow call blocks all clients."""
 
-from __future__ import annotations
-
 import time
 from functools import partial
 from inspect import isgenerator

@@ -1,7 +1,5 @@
 """The views of stores that plug-ins get. They allow only the changes that a store replicates and logs."""
 
-from __future__ import annotations
-
 from operator import attrgetter
 from operator import index as as_integer
 from typing import TYPE_CHECKING, Any, Final

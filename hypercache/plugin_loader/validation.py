@@ -1,7 +1,5 @@
 """Plug-in validation: each must satisfy its interface, and not conflict with built-in names or earlier plug-ins."""
 
-from __future__ import annotations
-
 import re
 from math import inf
 from typing import TYPE_CHECKING, Any, Final

@@ -4,8 +4,6 @@ That folder must have no ``__init__.py``. A plug-in is an object in such a modul
 the interfaces in `hypercache.interfaces` (docs/guide/plugins.md).
 """
 
-from __future__ import annotations
-
 from twisted.plugin import pluginPackagePaths
 
 __path__.extend(pluginPackagePaths(__name__))

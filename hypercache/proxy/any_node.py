@@ -1,7 +1,5 @@
 """Forwarding of commands that any cache node can run: those on Raft stores and on cluster metadata."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.errors import MalformedMessageError, RefusedError

@@ -1,7 +1,5 @@
 """Per-node circuit breakers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Command forwarding for proxies, with a circuit breaker per node."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from hypercache.errors import DeadlineError, LinkLostError, RequestError

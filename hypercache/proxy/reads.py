@@ -4,8 +4,6 @@ A proxy that only forwards does not coalesce pipelines of more than eight GETs, 
 answering them.
 """
 
-from __future__ import annotations
-
 from heapq import heappop, heappush
 from typing import TYPE_CHECKING, Any, Final
 

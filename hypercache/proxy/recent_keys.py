@@ -1,7 +1,5 @@
 """Set of recently written keys."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 

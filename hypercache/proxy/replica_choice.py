@@ -1,7 +1,5 @@
 """Replica selection for a proxy's reads, and the thresholds and budget for hedging (docs/guide/proxy.md)."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import TYPE_CHECKING, Final
 

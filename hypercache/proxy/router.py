@@ -1,7 +1,5 @@
 """Command routing in a proxy, which has no keys and forwards everything (docs/guide/proxy.md)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.errors import CommandError

@@ -1,7 +1,5 @@
 """Reports a proxy's stalls to `Serving`. The other members may have closed their links to it meanwhile."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.limits import EXPIRY_TICK_SECONDS, REJOIN_MAX_SECONDS, STALL_SECONDS

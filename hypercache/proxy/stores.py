@@ -1,7 +1,5 @@
 """Store and member commands on a proxy. Lists come from its copy of the cluster state; changes are forwarded."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """ACL users on a proxy. Changes are committed through the cluster (`hypercache.resp.contracts.UserCommitter`)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.errors import CommandError

@@ -1,7 +1,5 @@
 """A proxy's knowledge of its clients' writes, for WAIT and WAITAOF. The nodes count the copies."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from hypercache.replication.write_history import WriteHistory, failed_between

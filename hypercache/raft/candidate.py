@@ -1,7 +1,5 @@
 """The candidate role: pre-vote, then election (Raft paper, section 5.2; dissertation, section 9.6)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.raft.quorum import VoteResult, joint_vote_result

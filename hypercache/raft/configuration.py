@@ -1,7 +1,5 @@
 """Raft membership: voters, learners and joint consensus (dissertation, chapter 4)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import msgspec

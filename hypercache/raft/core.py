@@ -3,8 +3,6 @@
 It has no clock, socket or disk: `tick` advances time, `step` handles a message, and `ready` returns the work to do.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from enum import Enum
 from typing import TYPE_CHECKING, Final

@@ -1,7 +1,5 @@
 """Handlers for vote requests and responses (Raft paper, 5.2 and 5.4.1; dissertation, 3.10, 4.2.3, 9.6)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.raft.candidate import Candidate

@@ -1,7 +1,5 @@
 """The follower and learner role: receives entries and snapshots from the leader (Raft paper, figures 2 and 13)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.errors import MalformedMessageError

@@ -1,7 +1,5 @@
 """Handlers for proposals and reads forwarded to the leader, and their responses (dissertation, sections 6.2 to 6.4)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import BusyError, TransferringError

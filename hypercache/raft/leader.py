@@ -1,7 +1,5 @@
 """The leader role: proposals, commits, reads, membership changes, transfer (Raft paper, figure 2; dissertation, 3 to 6)."""
 
-from __future__ import annotations
-
 import struct
 from typing import TYPE_CHECKING, Final
 

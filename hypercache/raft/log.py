@@ -1,7 +1,5 @@
 """The in-memory Raft log, with its committed, applied and durable indexes (Raft paper, figure 2)."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from enum import IntEnum
 from operator import attrgetter

@@ -1,7 +1,5 @@
 """Options of a Raft group. All members must use the same values."""
 
-from __future__ import annotations
-
 import msgspec
 
 from hypercache.errors import ConfigurationError

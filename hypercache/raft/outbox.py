@@ -1,7 +1,5 @@
 """Outgoing Raft messages. Those that promise durability are held until the fsync."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import msgspec

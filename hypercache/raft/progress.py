@@ -1,7 +1,5 @@
 """A leader's state for one follower: log position and in-flight requests (dissertation, section 10.2.1)."""
 
-from __future__ import annotations
-
 from collections import deque
 from enum import Enum
 

@@ -1,7 +1,5 @@
 """Majority calculations for simple and joint configurations (Raft paper, section 6; dissertation, section 4.3)."""
 
-from __future__ import annotations
-
 from enum import Enum
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """Linearizable reads by read index (dissertation, section 6.4)."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import TYPE_CHECKING, Final
 

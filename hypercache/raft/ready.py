@@ -14,8 +14,6 @@ advanced. The core holds them back, so a driver cannot send them too early.
 A torn write is safe, because the commit hint covers only data that was already durable.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

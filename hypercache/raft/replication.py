@@ -1,7 +1,5 @@
 """Log replication from the leader to its followers (Raft paper, section 5.3; dissertation, section 10.2.1)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from hypercache.raft.log import UNKNOWN_TERM

@@ -6,8 +6,6 @@ changes only when entries are applied, so it is equal on all members, and it is 
 non-members must be rejected before this table is consulted, because their sessions are gone.
 """
 
-from __future__ import annotations
-
 import struct
 from enum import Enum
 from typing import TYPE_CHECKING, Final

@@ -6,8 +6,6 @@ machine's data.
 Chunks are sent one at a time. ``next_offset`` in the response resumes a transfer, and 2**64 - 1 ends it.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final, Protocol
 

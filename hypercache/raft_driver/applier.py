@@ -3,8 +3,6 @@
 A snapshot consists of the session table (`hypercache.raft.sessions`) followed by the state machine's chunks.
 """
 
-from __future__ import annotations
-
 from itertools import chain
 from typing import TYPE_CHECKING, Any
 

@@ -3,8 +3,6 @@
 `hypercache.persistence` and `hypercache.net` implement them for a real node, `hypercache.testing` for a simulated one.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:

@@ -5,8 +5,6 @@ committed entries. All input from one reactor iteration shares one turn, and the
 shares the next one.
 """
 
-from __future__ import annotations
-
 from enum import Enum
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Raft transport over peer links: sends the core's messages and matches responses to requests."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 

@@ -1,7 +1,5 @@
 """Pending local proposals: retried until applied, and applied at most once (dissertation, 6.3)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 import msgspec

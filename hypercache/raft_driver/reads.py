@@ -1,7 +1,5 @@
 """Linearizable reads: each obtains a read index and waits until it is applied locally (dissertation, section 6.4)."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import TYPE_CHECKING
 

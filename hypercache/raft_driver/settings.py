@@ -1,7 +1,5 @@
 """Raft options derived from a node's settings."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import ConfigurationError

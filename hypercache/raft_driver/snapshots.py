@@ -1,7 +1,5 @@
 """State machine snapshots: saved when the log has grown, loaded when the leader sends one. Both run off the event loop."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from twisted.logger import Logger

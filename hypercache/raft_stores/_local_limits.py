@@ -1,7 +1,5 @@
 """Applies the limits in the cluster state to the stores that no Raft log drives."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Deterministic execution of logged commands, with the entry's time and random seed and no node-local state."""
 
-from __future__ import annotations
-
 import random
 from functools import cache
 from typing import TYPE_CHECKING, Any, Final, cast

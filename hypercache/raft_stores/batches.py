@@ -4,8 +4,6 @@ A batch is a msgpack array of units. A unit is ``[store, protocol, [[name, argum
 that are applied consecutively. The result has, per unit, an array of replies, or just their count if all are OK.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """Replays another node's commands on a local copy of one value, with the same result as on that node."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Any, Final

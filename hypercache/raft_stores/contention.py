@@ -5,8 +5,6 @@ log first, so under a steady load it would win every conflict. Every member sees
 its own new attempts on those keys until that member's retry has succeeded, for at most `RAFT_RETRY_PRIORITY_SECONDS`.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Eviction in raft stores. Keys are deleted through the log, never by one member alone."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.limits import RAFT_APPEND_MAX_BYTES

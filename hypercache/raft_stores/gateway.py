@@ -3,8 +3,6 @@
 The writes of one reactor iteration share one proposal, and its reads share one ReadIndex request.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any, Final, Protocol

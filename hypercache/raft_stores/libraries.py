@@ -1,7 +1,5 @@
 """Function libraries replicated through the cluster state (`hypercache.resp.contracts.Libraries`)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.cluster_state.commands import ChangeLibraries, decode_outcome, proposal

@@ -1,7 +1,5 @@
 """The clock that gives log entries their time."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:

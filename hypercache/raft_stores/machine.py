@@ -1,7 +1,5 @@
 """The Raft state machine, which combines the control plane and the stores of level raft."""
 
-from __future__ import annotations
-
 from itertools import chain
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """The leader's maintenance of raft stores: entries that advance the log time to expire keys, and evictions."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Protocol
 
 from hypercache.errors import HyperCacheError

@@ -1,7 +1,5 @@
 """The metadata of store plug-ins, replicated through the cluster state (`hypercache.resp.contracts.Metadata`)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred, fail

@@ -3,8 +3,6 @@
 A store's data is in this node's keyspace or, at consistency level `raft`, in the Raft state machine.
 """
 
-from __future__ import annotations
-
 import random
 from functools import cache
 from typing import TYPE_CHECKING, Final

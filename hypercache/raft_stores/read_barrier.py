@@ -1,7 +1,5 @@
 """Holds the reads of raft stores until they are linearizable, and until the keys that are due have expired."""
 
-from __future__ import annotations
-
 from math import inf
 from typing import TYPE_CHECKING, Final
 

@@ -8,8 +8,6 @@ writes to the key, and appends the batch either without its log marks or as one 
 The log therefore contains no log marks, and all members apply it identically.
 """
 
-from __future__ import annotations
-
 import re
 from typing import TYPE_CHECKING, Final
 

@@ -11,8 +11,6 @@ A script reserves its keys after 3 conflicts, or after one if the attempt took 1
 store key …``, and ``hypercache.release token`` ends the reservation. Without keys, it covers the store.
 """
 
-from __future__ import annotations
-
 import secrets
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final

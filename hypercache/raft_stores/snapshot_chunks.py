@@ -1,7 +1,5 @@
 """Snapshot framing: a u32 length, then the payload. Frames may span the chunks of the stream."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable, Iterator
 from typing import Final

@@ -4,8 +4,6 @@ A new member knows no users. At a restarted node, a login may have been revoked 
 as it has a link.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:

@@ -1,7 +1,5 @@
 """Callbacks that wait for the cluster state to satisfy a condition."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.waiters import Waiters

@@ -4,8 +4,6 @@ Only entries advance the time: a key expires on all members at the first entry w
 memory pressure and a process's hash seed do not affect the state.
 """
 
-from __future__ import annotations
-
 import hashlib
 import random
 import secrets

@@ -1,7 +1,5 @@
 """ACL users replicated through the cluster state (`hypercache.resp.contracts.UserCommitter`)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from twisted.logger import Logger

@@ -1,7 +1,5 @@
 """Encodes a message as MessagePack without copying its large values, which would hold the event loop."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from itertools import accumulate, chain
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """Whether the clients of a standby could use its source: with their logins, and from this region."""
 
-from __future__ import annotations
-
 import zlib
 from typing import TYPE_CHECKING, Any
 

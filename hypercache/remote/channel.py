@@ -1,7 +1,5 @@
 """Requests of any size over a link, in order. A link's own fragments would let a small request overtake a large one."""
 
-from __future__ import annotations
-
 from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final

@@ -1,7 +1,5 @@
 """The connection of one node to any node of the other cluster."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import msgspec

@@ -4,8 +4,6 @@ The higher epoch wins. A source that meets one was replaced by force. A standby 
 promoted as planned, and has missed the reply.
 """
 
-from __future__ import annotations
-
 from contextlib import closing, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final

@@ -1,7 +1,5 @@
 """This node's own cluster, as the parts of `hypercache.remote` use it."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """One node's part in its cluster's remotes. It follows the cluster state, and keeps the latest progress of each pair."""
 
-from __future__ import annotations
-
 from itertools import count
 from typing import TYPE_CHECKING, NamedTuple
 

@@ -3,8 +3,6 @@
 Slots are `hypercache.slots.numbered`. A stamp is `STAMP_BYTES` bytes, because MessagePack has no such integers.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 import msgspec

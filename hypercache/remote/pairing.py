@@ -3,8 +3,6 @@
 A forced promotion without a complete copy counts as a loss.
 """
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from functools import partial

@@ -3,8 +3,6 @@
 So the clusters are never both writable. If the standby misses the reply, it learns the result from the next `Exchange`.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final

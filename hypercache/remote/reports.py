@@ -1,7 +1,5 @@
 """Joins the progress of a source's nodes, and turns it into the rows of STATUS."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from hypercache.cluster_state.remotes import covered_stores, hold_reason, uncopied_stores

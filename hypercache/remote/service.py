@@ -1,7 +1,5 @@
 """A node's remotes as one service: it runs the operator's commands, and passes the requests of both ports to their handlers."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import CancelledError, Deferred, ensureDeferred

@@ -3,8 +3,6 @@
 WAIT treats that like a failure of the node (docs/internals/wait.md). A notice precedes the node's later responses on each link.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import TYPE_CHECKING
 

@@ -4,8 +4,6 @@ Changes identify their store only by its name, and a member that is cut off keep
 takes a member's changes under that name only once the member has passed a barrier for the drop.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from hypercache.cluster_state.state import ControlState, Level

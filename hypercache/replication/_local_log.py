@@ -1,7 +1,5 @@
 """The interface through which replication queries the files of this node."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 

@@ -1,7 +1,5 @@
 """Follows which replicas have acknowledged all changes that this node had made at one point in time."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:

@@ -5,8 +5,6 @@ others, its writes could not be replicated, so it refuses them. Once the clock i
 are rewritten and their records are replicated. Within the limit, a failover moves the stamps past the failed member's clock.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from twisted.logger import Logger

@@ -1,7 +1,5 @@
 """Ring for nodes without a control plane: every node seen so far holds all slots."""
 
-from __future__ import annotations
-
 from hypercache.cluster_state.state import ControlState, Member
 from hypercache.limits import VNODES_COUNT
 from hypercache.listeners import Listeners

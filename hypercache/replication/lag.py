@@ -1,7 +1,5 @@
 """Replication lag, measured by sampling the feeds, so that sending a change costs nothing more."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import msgspec

@@ -1,7 +1,5 @@
 """Evicts on behalf of replicas that are out of memory, since only a slot's primary may evict (consistency.md, rule 10)."""
 
-from __future__ import annotations
-
 from functools import partial
 from math import ceil
 from typing import TYPE_CHECKING

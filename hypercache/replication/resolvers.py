@@ -1,7 +1,5 @@
 """Registry of a node's conflict resolver plug-ins, for stores that keep version vectors."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING
 

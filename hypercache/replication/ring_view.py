@@ -4,8 +4,6 @@ A node that installs a Raft snapshot gives all slots that snapshot's ring versio
 reach that of the next change.
 """
 
-from __future__ import annotations
-
 from array import array
 from typing import TYPE_CHECKING, Final
 

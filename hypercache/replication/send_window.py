@@ -1,7 +1,5 @@
 """Send window: limits the number and size of the requests in flight to one replica."""
 
-from __future__ import annotations
-
 import sys
 from typing import TYPE_CHECKING, Protocol
 

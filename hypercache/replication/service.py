@@ -1,7 +1,5 @@
 """Assembles replication: change dispatch, the replication stream, anti-entropy, handover and repair."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Feeds store changes into client-side caching invalidation (`hypercache.resp.pubsub.tracking`)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Protocol
 
 from hypercache.changes.dispatcher import Sink

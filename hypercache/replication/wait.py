@@ -5,8 +5,6 @@ polls. A query responds when the count is reached, or after `WAIT_RESPONSE_SECON
 with the same token, so that it waits for the same positions.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final

@@ -1,7 +1,5 @@
 """Records from ring changes where past writes ran, and whether a failure may have lost them."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final
 

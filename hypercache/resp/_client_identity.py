@@ -1,7 +1,5 @@
 """The client on whose behalf a session runs commands, for the audit log and the command logs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Argument parsing compatible with Redis: integers, long doubles and expiry options."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from decimal import Decimal

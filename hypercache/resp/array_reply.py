@@ -1,7 +1,5 @@
 """Incremental builder for large array replies."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from hypercache.limits import OUTPUT_PIECE_BYTES

@@ -1,7 +1,5 @@
 """Remembers where a connection's writes have run, and what has happened to those nodes since (docs/internals/wait.md)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from hypercache.limits import WAIT_INTERRUPTED_MAX_COUNT

@@ -1,7 +1,5 @@
 """Node-wide state that commands can read and change."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypedDict, Unpack
 

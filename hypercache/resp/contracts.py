@@ -4,8 +4,6 @@ The pure packages do not import each other; the node's wiring passes in objects 
 passed back to its keyspace is typed Any, because the keyspace accepts only its own store class.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:

@@ -1,7 +1,5 @@
 """Maps database numbers to named stores, for clients that can select a store only by number."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.resp.execution.refusing_log import RefusingLog

@@ -1,7 +1,5 @@
 """Descriptions of named stores and cluster members, as used by HYPERCACHE.STORE and HYPERCACHE.NODE."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

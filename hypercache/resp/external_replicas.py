@@ -1,7 +1,5 @@
 """What commands know of the Redis and Valkey servers that follow this node's cluster (`hypercache.external_replicas`)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, Protocol
 
 import msgspec

@@ -6,8 +6,6 @@ runs as a bit-parallel NFA. In both cases matching costs at most pattern length 
 limits the cost of compilation.
 """
 
-from __future__ import annotations
-
 import re
 from operator import methodcaller
 from typing import TYPE_CHECKING, Final

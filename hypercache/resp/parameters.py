@@ -1,7 +1,5 @@
 """Run-time settings for CONFIG GET and CONFIG SET, under Redis' names."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final

@@ -3,8 +3,6 @@
 The compiled core parses ordinary requests itself and passes unusual ones to `RequestParser.first`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Final
 

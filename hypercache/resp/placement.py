@@ -1,7 +1,5 @@
 """Key positions and slots of a command, and splitting of multi-key commands across nodes."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final

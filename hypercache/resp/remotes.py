@@ -1,7 +1,5 @@
 """The commands' interface to the cluster's source and standby clusters (`hypercache.remote`)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, Protocol
 
 import msgspec

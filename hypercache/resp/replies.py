@@ -1,7 +1,5 @@
 """RESP2 and RESP3 reply encoders. The ``resp`` parameter is the protocol version, `Session.resp`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Finds the boundaries of encoded replies without decoding them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -8,8 +8,6 @@ A standby names the primary of its source as the master, and its own nodes as re
 cluster they ask. A client that could not use the source is taken for a reader, and gets the standby's own primary.
 """
 
-from __future__ import annotations
-
 import re
 from typing import TYPE_CHECKING, Final, Protocol
 

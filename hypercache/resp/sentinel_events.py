@@ -4,8 +4,6 @@ Clients need different ones. ioredis, Jedis and go-redis follow ``+switch-master
 ``+slave``, and does not hear ``+switch-master``. Lettuce and rueidis also follow the events of replicas and of other Sentinels.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final

@@ -7,8 +7,6 @@ snapshot again only if that store's slots move before its own OPEN. For a ``raft
 ReadIndex.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec

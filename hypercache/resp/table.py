@@ -1,7 +1,5 @@
 """Command declarations and the command table. A `Command` holds all metadata of one command."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Hashable, Iterable, Mapping, Sequence
 from copy import copy
 from enum import IntEnum

@@ -1,7 +1,5 @@
 """The cluster topology as seen by the CLUSTER commands, and its single-node implementation."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, Protocol
 
 import msgspec

@@ -1,7 +1,5 @@
 """Slot movements between two slot tables."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 

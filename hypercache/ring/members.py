@@ -1,7 +1,5 @@
 """Ring members, their tokens, and the positions of slots."""
 
-from __future__ import annotations
-
 from typing import Final, Protocol
 
 import msgspec

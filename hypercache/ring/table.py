@@ -4,8 +4,6 @@ Building the table costs about 2 microseconds per vnode, so 1,024 nodes with 4,0
 seconds.
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_right
 from functools import cache

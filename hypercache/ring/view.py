@@ -1,7 +1,5 @@
 """A node's view of the ring: the current table, the pending one, and which nodes are alive."""
 
-from __future__ import annotations
-
 from operator import ne
 from typing import TYPE_CHECKING, Any, Final
 

@@ -1,7 +1,5 @@
 """Builds a cache node. Production, the simulator and the tests all call `assemble_node`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING

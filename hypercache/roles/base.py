@@ -1,7 +1,5 @@
 """Start-up state common to all roles."""
 
-from __future__ import annotations
-
 import random
 import secrets
 import time

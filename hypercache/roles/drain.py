@@ -1,7 +1,5 @@
 """The first phase of a node's shutdown, while it still has its links and files."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from twisted.application.service import Service

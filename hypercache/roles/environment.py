@@ -1,7 +1,5 @@
 """What a role takes from its surroundings: everything that differs between a process and a simulation."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Protocol
 
 from hypercache.replication._copies.saved import CopyFiles

@@ -1,7 +1,5 @@
 """A client of a node's own client port, within its process."""
 
-from __future__ import annotations
-
 import socket
 from typing import TYPE_CHECKING
 

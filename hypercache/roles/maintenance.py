@@ -1,7 +1,5 @@
 """A node's periodic work: fences, expiry, eviction and idle detection."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from twisted.application.service import Service

@@ -1,7 +1,5 @@
 """The cache node service: an assembled node in a real process, with an admin port."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 

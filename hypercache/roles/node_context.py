@@ -1,7 +1,5 @@
 """The environment of a real cache node."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Twisted services that start and stop one after the other."""
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack
 from typing import TYPE_CHECKING
 

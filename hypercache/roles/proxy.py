@@ -1,7 +1,5 @@
 """The proxy service: a single endpoint for Redis clients in front of the cache nodes."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Builds a proxy. Production and the simulator both call `assemble_proxy`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING

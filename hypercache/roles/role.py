@@ -1,7 +1,5 @@
 """Base class of the role services: start, stop, readiness and reloading."""
 
-from __future__ import annotations
-
 from functools import cached_property, partial
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """The storage node service: a storage backend served on the cluster port."""
 
-from __future__ import annotations
-
 import time
 from functools import partial
 from typing import TYPE_CHECKING, Any

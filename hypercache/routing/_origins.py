@@ -7,8 +7,6 @@ A command's *offset* is the number of bytes from its start to the end of the mes
 change when an engine drops the input that has run.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from contextlib import suppress
 from functools import partial

@@ -5,8 +5,6 @@ such effects. A script counts as having them if its source contains ``publish`` 
 such a command.
 """
 
-from __future__ import annotations
-
 import re
 from typing import TYPE_CHECKING, Final
 

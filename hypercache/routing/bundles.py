@@ -4,8 +4,6 @@
 This module handles the remaining cases per command, through `hypercache.routing.forwarding`.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 

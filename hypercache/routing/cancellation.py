@@ -4,8 +4,6 @@ The sender wraps each in ``hypercache.async token command argument …``. If its
 ``hypercache.cancel token``. That is best effort: the command's own timeout ends it otherwise.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 from itertools import count

@@ -1,7 +1,5 @@
 """Handler for Command messages: client commands that another node forwards to the primary of their keys."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 

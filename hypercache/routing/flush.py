@@ -4,8 +4,6 @@ A normal flush records a timestamp for the whole store, and every key written up
 slots, so this module deletes keys individually.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache._tasks import Task, scheduler_of

@@ -3,8 +3,6 @@
 The commands from one socket read that go to the same node are sent in one frame.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol
 

@@ -1,7 +1,5 @@
 """Retries of the commands that were under way when a CLIENT PAUSE began."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.resp.execution.failover import DISCONNECTED

@@ -1,7 +1,5 @@
 """Collects the replies to a batch of commands that run on several nodes or at different times."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:

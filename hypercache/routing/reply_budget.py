@@ -4,8 +4,6 @@ Replies can be 1,000 times larger than their commands. Without this, a few clien
 overflow the link's write queue, which aborts the link.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import TYPE_CHECKING, Final
 

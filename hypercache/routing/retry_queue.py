@@ -1,7 +1,5 @@
 """The commands that wait for another attempt at routing."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import TYPE_CHECKING
 

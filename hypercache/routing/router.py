@@ -4,8 +4,6 @@ A read at a replica requires that the replica is torn for no member that is up. 
 can have the writes of a former or a new primary.
 """
 
-from __future__ import annotations
-
 from binascii import crc32
 from collections import deque
 from functools import partial

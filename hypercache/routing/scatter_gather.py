@@ -4,8 +4,6 @@ A plug-in's share query is sent like the queries of KEYS, but goes to all primar
 store, one cache node answers after the read barrier.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple

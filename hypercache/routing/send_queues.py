@@ -3,8 +3,6 @@
 A write that is returned 64 times as the first command of its message gets ``-OOM``.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING

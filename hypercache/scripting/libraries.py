@@ -1,7 +1,5 @@
 """Function libraries as they are replicated to all members."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import msgspec

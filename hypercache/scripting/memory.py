@@ -4,8 +4,6 @@ LuaJIT needs addresses below 2^47. lupa's option ``max_memory`` takes memory fro
 arm64. So the state keeps LuaJIT's own allocator, and a function in front of it enforces the limit.
 """
 
-from __future__ import annotations
-
 import platform
 from ctypes import PyDLL, Structure, addressof, byref, c_int64, c_void_p
 from typing import TYPE_CHECKING, Any, Final

@@ -1,7 +1,5 @@
 """Conversions between floats and bytes that Lua lacks, or that LuaJIT gets wrong."""
 
-from __future__ import annotations
-
 import math
 import struct
 from typing import Final

@@ -4,8 +4,6 @@ The interpreter is LuaJIT 2.1 with the compiler off and the FFI never loaded. It
 hashing whole strings when they collide. ``translation.py`` and ``lua51.lua`` cover its differences from Lua 5.1.
 """
 
-from __future__ import annotations
-
 import hashlib
 from importlib.resources import files
 from typing import TYPE_CHECKING, Any, Final, Protocol

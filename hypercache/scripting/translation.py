@@ -9,8 +9,6 @@ r"""Rewrites Lua 5.1 source so that LuaJIT reads it as Redis's interpreter does.
 - A function that may call one of the script's own first checks whether its stack is deep (``recursion.lua``).
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from typing import Final

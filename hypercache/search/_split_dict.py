@@ -1,7 +1,5 @@
 """A mapping for millions of entries. A dict copies all its entries when it grows, which takes 35 ms at 700,000."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from itertools import chain
 from typing import Any, Final, TypeVar

@@ -1,7 +1,5 @@
 """Checks a user's key permissions for an index, before a command looks at the index or at its own arguments."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import msgspec

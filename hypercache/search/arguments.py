@@ -1,7 +1,5 @@
 """Reads the arguments of the ``FT.*`` commands, and words their errors."""
 
-from __future__ import annotations
-
 import re
 from typing import TYPE_CHECKING, Final
 

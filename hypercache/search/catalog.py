@@ -1,7 +1,5 @@
 """The indexes of one store on one node. They follow the definitions in the store's metadata, and the store's keys."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from twisted.logger import Logger

@@ -4,8 +4,6 @@ Each command first checks the user's key permissions. FT.SEARCH and FT.INFO also
 ``cluster_wide``, which makes a proxy forward them to a node.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 

@@ -1,7 +1,5 @@
 """Reads hashes and JSON documents: the values that an index holds, and the fields that a search returns."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from functools import cache, lru_cache

@@ -1,7 +1,5 @@
 """Finds the best matches of a query on one node, in steps, and merges those of several nodes."""
 
-from __future__ import annotations
-
 import math
 from itertools import takewhile
 from operator import itemgetter

@@ -1,7 +1,5 @@
 """The data of one index on one node, and snapshots of it for searches that take several steps."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from contextlib import contextmanager

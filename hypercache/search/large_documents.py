@@ -1,7 +1,5 @@
 """Extracts the indexed values of a document in steps, if `hypercache.search.documents.extract` finds it too large for one."""
 
-from __future__ import annotations
-
 from codecs import getincrementaldecoder
 from hashlib import sha256
 from typing import TYPE_CHECKING, Any, Final

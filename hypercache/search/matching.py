@@ -1,7 +1,5 @@
 """Evaluates conditions on a snapshot of an index, in steps."""
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 

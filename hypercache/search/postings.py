@@ -1,7 +1,5 @@
 """The inverted index of one field, and iteration that tolerates changes between its steps."""
 
-from __future__ import annotations
-
 import sys
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final

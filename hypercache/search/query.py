@@ -4,8 +4,6 @@ A condition can be evaluated in two ways. `Condition.select` tests documents by 
 of the index, and tests documents only if that is cheaper or if the index cannot decide, as for a phrase.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Callable

@@ -13,8 +13,6 @@ The grammar of dialect 2, with white space allowed between symbols::
 In dialect 1, a union binds more tightly than an intersection. The package `hypercache.search.syntax` parses text, tags and ranges.
 """
 
-from __future__ import annotations
-
 import re
 from typing import TYPE_CHECKING, Final
 

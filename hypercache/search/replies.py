@@ -1,7 +1,5 @@
 """Encodes the replies of FT.SEARCH and FT.INFO in the shapes of Redis 8. ``resp`` is the client's protocol version."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 import msgspec

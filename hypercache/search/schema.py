@@ -1,7 +1,5 @@
 """Index definitions: the arguments of FT.CREATE, and their stored form."""
 
-from __future__ import annotations
-
 import math
 from typing import TYPE_CHECKING, Final
 

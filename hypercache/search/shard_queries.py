@@ -1,7 +1,5 @@
 """The share queries of the ``FT.*`` commands. Arguments and answers are MessagePack, to which later releases may add fields."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final

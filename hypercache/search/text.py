@@ -1,7 +1,5 @@
 """Splits text into words, in the same way for documents and queries."""
 
-from __future__ import annotations
-
 import re
 from itertools import islice
 from typing import TYPE_CHECKING, Final

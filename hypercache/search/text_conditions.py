@@ -1,7 +1,5 @@
 """Builds the conditions for the words of a query, with their stems and in the form that ranking needs."""
 
-from __future__ import annotations
-
 from itertools import count
 from typing import TYPE_CHECKING, Final
 

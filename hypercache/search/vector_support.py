@@ -1,7 +1,5 @@
 """Imports numpy when the first index with a vector field needs it."""
 
-from __future__ import annotations
-
 import importlib
 import os
 from typing import Final

@@ -5,8 +5,6 @@ few vectors that may qualify then get their distance in double precision, indepe
 replica computes the same distances, and ties are real ties.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from typing import TYPE_CHECKING, Any, Final
 

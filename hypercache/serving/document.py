@@ -1,7 +1,5 @@
 """Generates the table of reasons in docs/internals/consistency.md."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from hypercache.serving.reasons import REASONS

@@ -6,8 +6,6 @@ A hold of script writes delays the start of each script that may write. A script
 write is refused.
 """
 
-from __future__ import annotations
-
 from enum import Enum
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """The reasons that are set on one node, and the decisions that follow from them. Times are monotonic seconds."""
 
-from __future__ import annotations
-
 from math import inf
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Client for the internal read commands of a storage node (`hypercache.storage_tier.server.reads`)."""
 
-from __future__ import annotations
-
 import re
 from typing import TYPE_CHECKING, Any, Final
 

@@ -1,7 +1,5 @@
 """Read-through: loads records from the storage tier, by key on a cache miss, or whole slots page by page."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 

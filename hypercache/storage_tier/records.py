@@ -1,7 +1,5 @@
 """Record format of the storage tier: stamped values and tombstones."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable
 from hashlib import sha256

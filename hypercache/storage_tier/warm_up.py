@@ -1,7 +1,5 @@
 """Rate-limited cache warm-up: loads newly assigned, empty slots from the storage tier."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Final
 

@@ -6,8 +6,6 @@ Senders that need the same version share one encoding, except for external repli
 writes to the large values of its store.
 """
 
-from __future__ import annotations
-
 from io import BytesIO
 from typing import TYPE_CHECKING, Any, Final
 

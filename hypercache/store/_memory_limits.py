@@ -1,7 +1,5 @@
 """The memory limits of a node and of its stores, and the eviction that enforces them."""
 
-from __future__ import annotations
-
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 

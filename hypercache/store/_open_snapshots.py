@@ -1,7 +1,5 @@
 """The snapshots that share values with a store's table, and what they require of a writer (`hypercache.values._versions`)."""
 
-from __future__ import annotations
-
 import weakref
 from functools import partial
 from typing import TYPE_CHECKING, Any

@@ -4,8 +4,6 @@ A receiver repeats an operation only on exactly the versions that it applied to 
 docs/internals/replication.md describes the fallbacks.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from hypercache.levels import ASYNC, QUORUM

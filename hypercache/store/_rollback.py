@@ -3,8 +3,6 @@
 Unlike a deletion or a flush, this leaves no stamp behind, so the store accepts the primary's older records afterwards.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.slots import slot_of

@@ -1,7 +1,5 @@
 """The keys of a table that have changed, for plug-ins and outbound feeds."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from hypercache.core._compiled import ChangedKeys

@@ -4,8 +4,6 @@ Other nodes refuse stamps that are too far ahead, and because stamps never decre
 stamps can be removed safely, since no other node has accepted them.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from hypercache.slots import slots_in

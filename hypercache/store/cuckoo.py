@@ -9,8 +9,6 @@ A lookup of an absent key checks eight entries, so the false positive rate is ``
 level.
 """
 
-from __future__ import annotations
-
 from array import array
 from typing import TYPE_CHECKING, Final
 

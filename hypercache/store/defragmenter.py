@@ -3,8 +3,6 @@
 The allocator belongs to the process, and each node moves the blocks of its own stores.
 """
 
-from __future__ import annotations
-
 import ctypes
 from typing import TYPE_CHECKING, Final, NamedTuple
 

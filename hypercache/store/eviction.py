@@ -4,8 +4,6 @@ A policy is a pure function from one `Candidate` to a score. The sampled key wit
 eviction is independent of the number of keys. Plug-ins provide `hypercache.interfaces.IEvictionPolicy`.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, ClassVar, Final, Protocol
 
 import msgspec

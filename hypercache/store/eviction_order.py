@@ -4,8 +4,6 @@ Each store is represented by a sampled key that is typical of those that its pol
 that key's score, and stores with different policies by its idle time. Ties are broken at random, in proportion to the key counts.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from hypercache.store.eviction import RandomChoice

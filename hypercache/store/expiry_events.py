@@ -8,8 +8,6 @@ The deletion is a revision of the expired record (`hypercache.store.replica.REVI
 concurrent write. A version vector cannot express that, so stores with a conflict resolver do not take part.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import TYPE_CHECKING, Final
 

@@ -7,8 +7,6 @@ If a hash has more than 1,024 expired fields, they are removed in steps, and com
 remove all at once.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.core._compiled import Table

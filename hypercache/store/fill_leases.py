@@ -8,8 +8,6 @@ Only a missing key or a string with a TTL can be leased. The table updates neith
 for leases.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Protocol

@@ -8,8 +8,6 @@ A page is a bitmap of its occupied entries followed by their fingerprints; an em
 endian. Bitmaps, fingerprints and bucket numbers are little endian, the native order of nearly all machines.
 """
 
-from __future__ import annotations
-
 import struct
 import sys
 from array import array

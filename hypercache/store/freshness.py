@@ -5,8 +5,6 @@ stampede, one reader of a popular value refreshes it at a random moment shortly 
 "Optimal Probabilistic Cache Stampede Prevention", VLDB 2015).
 """
 
-from __future__ import annotations
-
 from math import log
 from typing import Final
 

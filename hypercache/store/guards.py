@@ -4,8 +4,6 @@ A guard (`hypercache.resp.contracts.Guard`) delays a store's replies until its w
 majority of replicas. With several guards, a reply waits for all of them.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:

@@ -5,8 +5,6 @@ since its stamp names the node and the clock. Entries therefore exist only for k
 holds the stamp of its record or deletion, and is ignored once the key has a different stamp.
 """
 
-from __future__ import annotations
-
 import struct
 from operator import itemgetter
 from sys import getsizeof

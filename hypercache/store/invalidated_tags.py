@@ -1,7 +1,5 @@
 """A bounded record of when each tag was last invalidated."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import TYPE_CHECKING
 

@@ -3,8 +3,6 @@
 Each step does a limited amount of work, independent of the number of keys.
 """
 
-from __future__ import annotations
-
 import sys
 from operator import itemgetter
 from typing import TYPE_CHECKING, Final

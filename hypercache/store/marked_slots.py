@@ -1,7 +1,5 @@
 """Tracks which hash slots contain a key of a small set, such as the leased keys. Writes to other slots skip the lookup in it."""
 
-from __future__ import annotations
-
 from functools import cached_property
 from typing import TYPE_CHECKING
 

@@ -5,8 +5,6 @@ bytes of overhead and are also rounded to 16. Summing these sizes costs one addi
 cost a system call and cover the whole process.
 """
 
-from __future__ import annotations
-
 from sys import getsizeof
 from typing import Final
 

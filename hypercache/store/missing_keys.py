@@ -7,8 +7,6 @@ which aborts the transactions that depend on it.
 A token has the store's latest stamp. After a handover, the new primary accepts it for 30 s if the key has no later tombstone.
 """
 
-from __future__ import annotations
-
 import re
 from collections import OrderedDict
 from typing import TYPE_CHECKING, Final

@@ -4,8 +4,6 @@ The first change to a new string of up to 256 KiB is sent in full, because the c
 all stores together are limited to 32 MiB, and do not count towards ``maxmemory``.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """A store's keys at one instant, as a stream of RDB file entries for a backup."""
 
-from __future__ import annotations
-
 import weakref
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final

@@ -3,8 +3,6 @@
 A *stamp* is one int, ``hlc << 64 | origin``, so stamps compare as (hlc, origin). A *deadline* is Unix milliseconds, 0 for none.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol

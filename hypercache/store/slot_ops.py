@@ -4,8 +4,6 @@ A *digest* is a sum over the slot's records, so it is independent of their order
 large store keeps it up to date. Otherwise it is cached until the slot changes.
 """
 
-from __future__ import annotations
-
 import sys
 from typing import TYPE_CHECKING, Any
 

@@ -3,8 +3,6 @@
 A *stamp* is one int, ``clock << 64 | origin``, so stamps compare as (clock, origin). A *deadline* is Unix milliseconds, 0 for none.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from hypercache.core._compiled import EagerSnapshot, Snapshot

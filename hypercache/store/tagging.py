@@ -1,7 +1,5 @@
 """Store operations on tags. `hypercache.values.tags` defines tag lists, and `core/table/tag_index.pxi` the index."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.slots import slot_of

@@ -13,8 +13,6 @@ removals*, which give a deletion its stamp in the log and in a unit, and stop an
 not listed, saved or counted as used memory.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from itertools import count, islice
 from math import inf

@@ -3,8 +3,6 @@
 `hypercache.changes.merge` compares received versions with the local ones.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import msgspec

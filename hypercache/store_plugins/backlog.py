@@ -1,7 +1,5 @@
 """Estimates how long an observer needs for the changed keys that wait for it."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from hypercache.limits import KIB, MIB

@@ -1,7 +1,5 @@
 """Calls into a store plug-in, so that an exception harms only that plug-in."""
 
-from __future__ import annotations
-
 from inspect import isgenerator
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Distributes the changed keys of one store to its subscriptions."""
 
-from __future__ import annotations
-
 from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, Any

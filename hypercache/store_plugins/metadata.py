@@ -1,7 +1,5 @@
 """The cluster metadata of one store plug-in for one store."""
 
-from __future__ import annotations
-
 from types import MappingProxyType
 from typing import TYPE_CHECKING
 

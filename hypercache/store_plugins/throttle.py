@@ -6,8 +6,6 @@ that may write also waits if it declares no keys, or if its connection's scripts
 Blocking commands never wait.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 

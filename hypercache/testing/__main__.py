@@ -1,7 +1,5 @@
 """Entry point of ``python -m hypercache.testing``. The options are in `hypercache.testing.command`."""
 
-from __future__ import annotations
-
 import sys
 
 if {"--cluster", "--copies", "--dataplane", "--standby", "--swarm"} & set(sys.argv):

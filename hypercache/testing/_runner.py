@@ -1,7 +1,5 @@
 """The runner of all simulations: set up, inject faults, repair them, check, and report a failure with its seed."""
 
-from __future__ import annotations
-
 import gc
 import sys
 import traceback

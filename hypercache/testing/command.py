@@ -1,7 +1,5 @@
 """Command line of ``python -m hypercache.testing``: runs many simulations, or replays one."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

@@ -3,8 +3,6 @@
 With few keys, most of a node's work is periodic passes over all slots. Import this before any module that reads the slot count.
 """
 
-from __future__ import annotations
-
 import sys
 from typing import Final
 

@@ -3,8 +3,6 @@
 Redis as the target refuses their commands. The import then deletes no keys in bulk.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar

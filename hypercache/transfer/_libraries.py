@@ -5,8 +5,6 @@ API that the server has at that time (``trial_load.lua``). That interpreter is n
 in a child process. The caller waits for that process.
 """
 
-from __future__ import annotations
-
 import marshal
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Decides when a blocking connection sends AUTH with a new token, and finds its reply among those of a pipeline."""
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final

@@ -1,7 +1,5 @@
 """The state of an unfinished import, and the rules that say whether the target still has its writes."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

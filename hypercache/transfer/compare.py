@@ -3,8 +3,6 @@
 Keys are read in batches and values in pages, so memory does not grow with the number of keys or elements.
 """
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from itertools import count

@@ -1,7 +1,5 @@
 """Blocking RESP connection to a HyperCache, Redis or Valkey server, with access to the raw byte stream."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 import threading

@@ -1,7 +1,5 @@
 """Read access to the keys of a server, or of all primaries of a Redis Cluster."""
 
-from __future__ import annotations
-
 import math
 from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING, Any, Final

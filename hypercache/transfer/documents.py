@@ -1,7 +1,5 @@
 """JSON documents of Redis in a binary encoding. If the target cannot read one, a running server provides it as text."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.core.dumps import crc64

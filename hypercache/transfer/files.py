@@ -1,7 +1,5 @@
 """Import from the files of Redis or Valkey: an RDB file, an AOF file, or an AOF directory with its manifest."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from contextlib import closing, suppress

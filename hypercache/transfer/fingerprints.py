@@ -4,8 +4,6 @@ A reader is a generator that yields commands and receives their replies, so that
 Values are read in pages, and no page is kept.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator
 from contextlib import suppress
 from itertools import count

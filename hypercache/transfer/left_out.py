@@ -3,8 +3,6 @@
 A *note* is for what clients do not miss, or can provide again. Anything else is an omission, and the exit status is 3.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import TYPE_CHECKING, Final
 

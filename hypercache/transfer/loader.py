@@ -1,7 +1,5 @@
 """Writes keys into the target cluster with pipelined commands."""
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 import time

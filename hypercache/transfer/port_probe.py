@@ -1,7 +1,5 @@
 """Explains a failed connection by finding out what the port speaks. No credentials are sent."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 from contextlib import suppress

@@ -3,8 +3,6 @@
 The progress is the client name of a separate connection. So it needs no write, and ends with the importer.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from contextlib import contextmanager, suppress

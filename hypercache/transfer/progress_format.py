@@ -1,7 +1,5 @@
 """The progress of an import, encoded as a client name. The importer writes it, and the members read it."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any, Final, Literal
 from urllib.parse import quote_plus, unquote_plus
 

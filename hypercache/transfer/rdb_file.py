@@ -4,8 +4,6 @@ A backup is an RDB file with another header and with auxiliary fields for what R
 The reader keeps one value in memory at a time. Values do not nest, and no string in them may exceed 4 GiB.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 from collections.abc import Sequence

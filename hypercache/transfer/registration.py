@@ -1,7 +1,5 @@
 """An import's entry in the target: its checkpoint, its client name, import mode, and the watch for other writers."""
 
-from __future__ import annotations
-
 import re
 import secrets
 from typing import TYPE_CHECKING, Final

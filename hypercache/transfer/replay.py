@@ -1,7 +1,5 @@
 """Applies the commands of an AOF or a replication stream to the target."""
 
-from __future__ import annotations
-
 from itertools import groupby, islice
 from typing import TYPE_CHECKING, Any, Final
 

@@ -1,7 +1,5 @@
 """The progress and the result of a transfer."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import TYPE_CHECKING, Any, Final
 

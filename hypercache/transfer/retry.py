@@ -1,7 +1,5 @@
 """Repeats what a temporary failure of a server has interrupted."""
 
-from __future__ import annotations
-
 import time
 from itertools import count
 from typing import TYPE_CHECKING, Any, Final

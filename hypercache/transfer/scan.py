@@ -1,7 +1,5 @@
 """Reads all keys of the selected store from a running server."""
 
-from __future__ import annotations
-
 from itertools import chain
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """Refuses a server that must not be the source of an import, before anything is written."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.errors import TransferError

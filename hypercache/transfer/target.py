@@ -3,8 +3,6 @@
 docs/internals/import.md has the design.
 """
 
-from __future__ import annotations
-
 import secrets
 import time
 from contextlib import contextmanager

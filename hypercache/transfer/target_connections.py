@@ -1,7 +1,5 @@
 """The connections of an import to its target: the current one, those that stopped responding, and the addresses of all nodes."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import TYPE_CHECKING
 

@@ -4,8 +4,6 @@ The clean-up takes several Raft commits, and must not overlap the start of an im
 and then looks for the other's. A new leader starts the time limits again.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import msgspec

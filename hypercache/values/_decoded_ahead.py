@@ -4,8 +4,6 @@ That applies to a collection or stream above 256 KiB, and to a blob or a tagged 
 value must also have 1 MiB. Values of plug-in types are decoded in one step.
 """
 
-from __future__ import annotations
-
 from functools import cache
 from io import BytesIO
 from typing import TYPE_CHECKING, Any, Final

@@ -1,7 +1,5 @@
 """The state of a stream at one instant, for a snapshot (`hypercache.values._versions`). It shares the nodes and pending entries."""
 
-from __future__ import annotations
-
 import weakref
 from bisect import bisect_right
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """The sizes of the parts of a stream's listpack in Redis. They decide where a node ends, and so what ``MAXLEN ~`` keeps."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from hypercache.values.sets import _is_integer

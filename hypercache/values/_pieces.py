@@ -1,7 +1,5 @@
 """Serializes a large value in pieces. Joined, they are what `hypercache.values.encoded` returns."""
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Encodes a large value in pieces, in the format of `hypercache.values.rdb.encode_value`."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.values import rdb

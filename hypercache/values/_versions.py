@@ -13,8 +13,6 @@ notify each of them before they change an element. The compiled commands do not,
 has a snapshot. A Raft snapshot is read on another thread, so one lock guards all versions.
 """
 
-from __future__ import annotations
-
 import threading
 import weakref
 from collections import deque

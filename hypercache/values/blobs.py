@@ -11,8 +11,6 @@ A patch may start with *splices*, which are applied first, in order. Each is the
 bytes that it removes, the u32 number that it inserts, and those bytes.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 from operator import attrgetter, index

@@ -1,7 +1,5 @@
 """DEBUG DIGEST, compatible with Redis: the same keys and values give the same digest in any storage order."""
 
-from __future__ import annotations
-
 from hashlib import sha1
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Applies the edits of an overlay (`hypercache.values.overlays.Overlay.edits`) to a collection, as their commands would."""
 
-from __future__ import annotations
-
 from typing import Any
 
 

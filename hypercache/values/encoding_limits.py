@@ -1,7 +1,5 @@
 """Redis' size limits for compact encodings, which determine the reply to OBJECT ENCODING."""
 
-from __future__ import annotations
-
 import msgspec
 
 

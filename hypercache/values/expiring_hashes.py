@@ -4,8 +4,6 @@ They have their own type code, so that code that only knows plain hashes rejects
 The compiled table stores a large one in a class of its own, so test for the type with `has_field_ttls`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeGuard

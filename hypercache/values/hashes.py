@@ -1,7 +1,5 @@
 """The hash type."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec

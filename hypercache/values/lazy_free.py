@@ -1,7 +1,5 @@
 """Incremental freeing of large values. Freeing a million members at once would stall the node."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final
 

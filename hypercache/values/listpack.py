@@ -1,7 +1,5 @@
 """Decoders for Redis' compact encodings (listpack, ziplist, zipmap, intset), and a listpack encoder."""
 
-from __future__ import annotations
-
 import struct
 from functools import lru_cache
 from itertools import pairwise

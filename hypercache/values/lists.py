@@ -1,7 +1,5 @@
 """The list type."""
 
-from __future__ import annotations
-
 from collections import deque
 from itertools import islice
 from typing import TYPE_CHECKING, Final

@@ -1,7 +1,5 @@
 """Indexable set of strings, for random sampling and resumable scans."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING, Any, Final
 

@@ -4,8 +4,6 @@ Each overlay has the interface of its type and is registered as a stand-in for i
 Elements may come in another order than they would after the same changes to the base, where the type defines no order.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, Mapping, MutableMapping, Sequence
 from heapq import merge

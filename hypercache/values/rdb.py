@@ -3,8 +3,6 @@
 A dump consists of the type, the value, the format version (2 bytes) and a checksum (8 bytes), little endian.
 """
 
-from __future__ import annotations
-
 import string
 import struct
 from functools import lru_cache

@@ -3,8 +3,6 @@
 Such a value is the type 7, a module type id, and tagged items up to an end tag.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final, Protocol

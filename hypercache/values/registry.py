@@ -6,8 +6,6 @@ A store holds the value of a plug-in's type as an `Opaque`, which is serialized 
 snapshots run no plug-in code that can fail, and a faulty plug-in fails only the command that uses the value.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

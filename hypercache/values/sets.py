@@ -1,7 +1,5 @@
 """The set type."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 import msgspec

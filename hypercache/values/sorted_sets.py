@@ -1,7 +1,5 @@
 """The sorted set type: members ordered by score, then lexicographically."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from itertools import chain
 from math import inf, nextafter

@@ -1,7 +1,5 @@
 """Editable view of a large stream and its consumer groups (`hypercache.values.overlays`)."""
 
-from __future__ import annotations
-
 from copy import copy
 from functools import partial
 from heapq import merge

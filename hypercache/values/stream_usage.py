@@ -4,8 +4,6 @@
 growth of the resident memory with CPython 3.11.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from hypercache.values.streams import ENTRY_BYTES

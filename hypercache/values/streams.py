@@ -3,8 +3,6 @@
 As in Redis, entries are stored in nodes of limited size, and an approximate trim removes only whole nodes.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from itertools import chain, islice
 from operator import ge, itemgetter

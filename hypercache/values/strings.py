@@ -1,7 +1,5 @@
 """The string type: plain ``bytes``."""
 
-from __future__ import annotations
-
 from sys import getsizeof
 from typing import TYPE_CHECKING, Final
 

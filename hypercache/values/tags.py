@@ -9,8 +9,6 @@ Sizes are in bytes, and numbers are big-endian:
     Encoded   | code 1 | size 2 | tag list | code of the value's type 1 | value |
 """
 
-from __future__ import annotations
-
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any, Final
 

@@ -3,8 +3,6 @@
 Bytes that do not fit a declaration fail to decode, so this finds only those that would be decoded as wrong values.
 """
 
-from __future__ import annotations
-
 from functools import cache
 from typing import TYPE_CHECKING
 

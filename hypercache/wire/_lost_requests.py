@@ -1,7 +1,5 @@
 """The head of the commands of a Command with `CommandFlag.RESENT`."""
 
-from __future__ import annotations
-
 import struct
 from typing import Final, NamedTuple
 

@@ -4,8 +4,6 @@ They are one MessagePack map from name to value, which follows the parts. A rece
 uses the defaults of those that are missing. So fields can be added without a change to the bytes of the earlier ones.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec

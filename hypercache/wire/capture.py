@@ -1,7 +1,5 @@
 """Reassembles TCP streams from pcap files."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 from typing import BinaryIO, Final

@@ -14,8 +14,6 @@ The compiled core's `Layout` encodes and decodes from the same declaration, and 
 messages.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Sequence
 from operator import attrgetter

@@ -1,7 +1,5 @@
 """Named constants of the protocol: error codes, statuses, operations, node types, capabilities."""
 
-from __future__ import annotations
-
 from enum import IntEnum, IntFlag
 
 

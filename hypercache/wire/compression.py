@@ -1,7 +1,5 @@
 """Compression of frame bodies as one zstd or LZ4 frame (wire-protocol.md, section 3)."""
 
-from __future__ import annotations
-
 from compression import zstd
 from enum import IntEnum
 from typing import Any, Final

@@ -3,8 +3,6 @@
 The decoder never raises on a peer's bytes, yields the same events however the input is split, and runs in linear time.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.core.checksum import crc32

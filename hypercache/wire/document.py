@@ -1,7 +1,5 @@
 """Generates the protocol documentation's tables from the message declarations."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from hypercache.wire import kinds

@@ -3,8 +3,6 @@
 A valid frame of protocol version 0x01 has no event class: the decoder emits the `Message` itself.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from hypercache.wire.extension import Extension

@@ -1,7 +1,5 @@
 """Version 0x02 frames: an extension header, a version 0x01 body and an optional signature (wire-protocol.md, section 3)."""
 
-from __future__ import annotations
-
 import struct
 from typing import TYPE_CHECKING, Final
 

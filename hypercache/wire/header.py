@@ -1,7 +1,5 @@
 """The 14-byte frame header, common to all versions (wire-protocol.md, section 1)."""
 
-from __future__ import annotations
-
 import struct
 from functools import lru_cache
 from typing import Final

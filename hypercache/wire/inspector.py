@@ -4,8 +4,6 @@ Unlike the live decoder, it works on finite input, so an incomplete frame at the
 most one frame.
 """
 
-from __future__ import annotations
-
 import json
 from typing import TYPE_CHECKING, Any, Final
 

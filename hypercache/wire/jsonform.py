@@ -1,7 +1,5 @@
 """Conversion between messages and the inspector's JSON (wire-protocol.md, section 6)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

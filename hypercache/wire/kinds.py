@@ -4,8 +4,6 @@ A declaration lists its parts in wire order. `ShortText` carries its own length;
 `Length` part.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """Canonical LEB128 varints of at most ten bytes (wire-protocol.md, section 1)."""
 
-from __future__ import annotations
-
 from hypercache.errors import MalformedMessageError
 from hypercache.wire._limits import LEB128_MAX_BYTES
 

@@ -4,8 +4,6 @@ Each fragment is a frame of the message's type with a slice of its body. The fir
 fragments are sent in order and without interleaving on one stream; a new message on that stream replaces an aborted one.
 """
 
-from __future__ import annotations
-
 import ctypes
 from collections.abc import Iterable, Iterator
 from io import BytesIO

@@ -1,7 +1,5 @@
 """The position that precedes the replies in a CommandReply, once the sender has set `CommandFlag.POSITIONS` on the link."""
 
-from __future__ import annotations
-
 import struct
 from typing import Final
 

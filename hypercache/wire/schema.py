@@ -1,7 +1,5 @@
 """Message declarations, the source of codecs, inspector, documentation and JSON schema (wire-protocol.md, section 5)."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Iterator, Sequence
 from functools import cached_property

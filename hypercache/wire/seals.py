@@ -5,8 +5,6 @@ signature is AES-GMAC (NIST SP 800-38D), which is 5 times faster than HMAC-SHA25
 same for sockets served by the compiled core.
 """
 
-from __future__ import annotations
-
 import hmac
 import struct
 from typing import TYPE_CHECKING, Final

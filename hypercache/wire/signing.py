@@ -1,7 +1,5 @@
 """Session keys, proofs and frame signatures (wire-protocol.md, section 3), and a checksum for stored payloads."""
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import struct

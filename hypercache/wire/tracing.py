@@ -6,8 +6,6 @@ span id is even, the low half if it is odd. A child's span id has the opposite p
 the whole trace id, and nothing else needs to be sent.
 """
 
-from __future__ import annotations
-
 import re
 from typing import TYPE_CHECKING, Final
 

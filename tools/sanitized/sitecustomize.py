@@ -1,7 +1,5 @@
 """Has every Python of `make sanitize` take the core that was built for it; without one its import fails."""
 
-from __future__ import annotations
-
 import sys
 import sysconfig
 from importlib.machinery import ModuleSpec

@@ -4,8 +4,6 @@ A login is a bearer token that the page sends in a header. Browsers attach no su
 the login (CSRF).
 """
 
-from __future__ import annotations
-
 import secrets
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """The dashboard's JSON API. Each route is a POST to ``/api/NAME``, and combines the results of queries to the members."""
 
-from __future__ import annotations
-
 import time
 from base64 import urlsafe_b64decode
 from collections import defaultdict

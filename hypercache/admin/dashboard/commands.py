@@ -1,7 +1,5 @@
 """Runs commands for the dashboard as an ACL user, through the same engine, checks and routing as those of any client."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
 

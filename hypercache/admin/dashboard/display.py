@@ -1,7 +1,5 @@
 """Text for arbitrary bytes."""
 
-from __future__ import annotations
-
 from base64 import urlsafe_b64encode
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The recent events of the cluster, as one member saw them: elections, failovers, joins and rebalancing."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import TYPE_CHECKING, Any
 

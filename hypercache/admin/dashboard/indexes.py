@@ -1,7 +1,5 @@
 """The dashboard's list of search indexes. Search is a plug-in, so this module uses only its commands."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from twisted.internet.defer import ensureDeferred, gatherResults

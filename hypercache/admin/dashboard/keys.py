@@ -1,7 +1,5 @@
 """The key browser's queries to a key's primary. They run there so that only a limited part of a value crosses a link."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.admin.dashboard._limits import DASHBOARD_PAGE_BYTES, DASHBOARD_PAGE_COUNT, DASHBOARD_STRING_BYTES

@@ -1,7 +1,5 @@
 """The dashboard's queries that a member answers about itself: slow log, clients and links."""
 
-from __future__ import annotations
-
 from heapq import nsmallest
 from typing import TYPE_CHECKING, Any, Final
 

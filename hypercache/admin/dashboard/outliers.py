@@ -1,7 +1,5 @@
 """Finds a node's hottest and biggest keys, on request and in short steps. Only primaries count a key, so each appears once."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from heapq import nlargest

@@ -1,7 +1,5 @@
 """The dashboard's part of the admin port: the page, its static files, and the path of the API."""
 
-from __future__ import annotations
-
 from functools import cache
 from importlib.resources import files
 from typing import TYPE_CHECKING, Final

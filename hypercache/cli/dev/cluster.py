@@ -1,7 +1,5 @@
 """Starts, restarts and stops the processes of a local cluster."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import random

@@ -1,7 +1,5 @@
 """The options and the output of ``hypercache dev``."""
 
-from __future__ import annotations
-
 import json
 import signal
 import tempfile

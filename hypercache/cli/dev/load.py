@@ -1,7 +1,5 @@
 """Demo traffic: a page cache with skewed reads, sessions, counters, a leaderboard and an event stream."""
 
-from __future__ import annotations
-
 import random
 import threading
 from contextlib import suppress

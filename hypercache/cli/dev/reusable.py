@@ -1,7 +1,5 @@
 """A local cluster that tests share, and that is reset between them. The pytest fixture uses it."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import socket

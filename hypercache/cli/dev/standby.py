@@ -1,7 +1,5 @@
 """``hypercache dev --standby``: a second local cluster, as the standby of the first."""
 
-from __future__ import annotations
-
 import shlex
 import time
 from typing import TYPE_CHECKING, Final

@@ -3,8 +3,6 @@
 The caller's node has checked the permissions. A request is sent once, because a repeated CLIENT KILL would count no client.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Final
 

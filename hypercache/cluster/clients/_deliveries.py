@@ -14,8 +14,6 @@ notifies its own clients when it applies the entry. So a write there waits for a
 keys or keyspace events have subscribers.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, Final

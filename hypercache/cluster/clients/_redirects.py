@@ -4,8 +4,6 @@ The tracking client's node sends each invalidation to the target's node, which r
 link breaks, invalidations may be lost. The target's node then closes the target, so that its client discards its cache.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 from weakref import WeakValueDictionary
 

@@ -4,8 +4,6 @@ On a sharded store, such a command waits for the switch and is then run from the
 the command runs at once, and its use is recorded in the background, so that the store stays unsharded when the cluster grows.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 

@@ -13,8 +13,6 @@ subscription needs no barrier. After a stall, a barrier begins only when the nod
 For a flush, a proxy with a near cache responds only after a barrier of its own, which collects the invalidations from all nodes.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING
 

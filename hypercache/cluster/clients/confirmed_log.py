@@ -1,7 +1,5 @@
 """The Raft log for client commands that change the cluster state: a proposal ends when every live member has applied it."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred

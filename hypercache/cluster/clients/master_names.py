@@ -1,7 +1,5 @@
 """Shares what a node learns about Sentinel clients. A client may ask one node, and listen to the events of all."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.resp.commands.cluster.referral import master_names, writer

@@ -1,7 +1,5 @@
 """Client commands that manage the members and their feature level (`hypercache.resp.contracts.ClusterMembers`)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import msgspec

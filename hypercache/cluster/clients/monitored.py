@@ -1,7 +1,5 @@
 """The cluster as this node reports it to Sentinel clients (`hypercache.resp.sentinel.Monitored`)."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING
 

@@ -6,8 +6,6 @@ in its data directory. They are not in the Raft log, because CONFIG SET must als
 A register's stamp is the wall clock, raised above all stamps that the writer knows. A reset is a register without a value.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from twisted.logger import Logger

@@ -5,8 +5,6 @@ member that has missed an UNPAUSE does not pause the others again. A stamp is th
 writer knows. The state is not saved: as in Redis, a pause ends when all processes have stopped.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.cluster.clients.barrier import serves_clients

@@ -7,8 +7,6 @@ it, unless they have waived that (`hypercache.cluster.clients.waivers`). A publi
 (`hypercache.cluster.clients._deliveries`).
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from hypercache.cluster._limits import SMALL_MESSAGE_BYTES

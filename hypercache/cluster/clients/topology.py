@@ -1,7 +1,5 @@
 """Topology for Redis Cluster clients (`hypercache.resp.topology.Topology`), from the cluster state, the ring and the links."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from hypercache.cluster_state.state import ControlState, Member, NodeKind

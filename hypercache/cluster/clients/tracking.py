@@ -8,8 +8,6 @@ Each primary reports a flush with its floor. A client gets one null per floor, a
 between. In broadcast mode it gets the null after the last report, or after 0.5 s.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.cluster.clients.pubsub import send_interests

@@ -17,8 +17,6 @@ A waiver ends with its link.
 Subscriptions that may match keyspace events are never waived. A waiver is not used after a stall until the node has rejoined.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import TYPE_CHECKING, Final
 

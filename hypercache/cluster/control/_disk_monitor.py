@@ -3,8 +3,6 @@
 Reports are not in the Raft log, which may be the thing that cannot be written.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 from math import inf

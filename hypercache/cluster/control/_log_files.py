@@ -1,7 +1,5 @@
 """Opens a node's Raft log at startup: recovers it, creates it for a new cluster, or finds that it is lost."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from twisted.logger import Logger

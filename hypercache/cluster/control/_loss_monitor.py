@@ -1,7 +1,5 @@
 """A cache node's part in finding and reporting the slots that have lost their copies (docs/internals/control-plane.md)."""
 
-from __future__ import annotations
-
 from functools import reduce
 from operator import or_
 from typing import TYPE_CHECKING, Any, Final

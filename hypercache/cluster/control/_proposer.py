@@ -1,7 +1,5 @@
 """Proposes the reconciler's commands, and logs their outcomes."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Before a node stops, it hands its primary roles and its Raft leadership to other nodes."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from twisted.internet import defer

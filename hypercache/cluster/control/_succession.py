@@ -1,7 +1,5 @@
 """Elects a new leader as soon as the old one has hung up or is suspected, without the random part of the election timeout."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:

@@ -1,7 +1,5 @@
 """The members' reports to the leader of the nodes that they suspect, and of those whose ports are closed."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.cluster._limits import SUSPICION_REPORT_SECONDS

@@ -5,8 +5,6 @@ that its previous boot wrote to (docs/internals/quorum.md). A store created in t
 ``ACCEPT-LOSS``.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred

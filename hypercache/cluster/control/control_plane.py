@@ -3,8 +3,6 @@
 The control plane is inactive until the node founds a cluster, recovers one from disk, or joins one.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """The interface through which the control plane queries and directs a node's stores."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:

@@ -1,7 +1,5 @@
 """Acts on this node's own removal, unless that is only history in the log."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from hypercache.cluster._limits import DEPARTURE_RETRY_SECONDS

@@ -10,8 +10,6 @@ To gate a new feature:
 3. Delete the row and its uses once no cluster can run below its level.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 import msgspec

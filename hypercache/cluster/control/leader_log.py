@@ -1,7 +1,5 @@
 """Log lines for leader changes, the loss of the Raft majority and a node's removal."""
 
-from __future__ import annotations
-
 from twisted.logger import Logger, LogLevel
 
 from hypercache.persistence.identity import Removal

@@ -4,8 +4,6 @@ Until then a node only takes part in Raft. Its reconciler does not run, so the c
 failure. To the stores, the whole old log is a replay that precedes an ordinary restart of all nodes.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from twisted.logger import Logger

@@ -4,8 +4,6 @@ Such a node admits no new members; only cache nodes do. After a restart, however
 be gone, so it accepts links from nodes that have its cluster id.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred, succeed

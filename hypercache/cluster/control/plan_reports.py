@@ -3,8 +3,6 @@
 Between plans, a report on plan 0 says that the node has dropped its former slots (`hypercache.cluster_state.former_rings`).
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.cluster._limits import PLAN_REPORT_SECONDS

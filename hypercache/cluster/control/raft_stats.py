@@ -1,7 +1,5 @@
 """Raft status and metrics of this node, for `hypercache status` and the metrics endpoint."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from hypercache.cluster_state.report import GroupStatus

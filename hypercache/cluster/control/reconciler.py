@@ -10,8 +10,6 @@ that is in sync, if it lacks a majority or was cut off in the last 4 s. Otherwis
 one in sync.
 """
 
-from __future__ import annotations
-
 from math import ceil, inf
 from typing import TYPE_CHECKING, Any, Final, Protocol
 

@@ -4,8 +4,6 @@ After a restart, entries are applied only as the group confirms them, but client
 come back during that time, a mapped database must not select its former store, and a plug-in must not see an older entry.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import TYPE_CHECKING
 

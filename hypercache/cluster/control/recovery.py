@@ -4,8 +4,6 @@ The member's whole log is applied, including entries that it does not know to be
 The result is saved as one snapshot in a new term, so that a crash leaves either the old or the new cluster.
 """
 
-from __future__ import annotations
-
 import random
 import time
 from contextlib import ExitStack, contextmanager

@@ -3,8 +3,6 @@
 Each past plan would cost a slot table, so a start would take longer with every change in the cluster's history.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:

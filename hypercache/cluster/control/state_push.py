@@ -1,7 +1,5 @@
 """Pushes the cluster state to members that do not receive the Raft log (consistency.md, rule 19)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace

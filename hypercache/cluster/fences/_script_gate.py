@@ -1,7 +1,5 @@
 """Holds and refuses the scripts that write to a store which is unsharded only for its scripts. Other commands keep running."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from hypercache.resp.execution.atomicity import other_databases, unit_of

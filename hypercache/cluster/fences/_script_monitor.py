@@ -1,7 +1,5 @@
 """Reports a script that blocks this node to `Serving` and in the log."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from twisted.logger import Logger

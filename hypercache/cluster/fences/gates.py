@@ -1,7 +1,5 @@
 """Applies the decisions of `Serving` to the parts that commands pass through. Each keeps one flag, so a command pays nothing."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.cluster.fences._script_gate import ScriptGate

@@ -13,8 +13,6 @@ A primary that follows the log keeps serving during a change of the voters, beca
 apply the change stops until it can.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Final, Protocol

@@ -1,7 +1,5 @@
 """Watches a node's leader, ring, clock and identity, and reports what it sees to `Serving`."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.limits import READY_NO_LEADER_SECONDS, REJOIN_MAX_SECONDS

@@ -1,7 +1,5 @@
 """The answers of a cache node to the readiness probe and to SENTINEL CKQUORUM."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from hypercache.cluster_state.plans import target_of

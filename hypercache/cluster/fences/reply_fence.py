@@ -10,8 +10,6 @@ that were in progress during a stall or a long script. They are confirmed in thr
 The order matters. A replica that knows of a failover acknowledges writes but discards them. The later read proves that none knew.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from twisted.internet.defer import CancelledError, Deferred, ensureDeferred

@@ -10,8 +10,6 @@ A forwarded script or transaction on a ``raft`` store that was not proposed befo
 commands behind one that waits for the log. A proxy that still waits repeats them.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Protocol
 
 from twisted.logger import Logger

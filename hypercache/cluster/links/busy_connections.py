@@ -10,8 +10,6 @@ Long work that lets the reactor run, such as a script, is reported on the links 
 A replaced link may still await the reply to such work, so it stays open for as long as the node at either end is busy.
 """
 
-from __future__ import annotations
-
 import threading
 from functools import partial
 from itertools import count

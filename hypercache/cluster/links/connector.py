@@ -1,7 +1,5 @@
 """Connector that keeps dialling the seed addresses (``--join``) and all members without a direct link."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 

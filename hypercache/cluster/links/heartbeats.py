@@ -1,7 +1,5 @@
 """Heartbeats, sent to each member every 0.5 s by default with this node's CPU load. Silent links are aborted."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 from weakref import WeakKeyDictionary
 

@@ -6,8 +6,6 @@ has answered a new request: links deliver in order, so whatever follows that res
 a late link are refused. A sender that still waits for them sends them again.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING
 from weakref import WeakKeyDictionary

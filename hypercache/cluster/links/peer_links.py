@@ -1,7 +1,5 @@
 """The links to the other members, for components that are built before the node has any."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:

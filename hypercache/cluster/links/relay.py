@@ -8,8 +8,6 @@
 A relay keeps no state for a tunnel, and forwards only between its direct links.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 

@@ -5,8 +5,6 @@ Flow control is end to end: at most `TUNNEL_WINDOW_BYTES` are unacknowledged in 
 buffers. Nothing is retransmitted. Each chunk carries its offset, and a gap closes the tunnel.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final
 

@@ -10,8 +10,6 @@ The number is in the nonce of Hello, in the byte that earlier releases read as "
 number of the member that admits it. A proxy or storage node that has just started takes that of its seeds.
 """
 
-from __future__ import annotations
-
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """Admission control. Join and leave requests are answered after the change is committed to the Raft log."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Protocol
 
 from twisted.internet.defer import Deferred, succeed

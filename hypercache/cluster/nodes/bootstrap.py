@@ -9,8 +9,6 @@ one of them therefore contains both founders, and its founder needs the consent 
 majority of the addresses would not be enough: a node whose directory was wiped could belong to two majorities.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 import xxhash

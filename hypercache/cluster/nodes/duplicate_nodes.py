@@ -7,8 +7,6 @@ The duplicate sets ``hypercache_replaced`` in INFO. It refuses writes with ``-RE
 ``-CLUSTERDOWN`` if there are other members.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from hypercache.cluster._limits import INCUMBENT_SILENCE_SECONDS

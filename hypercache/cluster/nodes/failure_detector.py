@@ -12,8 +12,6 @@ record nothing. Neither does a node with ``on_partition = "refuse"``, because it
 its leader.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,5 @@
 """Handlers for membership messages. Each checks that the sender's node id matches its link."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from zope.interface import implementer

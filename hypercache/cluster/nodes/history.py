@@ -5,8 +5,6 @@ identifier of their cluster's founding (`ControlState.history`) in the handshake
 earlier releases treat the nonce as opaque, and authentication covers it.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import TYPE_CHECKING, Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Membership types: a cluster member, the properties that a node advertises, and the interface for admitting nodes."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, Protocol
 
 import msgspec

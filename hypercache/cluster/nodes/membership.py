@@ -5,8 +5,6 @@ between the same nodes, the one with the higher boot number wins, then the one d
 link replaces a relayed one (`hypercache.cluster.links.relay`).
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Identities in certificates: a user name, or a node as ``hypercache://<cluster id>/<node id>`` (wire-protocol.md, section 4)."""
 
-from __future__ import annotations
-
 import re
 from typing import TYPE_CHECKING, Final
 

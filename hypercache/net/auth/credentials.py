@@ -8,8 +8,6 @@ The format is one JSON object per line, so that a key file can be read, edited a
 lines that start with ``#`` are ignored.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Iterable, Iterator

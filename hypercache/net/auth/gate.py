@@ -1,7 +1,5 @@
 """Decides what a peer may do on the cluster port or the remote port, from the credential that it has shown."""
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """The handshake data that an auth provider receives after Hello and HelloReply have been exchanged."""
 
-from __future__ import annotations
-
 import msgspec
 
 from hypercache.wire.messages import Hello, HelloReply

@@ -17,8 +17,6 @@ the old one expire after all nodes use the new one. To tolerate clock skew, keys
 period; a node relies on that only if it has no other key.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from zope.interface import implementer

@@ -3,8 +3,6 @@
 No I/O: keys and certificates are PEM bytes that the caller stores, and the time is an argument.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """A node's key file: strict reading, reloading on change and atomic replacement."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import stat

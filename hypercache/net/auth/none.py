@@ -1,7 +1,5 @@
 """Auth provider ``none``: a peer's claimed identity is trusted, unless its certificate contradicts it."""
 
-from __future__ import annotations
-
 from math import inf
 from typing import TYPE_CHECKING
 

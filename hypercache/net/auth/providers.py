@@ -1,7 +1,5 @@
 """Factories of the built-in auth providers, and provider lookup by configured name."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 

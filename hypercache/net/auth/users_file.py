@@ -1,7 +1,5 @@
 """Users file in the format of Redis' ``aclfile``: one ``user NAME RULE …`` per line."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The layer for ``log.frames``. It is the highest, so it sees frames without TLS, signatures and compression."""
 
-from __future__ import annotations
-
 import reprlib
 import sys
 from typing import TYPE_CHECKING, Any, Final

@@ -1,7 +1,5 @@
 """The built-in frame layers: signing, compression, rate limiting and the log of frames."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from hypercache.net.layers._frame_log import FrameLogFactory

@@ -1,7 +1,5 @@
 """Compression layer for message bodies, used if both sides support it (wire-protocol.md, section 3)."""
 
-from __future__ import annotations
-
 import struct
 from typing import TYPE_CHECKING, Any, Final
 

@@ -1,7 +1,5 @@
 """Token costs of message types, for the rate limit."""
 
-from __future__ import annotations
-
 import difflib
 import re
 from typing import TYPE_CHECKING, Final

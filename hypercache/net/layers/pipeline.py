@@ -1,7 +1,5 @@
 """Connects a link to its stack of frame layers."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from hypercache.net.layers.stack import LinkView, Stack

@@ -16,8 +16,6 @@ lost.
 *reject*: the frame is rejected with a retry-after delay.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from math import isfinite
 from typing import TYPE_CHECKING, Any, Final

@@ -1,7 +1,5 @@
 """HMAC signing layer: detects modified, forged, dropped, replayed or reordered frames (wire-protocol.md, section 3)."""
 
-from __future__ import annotations
-
 import hmac
 import struct
 from typing import TYPE_CHECKING, Any, Final

@@ -1,7 +1,5 @@
 """Stack of frame layers. Sent frames pass down through all layers, and received frames pass up."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """The exchange of custom message declarations on a link (wire-protocol.md, section 5)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.net.peers.handler_errors import shortened

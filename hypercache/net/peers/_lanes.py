@@ -8,8 +8,6 @@ Any other link serves only its peer, so TCP back pressure applies. Its lane is u
 message.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, Any

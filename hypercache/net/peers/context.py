@@ -1,7 +1,5 @@
 """Context that is passed to a message handler with each message."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import msgspec

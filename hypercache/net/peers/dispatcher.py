@@ -1,7 +1,5 @@
 """Frame dispatcher: passes requests to their handlers and responses to the pending requests."""
 
-from __future__ import annotations
-
 import time
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final

@@ -1,7 +1,5 @@
 """`PeerFactory`, the Twisted factory of node-to-node links. The protocol is in `hypercache.net.peers.protocol`."""
 
-from __future__ import annotations
-
 import time
 from collections import OrderedDict
 from operator import attrgetter

@@ -5,8 +5,6 @@ The compiled core handles common frames from cluster members and from trusted ba
 frame layers.
 """
 
-from __future__ import annotations
-
 import time
 from typing import TYPE_CHECKING, Any, Final
 

@@ -1,7 +1,5 @@
 """Adapters for message handlers written by users: those of plug-ins, and those given to `hypercache.listen`."""
 
-from __future__ import annotations
-
 from inspect import isasyncgen, isawaitable
 from types import CoroutineType
 from typing import TYPE_CHECKING, Any

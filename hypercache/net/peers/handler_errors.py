@@ -1,7 +1,5 @@
 """Conversion of a handler's `HandlerError` to an error response, and of error responses to the caller's exception."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.errors import HandlerError, InternalError, RefusedError

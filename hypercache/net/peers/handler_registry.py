@@ -1,7 +1,5 @@
 """Registry that maps message types to handlers."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from zope.interface.verify import verifyObject

@@ -1,7 +1,5 @@
 """Handler for one-way messages between members."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from zope.interface import implementer

@@ -1,7 +1,5 @@
 """Link handshake: Hello and HelloReply, then AuthProof and AuthResult if the auth provider requires proofs."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from math import isnan
 from typing import TYPE_CHECKING, Any, Final, Protocol

@@ -10,8 +10,6 @@ CONNECTING ends after ``cluster.connect_timeout``, HANDSHAKING after ``cluster.h
 others, or when the credentials expire. CLOSING and ERROR end after 5 s.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import IntEnum
 from typing import Final, Protocol

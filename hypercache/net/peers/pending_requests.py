@@ -8,8 +8,6 @@ Numbers are 32-bit and per node, so a replaced link cannot confuse them. They wr
 closes the link of a base peer.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from itertools import repeat

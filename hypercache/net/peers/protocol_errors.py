@@ -1,7 +1,5 @@
 """Error responses to invalid frames (wire-protocol.md, section 2)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """Timeout and shared memory budget for partially received frames (wire-protocol.md, section 2)."""
 
-from __future__ import annotations
-
 from hypercache.limits import MIB, RECEIVE_BUDGET_BYTES
 from hypercache.net._limits import FRAME_TIMEOUT_SECONDS_PER_MIB
 

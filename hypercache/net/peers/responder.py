@@ -4,8 +4,6 @@ A *base peer* (protocol version 0x01 only) gets responses in request order. An *
 tagged with its request number.
 """
 
-from __future__ import annotations
-
 import secrets
 import time
 from typing import TYPE_CHECKING, Any, Final

@@ -1,7 +1,5 @@
 """Queue that sends responses in request order, even if a later one is ready first (wire-protocol.md, section 2)."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import TYPE_CHECKING
 

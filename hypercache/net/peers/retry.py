@@ -1,7 +1,5 @@
 """Request retries with exponential backoff."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from twisted.internet.defer import Deferred

@@ -1,7 +1,5 @@
 """Sending half of a link: one-way messages, requests and streams."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 

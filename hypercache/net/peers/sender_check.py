@@ -1,7 +1,5 @@
 """Check that a message's claimed sender matches the identity of its link (wire-protocol.md, section 2)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.wire import ErrorCode

@@ -1,7 +1,5 @@
 """Graceful link shutdown: both sides send Goodbye, stop sending requests and finish the pending ones."""
 
-from __future__ import annotations
-
 from math import inf
 from typing import TYPE_CHECKING
 

@@ -5,8 +5,6 @@ a *reference* instead: the request number and the value's offset and size. If ei
 value is sent.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 from collections import deque

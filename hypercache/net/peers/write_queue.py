@@ -11,8 +11,6 @@ If the queue grows, reading pauses at `PEER_OUTPUT_PAUSE_BYTES` and the link is 
 streams have their own limits.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import TYPE_CHECKING, Any
 

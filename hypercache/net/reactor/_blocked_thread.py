@@ -1,7 +1,5 @@
 """Finds out, from another thread, whether a thread waits for a disk that does not respond. It needs Linux."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from math import inf
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Limits the time that one iteration of the event loop spends on connections that open or close, which is expensive."""
 
-from __future__ import annotations
-
 import select
 from typing import TYPE_CHECKING, Any
 

@@ -4,8 +4,6 @@ A *pause* is a cycle of `LOOP_PAUSE_SECONDS` or more. While one lasts, a thread 
 has to announce itself, and short cycles cost nothing but their timing. A late wake-up is a pause too.
 """
 
-from __future__ import annotations
-
 import gc
 import threading
 import time

@@ -1,7 +1,5 @@
 """Reads from the kernel how long a socket's data has been waiting."""
 
-from __future__ import annotations
-
 import socket
 import struct
 from typing import Final

@@ -1,7 +1,5 @@
 """Names the work that the event loop is doing, by the modules on its stack. The names are the events of LATENCY."""
 
-from __future__ import annotations
-
 import sys
 from typing import TYPE_CHECKING, Final
 

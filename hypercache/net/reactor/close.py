@@ -1,7 +1,5 @@
 """Immediate connection close with a FIN. Twisted's `abortConnection` sends a RST instead."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, cast

@@ -1,7 +1,5 @@
 """TCP connections that write to the socket immediately, which saves a reactor iteration and two system calls."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet import tcp

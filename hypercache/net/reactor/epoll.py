@@ -9,8 +9,6 @@ Zero-delay calls scheduled during an iteration, and calls from other threads, ru
 cost an iteration of the wrapped reactor and its system calls. Buffering, producers, TLS and closing remain Twisted's.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import select

@@ -1,7 +1,5 @@
 """Polling file watcher that waits until a change is complete."""
 
-from __future__ import annotations
-
 import os
 from typing import TYPE_CHECKING
 

@@ -3,8 +3,6 @@
 Wake-ups dominate the CPU cost of an idle process, because its code has been evicted from the CPU caches by then.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.net._limits import REST_AFTER_SECONDS

@@ -1,7 +1,5 @@
 """Periodic task that keeps running if one call raises."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from twisted.internet.defer import Deferred

@@ -1,7 +1,5 @@
 """The private attributes of Twisted that the event loop and the TLS transport use."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from twisted.internet import tcp

@@ -5,8 +5,6 @@ unsent replies take 1/4 of the room. It may still send as much input, because ma
 read. Large requests together may take 1/3 of the free memory, and one that cannot run alone within 20 s is refused.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Protocol
 
 from twisted.logger import Logger

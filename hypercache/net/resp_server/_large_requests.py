@@ -1,7 +1,5 @@
 """Admits the large requests of clients a few at a time, so that their copies fit into the free memory."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from hypercache.limits import REQUEST_UNCHECKED_BYTES

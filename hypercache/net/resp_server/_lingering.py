@@ -4,8 +4,6 @@ The kernel resets a closed socket that has unread input or receives more, and a 
 acknowledged. So the socket stays open, with its input discarded, until the peer has everything.
 """
 
-from __future__ import annotations
-
 import socket
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final

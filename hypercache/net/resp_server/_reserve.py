@@ -1,7 +1,5 @@
 """The connections beyond ``max_clients``, through which an administrator can reach a full server."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import TYPE_CHECKING, Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Twisted factory of the client port: the registry of its connections, and their limits."""
 
-from __future__ import annotations
-
 import time
 from itertools import count
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """Connection pool for MIGRATE. Connections stay open briefly, because the next keys usually go to the same target."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from twisted.internet.endpoints import HostnameEndpoint

@@ -1,7 +1,5 @@
 """Client output buffer, with back pressure, a size limit and a stall timeout."""
 
-from __future__ import annotations
-
 import fcntl
 import struct
 import termios

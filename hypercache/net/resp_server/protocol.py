@@ -1,7 +1,5 @@
 """Twisted protocol of the client port: one RESP connection and its back pressure."""
 
-from __future__ import annotations
-
 import time
 from functools import partial
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """Port for Redis Cluster clients. It shares the main port's client factory, but behaves as a Redis Cluster node."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from twisted.internet.protocol import Factory

@@ -1,7 +1,5 @@
 """Detection of disconnected clients: TCP keep-alive, and polling a socket for a close by the peer."""
 
-from __future__ import annotations
-
 import select
 import socket
 from typing import Final

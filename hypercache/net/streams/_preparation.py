@@ -3,8 +3,6 @@
 Other frames overtake fragments anyway, so to its sender and its handler the message only seems to have arrived later.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import takewhile
 from typing import TYPE_CHECKING

@@ -8,8 +8,6 @@ stream is fragmented on that stream, and has no timeout. Until it is handled, th
 stream.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from math import inf
 from typing import TYPE_CHECKING, Any, Final

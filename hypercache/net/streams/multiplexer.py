@@ -8,8 +8,6 @@ Each side closes its half with one StreamReset: code 0 after it has sent everyth
 free once both sides have done so. Responses do not use streams; they are matched by request number.
 """
 
-from __future__ import annotations
-
 from heapq import heappop, heappush
 from itertools import count
 from typing import TYPE_CHECKING, Final

@@ -8,8 +8,6 @@ The streams of plug-ins may be many, and their readers slow. Their senders use o
 credit after half of the smallest such part.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final

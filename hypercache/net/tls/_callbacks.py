@@ -1,7 +1,5 @@
 """Whether OpenSSL can call Python. cffi needs writable and executable memory for that, which a hardened system denies."""
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Final
 

@@ -4,8 +4,6 @@ cffi provides the addresses of OpenSSL's functions and objects, through private 
 `load_binding` checks each attribute and C type.
 """
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Any, Final
 

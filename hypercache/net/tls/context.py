@@ -1,7 +1,5 @@
 """Builds OpenSSL contexts from a port's certificate files, with a clear error for each misconfiguration."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from functools import partial
 from math import inf

@@ -1,7 +1,5 @@
 """Translates TLS failures into messages for the operator."""
 
-from __future__ import annotations
-
 import re
 from typing import TYPE_CHECKING, Any, Final
 

@@ -1,7 +1,5 @@
 """The name of a TLS server: what a client sends as SNI, and what it requires of the certificate."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from cryptography import x509

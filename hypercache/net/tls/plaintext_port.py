@@ -1,7 +1,5 @@
 """Wrapper for a plaintext port that logs a clear error when a client tries TLS."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.interfaces import ISSLTransport

@@ -1,7 +1,5 @@
 """TLS for one port: wraps its factories, and reloads its certificates when the files change."""
 
-from __future__ import annotations
-
 import stat
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The TLS transport, which wraps any protocol, and the limit on unfinished handshakes."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from functools import cache, cached_property
 from typing import TYPE_CHECKING, Any, Final

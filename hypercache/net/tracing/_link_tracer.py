@@ -1,7 +1,5 @@
 """Trace contexts and spans of the messages on links."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace

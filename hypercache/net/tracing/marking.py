@@ -1,7 +1,5 @@
 """The current trace context, and a log observer that adds it to log lines."""
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final

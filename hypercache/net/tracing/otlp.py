@@ -1,7 +1,5 @@
 """Span export to an OpenTelemetry collector, using the OpenTelemetry SDK (the ``otel`` extra)."""
 
-from __future__ import annotations
-
 import logging
 import re
 import threading

@@ -1,7 +1,5 @@
 """Spans and span exporters."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Protocol
 
 import msgspec

@@ -3,8 +3,6 @@
 docs/internals/durability.md describes the files, their records, and how a torn write is told from corruption.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, NoReturn
 
 import msgspec

@@ -1,7 +1,5 @@
 """Raft log records: wire frames with strict decoding (docs/internals/durability.md)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from hypercache.core.checksum import crc32

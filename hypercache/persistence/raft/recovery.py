@@ -5,8 +5,6 @@ it was started when a snapshot replaced the log. A log that lacks the snapshot's
 the snapshot's.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import msgspec

@@ -4,8 +4,6 @@ To start a segment, the node creates the next file and syncs the directory, trun
 syncs the new header. So recovery can ignore a last segment whose header is torn.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.persistence.segments import SegmentedLog

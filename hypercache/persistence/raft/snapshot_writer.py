@@ -1,7 +1,5 @@
 """Writes a Raft snapshot to a temporary file, to be renamed when complete (docs/internals/durability.md)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from typing import Final

@@ -1,7 +1,5 @@
 """Raft snapshot files: saving, receiving, installing and reading (docs/internals/durability.md)."""
 
-from __future__ import annotations
-
 import re
 import threading
 from bisect import bisect_right

@@ -1,7 +1,5 @@
 """Index-to-term map of a Raft log, without the entries."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from typing import TYPE_CHECKING
 

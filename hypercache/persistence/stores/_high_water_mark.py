@@ -1,7 +1,5 @@
 """Records how far the files of the stores have come, so that a node notices if it gets older ones back."""
 
-from __future__ import annotations
-
 from contextlib import closing, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final

@@ -1,7 +1,5 @@
 """Implements ``fsync = always``: delays replies until their writes are on disk, and rejects writes if the disk is full."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Final
 

@@ -5,8 +5,6 @@ operation runs at a time (a write, a sync or a segment rotation); changes made m
 between two commands, and recovery applies all of it or nothing. So the log never has half a transaction.
 """
 
-from __future__ import annotations
-
 import sys
 from functools import partial
 from operator import itemgetter

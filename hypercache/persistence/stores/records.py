@@ -8,8 +8,6 @@ latest snapshot get a record each, because the snapshot may have the value as it
 relocation if the snapshot has its result.
 """
 
-from __future__ import annotations
-
 import struct
 from collections import deque
 from itertools import groupby

@@ -3,8 +3,6 @@
 The records of an unknown named store are kept until that store is defined or dropped.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import msgspec

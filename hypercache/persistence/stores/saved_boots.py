@@ -1,7 +1,5 @@
 """Records which boots' changes the files of the stores hold, so that a node knows whether it has restarted with its data."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """Schedules store snapshots: on request, after enough changes, or to compact the log (docs/internals/durability.md)."""
 
-from __future__ import annotations
-
 from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Final

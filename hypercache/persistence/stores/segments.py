@@ -3,8 +3,6 @@
 Appended data becomes durable at the next `sync`; the caller decides how often that happens.
 """
 
-from __future__ import annotations
-
 import re
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final

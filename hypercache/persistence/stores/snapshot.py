@@ -1,7 +1,5 @@
 """Point-in-time store snapshot, written incrementally and renamed into place (docs/internals/durability.md)."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 

@@ -5,8 +5,6 @@ that recovers all writes that it ever acknowledged can restore these epochs and 
 an epoch after the records that it covers, and the loss of an epoch before any changes that depend on that loss.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 if TYPE_CHECKING:

@@ -1,7 +1,5 @@
 """Wiring of the cuckoo filters: the local filters, their pusher, and the filters received from other nodes."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.levels import ASYNC

@@ -6,8 +6,6 @@ is new. Instead a filter is rebuilt incrementally from the store's keys when 25%
 level, or when it is far too large. During a rebuild both filters receive new keys, so neither has false negatives.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.changes.dispatcher import Sink

@@ -1,7 +1,5 @@
 """Pushes this node's cuckoo filters to peers: a full copy first, then deltas."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import msgspec

@@ -6,8 +6,6 @@ and the key was not recently written through this node. Writes made elsewhere ca
 are only for stores that allow stale reads.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 import msgspec

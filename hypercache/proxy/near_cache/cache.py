@@ -1,7 +1,5 @@
 """The proxy's near cache: admission, expiry, memory limit and invalidation (docs/guide/proxy.md)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec

@@ -6,8 +6,6 @@ includes all changes below that number. A value that arrives after an invalidati
 and not cached, and a gap in the numbers reveals a lost invalidation.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import TYPE_CHECKING, Final
 

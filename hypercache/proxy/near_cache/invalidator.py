@@ -5,8 +5,6 @@ iteration. The number of invalidations is thus limited by the number of reads, w
 invalidations too, because a former primary may receive them before the proxy learns of the new one.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from functools import partial
 from itertools import chain

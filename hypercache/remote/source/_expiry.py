@@ -1,7 +1,5 @@
 """Finds out whether keys of a source have expired early, because its clock was ahead."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Final
 

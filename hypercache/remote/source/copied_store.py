@@ -1,7 +1,5 @@
 """One store at one source node: the keys that its standby lacks, and which of them go into the next unit."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from typing import TYPE_CHECKING, Any
 

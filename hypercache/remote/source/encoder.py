@@ -1,7 +1,5 @@
 """Encodes the current state of keys as the stamped records of a `Section`."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from msgspec.structs import replace

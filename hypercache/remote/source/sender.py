@@ -4,8 +4,6 @@ Units are numbered within a *session*, and the standby applies none after a gap.
 the next one include all keys that were not acknowledged, so the standby never has a transaction without the earlier ones.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from contextlib import contextmanager
 from functools import partial

@@ -14,8 +14,6 @@ Missing slots wait for the others, so that deletions can make room. A slot with 
 that the source's evictions arrive before the keys for which they made room.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, NamedTuple
 
 from hypercache.remote._limits import (

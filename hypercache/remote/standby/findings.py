@@ -1,7 +1,5 @@
 """How a standby's records differ from what a `Section` says of the source."""
 
-from __future__ import annotations
-
 import struct
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """The standby's node that a source node is connected to. It forwards each unit to the primaries, and joins their receipts."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary

@@ -1,7 +1,5 @@
 """A primary of the standby. It applies its part of each unit at once, and acknowledges it when its replicas have it."""
 
-from __future__ import annotations
-
 from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final

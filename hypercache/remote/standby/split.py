@@ -1,7 +1,5 @@
 """Splits the sections of a unit by the primaries of their slots."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from typing import TYPE_CHECKING
 

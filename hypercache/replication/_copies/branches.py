@@ -1,7 +1,5 @@
 """Finds the first write of a node that is cut off from the majority to a slot whose committed primary it is not."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.changes.dispatcher import Sink

@@ -3,8 +3,6 @@
 A node gets in sync by attaching its copies. Its report of that counts only in the ring version that it names.
 """
 
-from __future__ import annotations
-
 from functools import reduce
 from operator import or_
 from typing import TYPE_CHECKING

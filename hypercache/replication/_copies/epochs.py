@@ -1,7 +1,5 @@
 """Sets of epochs. An *epoch* is the time of one ring version, and has its number."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

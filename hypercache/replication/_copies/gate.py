@@ -7,8 +7,6 @@ Invariants:
 - The primary replicates each version that it takes from a diverged copy (`Relay`).
 """
 
-from __future__ import annotations
-
 from functools import cache
 from typing import TYPE_CHECKING, Final
 

@@ -5,8 +5,6 @@ A follower has only what its primary has sent. So a key that the primary lacks i
 A node that has taken a non-member's write drops only evictable keys, because that write may have reached no other node.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from xxhash import xxh64_intdigest

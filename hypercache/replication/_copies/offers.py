@@ -8,8 +8,6 @@ An offer has the independent keys that the copy's boot has written since its rep
 - If only the deadline is later, the primary gives its own value that deadline. Without the key, it discards the write.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from twisted.internet.defer import Deferred

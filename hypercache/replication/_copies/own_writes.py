@@ -1,7 +1,5 @@
 """Knows which writes this node has accepted since its replicas were last in sync with it. It offers them to a primary."""
 
-from __future__ import annotations
-
 import math
 from functools import partial
 from typing import TYPE_CHECKING, Final

@@ -1,7 +1,5 @@
 """Where the copies of a store are in one view of the ring."""
 
-from __future__ import annotations
-
 from functools import cached_property
 from typing import TYPE_CHECKING
 

@@ -4,8 +4,6 @@ The other copy must keep its history until all replicas in sync have those write
 them, and replace the only copy that has them.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred, maybeDeferred

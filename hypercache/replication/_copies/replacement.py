@@ -6,8 +6,6 @@ keeps each until the primary's version has arrived or there is none.
 A full node drops its versions first, so that no primary evicts for them. Its copy is then *incomplete*, and has no closed epochs.
 """
 
-from __future__ import annotations
-
 import math
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar

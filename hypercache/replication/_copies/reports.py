@@ -4,8 +4,6 @@ Two members that are in sync and follow their primaries need nothing from each o
 an election.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 

@@ -12,8 +12,6 @@ no branch, or the old primary's. Otherwise it serves the branch as a follower's 
 takes the old primary's branch, and no other.
 """
 
-from __future__ import annotations
-
 from enum import Enum, IntEnum, auto
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """Saves the histories with the data, and loads them."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Protocol
 
 from hypercache.replication._copies.rule import Copy

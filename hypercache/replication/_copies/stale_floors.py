@@ -4,8 +4,6 @@ A storage tier may have records that no memory has. The primary loads and rewrit
 Only a member without the tier can have made such a swap.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import msgspec

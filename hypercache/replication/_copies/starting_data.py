@@ -1,7 +1,5 @@
 """Decides with which histories a boot begins, from its files and from what it has done before the cluster recorded it."""
 
-from __future__ import annotations
-
 from functools import reduce
 from operator import or_
 from typing import TYPE_CHECKING, Final

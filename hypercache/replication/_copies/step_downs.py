@@ -1,7 +1,5 @@
 """Distinguishes the members that have stepped down from those that have failed."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:

@@ -1,7 +1,5 @@
 """Applies the rule to all slots of a store on one node, without I/O."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """The copies of all slots on one node, and their encoding for files and messages."""
 
-from __future__ import annotations
-
 import zlib
 from functools import lru_cache, reduce
 from operator import or_

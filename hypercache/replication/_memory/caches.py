@@ -5,8 +5,6 @@ recent removals become tombstones after a slot election, at a follower before it
 a record in a merge.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum, auto
 from math import inf
 from typing import TYPE_CHECKING, Final

@@ -1,7 +1,5 @@
 """A primary's response to a replica that is nearly full: it evicts its share, or refuses writes before the replica has to."""
 
-from __future__ import annotations
-
 from functools import partial
 from math import ceil, inf
 from typing import TYPE_CHECKING, Final, NamedTuple

@@ -1,7 +1,5 @@
 """Reports to the primaries that this node is nearly full, so that they make room before it has to refuse their changes."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 from math import inf

@@ -1,7 +1,5 @@
 """The change of one large value in a unit. The value is frozen when the unit is cut, and encoded in steps afterwards."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from hypercache.limits import TRANSFER_PART_BYTES

@@ -1,7 +1,5 @@
 """Ends a feed or a subscriber at any exception. One that went on would have skipped changes."""
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 

@@ -4,8 +4,6 @@ A unit has the current state of all keys that have changed since the previous on
 a transaction. Units are cut when the subscriber asks, and otherwise only to keep them small.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from functools import partial
 from itertools import chain

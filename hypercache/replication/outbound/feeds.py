@@ -1,7 +1,5 @@
 """The outbound feeds of a node, and the exchange of polls and pages with other nodes."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 

@@ -5,8 +5,6 @@ expired or evicted while it waited. A ``quorum`` store with feeds expires no key
 write is pending.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from hypercache.errors import FeedError

@@ -7,8 +7,6 @@ The units of different feeds concern different slots, so their order matters in 
   which empties the store and has only the changes of that generation.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """The messages between a subscriber and its feeds. FeedRequest and FeedResponse carry these structs as MessagePack."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """The outbound feeds' view of their node."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.changes.dispatcher import Sink

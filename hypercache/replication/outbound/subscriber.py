@@ -1,7 +1,5 @@
 """Polls the outbound feeds of all members, as fast as one consumer reads."""
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import count
 from typing import TYPE_CHECKING, Protocol

@@ -3,8 +3,6 @@
 Each node sends the leader a LeaseBarrier for each ring version and term. Without a response, a takeover waits for a whole lease.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol
 

@@ -3,8 +3,6 @@
 The primary reads from all reachable storage nodes, one of which must be complete. A plan waits for the refill.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING

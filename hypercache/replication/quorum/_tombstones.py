@@ -3,8 +3,6 @@
 A replica that has missed a deletion keeps its synced epoch. In a takeover, only a tombstone stops its record from winning.
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import TYPE_CHECKING
 

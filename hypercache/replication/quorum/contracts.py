@@ -1,7 +1,5 @@
 """Interfaces between the quorum store components and their node."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:

@@ -4,8 +4,6 @@ Each replica reports how current it is (its synced epochs, `hypercache.replicati
 differ.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Final
 

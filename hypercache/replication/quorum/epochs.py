@@ -5,8 +5,6 @@ through the same steps, so they share one `Epoch`, whose effects apply to all of
 continues with a fork of that `Epoch`.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:

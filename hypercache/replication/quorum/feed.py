@@ -4,8 +4,6 @@ While a large value is encoded in steps, the later changes of its slot wait unti
 overtake it. If the view changes during the encoding, the keys are queued again.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from functools import partial
 from itertools import accumulate, count

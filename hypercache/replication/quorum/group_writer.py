@@ -8,8 +8,6 @@ A group is dissolved if it has a value of 8 KiB or more, if too few replicas can
 success, if it is still pending after one or two ticks, and before any epoch changes.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from functools import partial
 from typing import TYPE_CHECKING, Any

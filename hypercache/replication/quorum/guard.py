@@ -4,8 +4,6 @@ The primary's lease must still be valid after the commands have run. Otherwise r
 slow, also wait for a new lease, and their outcome is unknown if the node's slots have changed by then.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import chain
 from operator import attrgetter

@@ -1,7 +1,5 @@
 """Peer message handlers for quorum stores and leases."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from zope.interface import implementer

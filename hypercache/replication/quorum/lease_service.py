@@ -1,7 +1,5 @@
 """Node leases: holders renew them early, and the leader grants them after a ReadIndex round (consistency.md, rule 4)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from twisted.internet.defer import Deferred

@@ -1,7 +1,5 @@
 """Counts the primary's own copy of a write towards the majority, like any replica's, once the write is on its disk."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Any
 

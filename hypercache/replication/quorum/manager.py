@@ -1,7 +1,5 @@
 """Manages a node's `quorum` stores: ring changes, the lease and peer requests (docs/internals/quorum.md)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace

@@ -5,8 +5,6 @@ proposes such a change first has every primary hold back new commands and finish
 the pause: the change is proposed after `QUORUM_DRAIN_SECONDS` in any case.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred, DeferredList

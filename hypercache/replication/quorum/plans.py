@@ -4,8 +4,6 @@ Python takes over before any epoch, link or ring change. It also handles streams
 with several keys, a lagging replica and ``fsync = "always"``.
 """
 
-from __future__ import annotations
-
 from functools import cache
 from typing import TYPE_CHECKING
 

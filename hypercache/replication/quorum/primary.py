@@ -5,8 +5,6 @@ This module executes the decisions of `hypercache.replication.quorum.model.takeo
 `replica_sync`.
 """
 
-from __future__ import annotations
-
 import weakref
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final

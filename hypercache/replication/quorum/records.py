@@ -1,7 +1,5 @@
 """Encodes, digests and applies the records that the replicas of a quorum store exchange."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace

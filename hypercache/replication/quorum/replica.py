@@ -1,7 +1,5 @@
 """The replica role for the slots of one quorum store (docs/internals/quorum.md)."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from functools import partial
 from typing import TYPE_CHECKING

@@ -3,8 +3,6 @@
 The primary sends the records that the replica lacks, and overwrites the records that only the replica has.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Packs slots and digests as arrays of numbers, because thousands of slots are compared per message."""
 
-from __future__ import annotations
-
 from struct import pack, unpack_from
 from typing import TYPE_CHECKING
 

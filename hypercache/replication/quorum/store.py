@@ -1,7 +1,5 @@
 """One quorum store on one node: derives the node's role for each slot from the committed ring (consistency.md, rule 2)."""
 
-from __future__ import annotations
-
 from array import array
 from typing import TYPE_CHECKING, Any
 

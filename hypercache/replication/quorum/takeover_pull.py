@@ -1,7 +1,5 @@
 """Pulls the records that a new primary lacks from its replicas before it serves (docs/internals/quorum.md)."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from functools import partial
 from typing import TYPE_CHECKING

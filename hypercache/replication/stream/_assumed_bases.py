@@ -3,8 +3,6 @@
 Without a base, the first small change would send the whole value. A wrong guess costs one refused unit.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.changes.stamps import milliseconds_of, origin_of

@@ -5,8 +5,6 @@
 A member numbers its requests across all links. The numbers wrap around, so a number *covers* itself and those shortly before it.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import TYPE_CHECKING, Final
 

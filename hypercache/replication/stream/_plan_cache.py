@@ -1,7 +1,5 @@
 """The cache of the plans with which the compiled core sends a store's changes to its steady members."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from hypercache.core import _compiled

@@ -9,8 +9,6 @@ another member passes it on, the primary first writes its own records again, abo
 to the primary, or with the missing units of a failover. A comparison begins only after the peer has acknowledged it.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, NamedTuple
 
 from hypercache.changes._relocation_codec import SWAP, move_message, swap_message

@@ -1,7 +1,5 @@
 """Answers a feed's questions about its peer from the ring and the replicator."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.changes.stamps import origin_of

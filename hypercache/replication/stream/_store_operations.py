@@ -1,7 +1,5 @@
 """Decides which members get a flush, a move or a swap, and in which form."""
 
-from __future__ import annotations
-
 from functools import cache
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Backfill: sends a peer the existing records that it lacks, alongside the live replication traffic."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import TYPE_CHECKING
 

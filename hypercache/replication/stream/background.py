@@ -1,7 +1,5 @@
 """The existing records that a feed sends alongside the live changes."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import TYPE_CHECKING
 

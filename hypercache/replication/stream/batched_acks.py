@@ -1,7 +1,5 @@
 """Batches the acks for a member's record messages over a few milliseconds, since an ack costs as much as its message."""
 
-from __future__ import annotations
-
 import struct
 from typing import TYPE_CHECKING, Any
 

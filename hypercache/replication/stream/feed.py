@@ -5,8 +5,6 @@ its stamp, so duplicated and reordered messages are harmless. A feed outlives it
 the peer is offline are its hints (hinted handoff).
 """
 
-from __future__ import annotations
-
 import sys
 from typing import TYPE_CHECKING, Final
 

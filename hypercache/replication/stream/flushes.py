@@ -1,7 +1,5 @@
 """Replicates flushes: as floors to an extended peer, and as deletions to a base peer."""
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import TYPE_CHECKING
 

@@ -3,8 +3,6 @@
 That version has no write timestamps or digests, so the peer cannot report which records it lacks.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Handler that applies ReplicateData to the named store."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol
 

@@ -5,8 +5,6 @@ change, or until a sender that was no primary gets in sync. Records of slots tha
 promotion. A failover drops those that have arrived since the last unit.
 """
 
-from __future__ import annotations
-
 import sys
 from collections import deque
 from typing import TYPE_CHECKING, Final, NamedTuple

@@ -3,8 +3,6 @@
 Otherwise the node could fail with such a key on its disk while the others collect the key's tombstone (consistency.md, rule 11).
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, NamedTuple
 
 from twisted.internet.defer import Deferred, maybeDeferred

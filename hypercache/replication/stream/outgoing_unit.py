@@ -1,7 +1,5 @@
 """Encodes queued keys and floors as the parts and the commit of a unit (`hypercache.changes.units`)."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final
 

@@ -1,7 +1,5 @@
 """Sends one member's replication feed over its current link, with background traffic on a separate stream."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING
 

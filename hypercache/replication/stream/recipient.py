@@ -1,7 +1,5 @@
 """The interface through which a feed asks about its peer."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:

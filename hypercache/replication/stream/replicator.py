@@ -5,8 +5,6 @@ members, the next follows after 2, 3 or 4 ms, and the store log waits as long. D
 Large values, traced changes, and the deadline changes of values of `UNIT_DEADLINE_ONLY_MIN_BYTES` have messages of their own.
 """
 
-from __future__ import annotations
-
 import sys
 from collections import deque
 from functools import partial

@@ -1,7 +1,5 @@
 """Turns the keys that a feed has chosen into numbered requests, and records them as in flight."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 

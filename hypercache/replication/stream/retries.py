@@ -1,7 +1,5 @@
 """The changes that a feed must send again, and the back-off before it does."""
 
-from __future__ import annotations
-
 import sys
 from itertools import islice
 from typing import TYPE_CHECKING, Final

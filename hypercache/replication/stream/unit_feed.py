@@ -11,8 +11,6 @@ the related counts for a member that is catching up. The metric ``hypercache_rep
 cases.
 """
 
-from __future__ import annotations
-
 import sys
 from collections import deque
 from enum import Enum, auto

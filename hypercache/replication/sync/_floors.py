@@ -1,7 +1,5 @@
 """The floors of this node that a member must have judged before a sync with it begins or ends."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.changes.stamps import origin_of

@@ -4,8 +4,6 @@ They may if this node's copy cannot have their effect. Replication sends whole v
 the version of one of the two runs, and never adds them up. The second run must get the later stamp.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.listeners import Listeners

@@ -1,7 +1,5 @@
 """A SlotPull whose list of records stays encoded. It lists every key of some slots, and most of them only the core compares."""
 
-from __future__ import annotations
-
 import struct
 from itertools import starmap
 from typing import TYPE_CHECKING, Final

@@ -1,7 +1,5 @@
 """Helpers for the checks of a member's changes: their versions, which keys are independent, and a way to discard a write."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, Protocol
 

@@ -4,8 +4,6 @@ The same mechanism serves a new owner of slots, a returning member, a member who
 can be aborted and restarted at any time, because it skips the slots that are already in sync.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING
 

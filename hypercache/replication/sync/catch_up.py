@@ -9,8 +9,6 @@ If no replica of a slot is in sync, the acting primary may be empty. The slot is
 A node that has failed also compares the slots that it no longer holds. Once it is in sync, its stale writes would be merged.
 """
 
-from __future__ import annotations
-
 from functools import reduce
 from operator import or_
 from typing import TYPE_CHECKING, Any, Final, NamedTuple

@@ -5,8 +5,6 @@ reports the time of that snapshot, and its slots keep later tombstones for up to
 dropping slots starts a compaction.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from hypercache.cluster_state.former_rings import FORMER_RINGS_LEVEL, has_base_peers

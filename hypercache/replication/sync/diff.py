@@ -3,8 +3,6 @@
 Tombstones take part like records, so an older copy of a deleted key is removed rather than resurrected.
 """
 
-from __future__ import annotations
-
 from itertools import chain
 from typing import TYPE_CHECKING, Final
 

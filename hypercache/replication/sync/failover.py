@@ -17,8 +17,6 @@ A replica cannot send the keys of its branches. So another replica that lacks a 
 far behind. Its report that it is not in sync waits until the others have replaced their branches of its own slots.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from functools import partial
 from typing import TYPE_CHECKING, Any

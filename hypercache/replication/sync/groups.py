@@ -4,8 +4,6 @@ The sharded stores form one group. A store with a view of its own (`hypercache.r
 plan that unshards it until after the plan that shards it again.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 

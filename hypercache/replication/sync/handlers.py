@@ -1,7 +1,5 @@
 """The handlers of anti-entropy, handover and failover."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 

@@ -27,8 +27,6 @@ A comparison would block all of it, so a replica that is in sync takes it over a
 A node that was stalled takes its own slots back in the same way (`Handover.hold`, `Handover.release`).
 """
 
-from __future__ import annotations
-
 from functools import partial, reduce
 from operator import or_
 from typing import TYPE_CHECKING, Any, Final

@@ -10,8 +10,6 @@ The response waits up to 0.25 s for the other replicas too. Three rules keep cha
   next.
 """
 
-from __future__ import annotations
-
 import struct
 from functools import partial
 from typing import TYPE_CHECKING, Final

@@ -1,7 +1,5 @@
 """Anti-entropy job with one peer: compares slot digests, then pulls the slots that differ, a few at a time."""
 
-from __future__ import annotations
-
 from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol

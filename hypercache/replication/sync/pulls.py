@@ -5,8 +5,6 @@ selects the records to send. The callers differ in their messages and in how the
 (docs/internals/replication.md, "Anti-entropy").
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Hashable, Iterable, Mapping
 from itertools import islice

@@ -1,7 +1,5 @@
 """Bandwidth limit for background transfers."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from hypercache.token_bucket import NANOSECONDS, TokenBucket

@@ -1,7 +1,5 @@
 """Packs the records that anti-entropy sends to a replica into messages of limited size and record count."""
 
-from __future__ import annotations
-
 from functools import cached_property
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, Protocol

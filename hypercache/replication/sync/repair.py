@@ -5,8 +5,6 @@ digest, then individually if that differs. Writes in flight make slots differ br
 twice without a write in between, or differs repeatedly, and not while large changes are in transit.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from enum import Enum, auto

@@ -5,8 +5,6 @@ by which other work delayed it. Anti-entropy therefore uses half of an idle even
 that serves no slots makes only the shortest pause.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import TYPE_CHECKING
 

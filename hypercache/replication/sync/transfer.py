@@ -1,7 +1,5 @@
 """Sends missing records to a member in batches, with one message in flight at a time, or as a part of its next unit."""
 
-from __future__ import annotations
-
 from collections import deque
 from functools import partial
 from itertools import chain, islice

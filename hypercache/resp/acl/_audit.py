@@ -1,7 +1,5 @@
 """Builds the events of the audit log, and passes them to its subscribers."""
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, datetime
 from functools import cached_property

@@ -1,7 +1,5 @@
 """Follows a client's administrative commands from their arrival to their outcome, for the audit log."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec

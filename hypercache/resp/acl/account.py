@@ -1,7 +1,5 @@
 """The ACL identity of a session."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from hypercache.resp.acl.rules import UNRESTRICTED_USER

@@ -1,7 +1,5 @@
 """Resolves ACL command rules: single commands, containers, categories and ``@all``."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 import msgspec

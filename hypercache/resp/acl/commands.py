@@ -1,7 +1,5 @@
 """ACL commands. The users are stored in `hypercache.resp.acl.users`."""
 
-from __future__ import annotations
-
 import re
 import secrets
 from functools import partial

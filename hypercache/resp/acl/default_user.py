@@ -1,7 +1,5 @@
 """The replicated rules of the default user. The passwords of `resp.password` and CONFIG SET are kept apart from them."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

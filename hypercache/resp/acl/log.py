@@ -1,7 +1,5 @@
 """This node's recent ACL denials, for ACL LOG."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import TYPE_CHECKING, Final
 

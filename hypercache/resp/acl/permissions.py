@@ -1,7 +1,5 @@
 """ACL permission checks for databases, commands, keys and channels."""
 
-from __future__ import annotations
-
 import re
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """Commits what a member's users file and configured passwords change."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.errors import CommandError

@@ -1,7 +1,5 @@
 """ACL users and selectors, and the parser for ACL SETUSER rules. Syntax and error texts follow Redis and Valkey."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from typing import TYPE_CHECKING, Final

@@ -7,8 +7,6 @@ it waits. So an unchanged version changes nothing, and neither does a stale one 
 Only the entries that differ between two versions are applied. A change by a command therefore lasts until its entry changes.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Collection, Mapping
 from functools import cached_property

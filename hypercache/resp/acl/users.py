@@ -4,8 +4,6 @@ A member applies its own users file and passwords on top of the committed users 
 (`hypercache.resp.acl.sources`). Every change, whatever its origin, passes `Users._checked` before it is proposed.
 """
 
-from __future__ import annotations
-
 import hmac
 from functools import partial
 from typing import TYPE_CHECKING, Final

@@ -1,7 +1,5 @@
 """What a user may see of the commands of other clients, in the command logs, ACL LOG, MONITOR and the lists of hot keys."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """The `Blocks.undo` functions: they put back what a blocking command has taken for a client that has since disconnected."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.resp.commands.streams.ids import id_text, parse_id

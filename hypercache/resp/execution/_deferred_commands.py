@@ -1,7 +1,5 @@
 """The commands that wait until the blocked clients of a key have been served (`hypercache.resp.execution.blocking`)."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Sends writes to their keys' primary for a dry run, whose reply is the client's if they change nothing."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Final
 

@@ -5,8 +5,6 @@ replica after READONLY. So does a plug-in's write, which cannot be undone, and a
 waits here while the primary cannot be reached.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from hypercache.backoff import Backoff

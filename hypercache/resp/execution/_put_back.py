@@ -1,7 +1,5 @@
 """Puts back what a blocking command has taken for a client that has disconnected before the reply."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.resp.execution.batch import run_batch

@@ -3,8 +3,6 @@
 The command decides as well as the user, because a client that leaks connections often has all permissions.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, Protocol
 
 if TYPE_CHECKING:

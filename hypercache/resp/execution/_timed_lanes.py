@@ -1,7 +1,5 @@
 """Wakes the lanes of wait queues that the passing of time can serve, such as those of XREADGROUP with CLAIM."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from hypercache.resp.execution._limits import BLOCKED_SLICE_SECONDS

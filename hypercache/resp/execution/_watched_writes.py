@@ -1,7 +1,5 @@
 """Runs the writes of other clients during an import. Only one that may change data stops the import."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Which slots and stores a command, or the transaction that it executes, accesses atomically."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from hypercache.resp.arguments import is_integer

@@ -7,8 +7,6 @@ On a sharded store all keys must share a slot. On an unsharded one, a batch may 
 other stores that have the same primary: through SELECT, and through leading ``hypercache.watched store key mark`` conditions.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import takewhile
 from typing import TYPE_CHECKING, Final

@@ -16,8 +16,6 @@ propose their attempts, so those of different nodes are served in the order of t
 or a plug-in's command on a remote key retries as many waiters at once as it has just served in a row.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from contextlib import contextmanager
 from functools import partial

@@ -1,7 +1,5 @@
 """Calls a command's function and converts exceptions to error replies."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """Delays the reply to a command that has run locally until the other nodes and proxies act on it too."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import msgspec

@@ -1,7 +1,5 @@
 """Batches of pipelined commands that await their replies from another node or the Raft log, and their size limit."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

@@ -7,8 +7,6 @@ gets the values that it wrote.
 A member keeps a value of a plug-in's type serialized as the log has it, so digests agree whichever plug-ins it has.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.errors import CommandError, MalformedMessageError

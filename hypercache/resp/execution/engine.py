@@ -1,7 +1,5 @@
 """The Python request engine: turns the bytes of one socket read into reply bytes."""
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import accumulate, islice
 from typing import TYPE_CHECKING, Final

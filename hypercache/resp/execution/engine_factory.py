@@ -1,7 +1,5 @@
 """Creates a connection's engine: the compiled engine, which hands the commands that it does not run to the Python engine."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from hypercache.core import _compiled

@@ -1,7 +1,5 @@
 """Looks up, checks and runs a single command of a connection."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Final

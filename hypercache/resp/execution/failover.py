@@ -9,8 +9,6 @@ write on the same connection.
 Queue workers end at ``-READONLY``, but reconnect after a lost connection. So a standby closes their connections in the same way.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from hypercache.resp.replies import error

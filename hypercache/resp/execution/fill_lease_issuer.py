@@ -1,7 +1,5 @@
 """Grants fill leases (`hypercache.store.fill_leases`) to the clients of a node: tokens, timeouts, limits and counters."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import CommandError

@@ -8,8 +8,6 @@ All members of a ``raft`` store must remove the same keys, so they follow the lo
 while its mode is on. An importer's command list has bit 6 in its protocol version.
 """
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 

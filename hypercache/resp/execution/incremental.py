@@ -5,8 +5,6 @@ thread and its result is sent back; this is for self-contained work on bytes. An
 It may also yield a `Wait`. A walk sees concurrent changes.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from functools import partial

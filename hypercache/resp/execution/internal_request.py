@@ -1,7 +1,5 @@
 """Runs internally generated data commands, with the same routing and reply guarantees as client requests."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING
 

@@ -4,8 +4,6 @@ Missing keys are fetched first if the store has a storage tier or a loader. Repl
 majority of replicas, if the store requires that.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, Final

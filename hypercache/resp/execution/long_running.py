@@ -4,8 +4,6 @@ The work runs in its own greenlet and can yield at any point. While it is suspen
 wait, and eventually get a BUSY error (`hypercache.resp.execution.executor`). Peers are served as usual.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 

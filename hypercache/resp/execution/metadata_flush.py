@@ -4,8 +4,6 @@ The keys go first, so that a flush frees memory even without a majority. The Raf
 `quorum` and `raft` stores, in the entry that flushes them.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING
 

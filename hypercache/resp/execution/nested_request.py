@@ -1,7 +1,5 @@
 """Runs a command on behalf of another one, exactly like a client's request: checked, paused, routed and confirmed."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.resp.execution._limits import NESTED_REQUEST_POLL_SECONDS

@@ -1,7 +1,5 @@
 """Decides which commands CLIENT PAUSE delays."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import TYPE_CHECKING
 

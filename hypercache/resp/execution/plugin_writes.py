@@ -4,8 +4,6 @@ Concurrent proposals on the same keys would conflict, and each takes a round tri
 the same keys run together and share one proposal (group commit).
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import TYPE_CHECKING
 

@@ -14,8 +14,6 @@ A write that takes several steps, such as a tag invalidation, fails at its next 
 runs only single reads on such a store.
 """
 
-from __future__ import annotations
-
 import re
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """The stand-in for the log of a store that is not available."""
 
-from __future__ import annotations
-
 from typing import Any
 
 

@@ -10,8 +10,6 @@ Plug-in commands wait for `ANY_CHANGE`. The key's value does not show whether th
 each node whether the key has changed since it was last notified.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final

@@ -3,8 +3,6 @@
 The commands that they call are not known in advance. All other commands are checked on the client's node.
 """
 
-from __future__ import annotations
-
 from copy import copy
 from typing import TYPE_CHECKING, Final
 

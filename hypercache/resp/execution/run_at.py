@@ -1,7 +1,5 @@
 """Runs a command at a fixed time, so that a time-dependent change can be replayed on another node."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import CommandError

@@ -5,8 +5,6 @@ so nothing is left behind if the coordinating node fails. In a raft store, one n
 batches.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 import msgspec

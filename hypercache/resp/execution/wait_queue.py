@@ -17,8 +17,6 @@ A lane is *due* from a change of the key until one of its waiters gets nothing, 
 order in which their first waiters blocked.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from heapq import heappop, heappush, heapreplace
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """The entries of wait queues (`hypercache.resp.execution.blocking`): clients, and other nodes on behalf of theirs."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Protocol
 
 from hypercache.resp.execution.remote_blocking import FILL, NON_CONSUMING_TYPE

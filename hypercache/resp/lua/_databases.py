@@ -3,8 +3,6 @@
 A script cannot wait for that once it runs, and its writes cannot be undone.
 """
 
-from __future__ import annotations
-
 import re
 from typing import TYPE_CHECKING, Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Runs commands as long as they change nothing, so that they need not stop an import (docs/internals/import.md)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from hypercache.resp.execution.call import call

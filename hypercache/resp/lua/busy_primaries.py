@@ -3,8 +3,6 @@
 They would otherwise accept commands, such as those queued after MULTI, that a single Redis server refuses.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.resp.lua._limits import BUSY_NOTICE_SECONDS

@@ -1,7 +1,5 @@
 """Caches of compiled scripts (by SHA-1 digest) and functions (by name)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import msgspec

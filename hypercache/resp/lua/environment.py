@@ -1,7 +1,5 @@
 """What scripts need from outside the engine."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:

@@ -4,8 +4,6 @@ A script runs on the node that owns its keys. SCRIPT LOAD sends the source to al
 example after a restart, fetches the source from the others.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial, wraps

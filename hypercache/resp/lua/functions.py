@@ -3,8 +3,6 @@
 Libraries are replicated through Raft. Each node loads a library when one of its functions is first called there.
 """
 
-from __future__ import annotations
-
 import re
 from functools import partial
 from typing import TYPE_CHECKING, Final

@@ -5,8 +5,6 @@ conditional on every key it accessed. If one has changed by then, it runs again,
 with its keys reserved (`hypercache.raft_stores.reservations`). Its messages are published after the commit.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final

@@ -3,8 +3,6 @@
 A script's commands act directly on the store, and no other command runs between them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 

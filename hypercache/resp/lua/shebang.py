@@ -1,7 +1,5 @@
 """Parser for the shebang line of a script or library: ``#!lua name=library flags=no-writes,allow-oom``."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from enum import IntFlag
 from typing import Final

@@ -1,7 +1,5 @@
 """ACL command categories, with Redis' names and order."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:

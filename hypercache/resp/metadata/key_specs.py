@@ -5,8 +5,6 @@ then ``@INDEX``, ``@KEYWORD/FROM_INDEX`` or ``@?`` for where the search begins, 
 ``OW update @1, RO access @2 keynum``.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:

@@ -6,8 +6,6 @@
 - ``name=(one|of|these)`` and ``name={all of these}``.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any, Final
 

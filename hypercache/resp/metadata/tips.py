@@ -4,8 +4,6 @@ The policies tell Redis Cluster clients which nodes to query and how to combine 
 only its own slots (`Session.clustered`), so a client must send commands such as DBSIZE and KEYS to all nodes.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:

@@ -1,7 +1,5 @@
 """Pub/Sub subscription registry: local subscribers, and subscriber counts of other nodes."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.core._compiled import GlobSet

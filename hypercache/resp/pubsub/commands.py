@@ -1,7 +1,5 @@
 """Pub/Sub commands."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, Literal

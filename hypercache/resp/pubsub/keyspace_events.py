@@ -1,7 +1,5 @@
 """Keyspace notifications."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.resp.pubsub.channels import CHANNEL, KEY_EVENT_PREFIXES, Channels

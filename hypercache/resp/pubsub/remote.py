@@ -1,7 +1,5 @@
 """The interface between a node's subscriptions and those of the other nodes."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:

@@ -9,8 +9,6 @@ tracked keys are invalidated by name, and clients in broadcast mode, whose cache
 `hypercache.replication.tracking` reports changes in local stores, and `hypercache.cluster.clients.tracking` those on other nodes.
 """
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, Protocol
 

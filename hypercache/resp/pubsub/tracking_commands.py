@@ -1,7 +1,5 @@
 """CLIENT subcommands for client-side caching: TRACKING, CACHING, TRACKINGINFO and GETREDIR."""
 
-from __future__ import annotations
-
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final
 

@@ -1,7 +1,5 @@
 """The limits on replies that follow from the free memory of a process (docs/internals/memory.md#the-budget)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from hypercache.limits import REPLY_ESTIMATE_DECAY_FACTOR, REPLY_ESTIMATE_FIRST_BYTES, UNLIMITED_BYTES

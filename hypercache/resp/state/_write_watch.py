@@ -1,7 +1,5 @@
 """Stops an import at the first change by another client (docs/internals/import.md, "Other writers")."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """The temporary conditions under which a node delays or refuses commands."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.resp.lua.busy_primaries import BusyPrimaries

@@ -1,7 +1,5 @@
 """How commands reach the rest of the cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import msgspec

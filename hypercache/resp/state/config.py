@@ -1,7 +1,5 @@
 """The configuration that commands read and change."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import msgspec

@@ -1,7 +1,5 @@
 """The services that a few commands need from their own node."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

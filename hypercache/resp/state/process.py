@@ -1,7 +1,5 @@
 """The process that serves the commands."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import msgspec

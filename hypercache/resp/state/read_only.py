@@ -1,7 +1,5 @@
 """Makes stores read-only and writable again, at a point where no command is halfway done."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.resp._limits import DEMOTION_SECONDS

@@ -1,7 +1,5 @@
 """A node's counters of commands and errors, and its INFO sections."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from hypercache.resp.stats.rates import Rates

@@ -1,7 +1,5 @@
 """Command latency histogram. Bucket limits are powers of 4, so the bit length of a duration selects its bucket."""
 
-from __future__ import annotations
-
 from typing import Final
 
 DURATIONS_COUNT: Final = 20

@@ -3,8 +3,6 @@
 While a session is active, all commands run in Python, which times each of them. Otherwise the engines do no work for it.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from heapq import nlargest
 from typing import TYPE_CHECKING, Final

@@ -1,7 +1,5 @@
 """LATENCY commands: events above ``latency-monitor-threshold``, and per-command histograms."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final
 

@@ -1,7 +1,5 @@
 """Recent per-second rates of counters."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final
 

@@ -1,7 +1,5 @@
 """SLOWLOG, COMMANDLOG and MONITOR."""
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from functools import partial
 from itertools import islice

@@ -1,7 +1,5 @@
 """Selects commands to trace: a random sample, and the command after HYPERCACHE.TRACE."""
 
-from __future__ import annotations
-
 from math import log, log1p
 from typing import TYPE_CHECKING, Final, Protocol
 

@@ -1,7 +1,5 @@
 """What WAIT needs to know about replication, and its result."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from hypercache.resp.client_writes import FailureHistory

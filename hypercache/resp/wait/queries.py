@@ -1,7 +1,5 @@
 """The queries that WAIT and WAITAOF send to a node, which may be this one."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 

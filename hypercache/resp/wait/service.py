@@ -3,8 +3,6 @@
 The compiled core has usually made the first query for WAIT before the command runs (`hypercache/core/engine/wait.pxi`).
 """
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import count as numbers
 from math import inf

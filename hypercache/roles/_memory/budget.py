@@ -1,7 +1,5 @@
 """Compares the resident memory of a process with its limit, and acts on the result."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import TYPE_CHECKING, Protocol
 

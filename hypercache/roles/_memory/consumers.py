@@ -1,7 +1,5 @@
 """What holds memory besides the keys, and can be ended to free it."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 

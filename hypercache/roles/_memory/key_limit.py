@@ -4,8 +4,6 @@ The memory of other consumers, and what defragmentation can free, does not lower
 memory, the keys leave as much room as that save held, until one succeeds.
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import TYPE_CHECKING
 

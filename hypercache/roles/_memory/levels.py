@@ -1,7 +1,5 @@
 """The levels of resident memory at which a process acts."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from hypercache.roles._memory._limits import MARGIN_MAX_SHARE, MARGIN_MIN_BYTES, MARGIN_SHARE

@@ -1,7 +1,5 @@
 """Keeps a node within its memory limits while it loads its stores."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.errors import ConfigurationError

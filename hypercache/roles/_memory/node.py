@@ -1,7 +1,5 @@
 """Builds the parts that manage the memory of a node's process."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, cast
 

@@ -1,7 +1,5 @@
 """The service that runs the checks of a process's `MemoryBudget`, and reports where the memory is."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from twisted.application.service import Service

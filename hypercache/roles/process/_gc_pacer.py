@@ -1,7 +1,5 @@
 """Keeps the collections of Python's garbage collector short in a node whose data has millions of tracked objects."""
 
-from __future__ import annotations
-
 import gc
 from typing import TYPE_CHECKING, Final
 

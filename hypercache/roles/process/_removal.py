@@ -4,8 +4,6 @@ Kubernetes restarts the container of a removed member until the operator lowers 
 removal. A new pod with the same volume means that the operator wants the member again. The pod's UID tells the two apart.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from contextlib import nullcontext

@@ -1,7 +1,5 @@
 """Writes the Python traceback of every thread to the log when a signal such as SIGSEGV or SIGABRT ends the process."""
 
-from __future__ import annotations
-
 import faulthandler
 import os
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The open-file limit, and its division among clients, handshakes and the node's own files."""
 
-from __future__ import annotations
-
 import resource
 from typing import TYPE_CHECKING
 

@@ -4,8 +4,6 @@ A node that wakes up for one message touches code and objects on hundreds of pag
 machine each miss takes two page walks. Huge pages reduce the cost of a Raft write by 10 %.
 """
 
-from __future__ import annotations
-
 import ctypes
 import re
 from contextlib import suppress

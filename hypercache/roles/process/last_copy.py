@@ -1,7 +1,5 @@
 """Delays shutdown while this node has the only complete copy of some slots, so that other replicas can catch up."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from twisted.internet.task import deferLater

@@ -1,7 +1,5 @@
 """Process life cycle of a role: start (in the foreground, as a daemon or under systemd), reload and stop."""
 
-from __future__ import annotations
-
 import atexit
 import os
 import time

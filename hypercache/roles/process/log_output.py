@@ -1,7 +1,5 @@
 """Applies ``log.level`` and ``log.format`` to the log that twistd or twist writes."""
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

@@ -1,7 +1,5 @@
 """The service that keeps a node's resident memory close to the size of its data (docs/internals/memory.md)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from twisted.application.service import Service

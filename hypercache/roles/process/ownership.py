@@ -4,8 +4,6 @@ A role is constructed before twistd drops its privileges, so that it can read ke
 creates meanwhile belong to root, and must be given to the user that it runs as.
 """
 
-from __future__ import annotations
-
 import os
 import pwd
 import stat

@@ -1,7 +1,5 @@
 """Waits at start-up until the node can serve, before readiness is logged and reported to the service manager."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred

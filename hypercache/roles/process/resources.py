@@ -1,7 +1,5 @@
 """The resources of this process, and the limits that the operating system sets for them."""
 
-from __future__ import annotations
-
 import os
 import resource
 import shutil

@@ -1,7 +1,5 @@
 """Handling of a running script at shutdown: the node keeps all of the script's writes or none."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred

@@ -1,7 +1,5 @@
 """Blocks signals during start-up, and installs the handlers for SIGHUP, SIGUSR1 and SIGUSR2."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final

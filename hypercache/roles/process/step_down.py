@@ -1,7 +1,5 @@
 """Slot handover before a graceful stop, so that clients see almost no interruption."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred, DeferredList

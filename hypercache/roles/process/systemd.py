@@ -1,7 +1,5 @@
 """systemd notifications: sd_notify(3) and sd_watchdog_enabled(3)."""
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Process-wide setup: garbage collector, allocator, clock, exit codes and log helpers."""
 
-from __future__ import annotations
-
 import atexit
 import gc
 import os

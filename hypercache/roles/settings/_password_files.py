@@ -1,7 +1,5 @@
 """Follows ``resp.password_file`` and ``resp.second_password_file``, so that a password rotates without a restart."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from twisted.logger import Logger

@@ -4,8 +4,6 @@ CONFIG GET reports them, and CONFIG SET accepts only the current value. Redis ap
 usually match.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """The parameters of CONFIG GET and CONFIG SET, under their Redis names."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """The settings that are also CONFIG SET parameters, and the settings reload, which applies what can change at run time."""
 
-from __future__ import annotations
-
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
 

@@ -1,7 +1,5 @@
 """The link settings of the remote port, which has credentials of its own."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING

@@ -4,8 +4,6 @@ Applications set them along with others and expect success, so their values are 
 guarantee (``min-replicas-to-write``, ``replicaof``) are refused.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

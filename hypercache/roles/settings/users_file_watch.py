@@ -1,7 +1,5 @@
 """Follows ``resp.users_file``, so that a change takes effect without a restart."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING
 

@@ -4,8 +4,6 @@
 component itself uses to read its settings.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import combinations

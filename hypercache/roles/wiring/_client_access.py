@@ -1,7 +1,5 @@
 """Construction of the authenticators and the audit log of a client port."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Any
 

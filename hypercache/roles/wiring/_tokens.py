@@ -1,7 +1,5 @@
 """Connects the authenticator ``jwt`` to the settings reload and the admin port."""
 
-from __future__ import annotations
-
 import time
 from typing import TYPE_CHECKING, Any
 

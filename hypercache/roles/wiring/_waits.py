@@ -1,7 +1,5 @@
 """Construction of the part that lets blocked clients wait at the primary of their keys, for nodes and proxies."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from twisted.logger import Logger

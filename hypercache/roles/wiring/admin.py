@@ -1,7 +1,5 @@
 """Construction of the admin port: statistics, this member's report, the report on the cluster, and the dashboard."""
 
-from __future__ import annotations
-
 import os
 import platform
 import time

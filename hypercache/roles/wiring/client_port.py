@@ -1,7 +1,5 @@
 """Construction of the client port: command table, limits, certificate users and server context."""
 
-from __future__ import annotations
-
 import secrets
 import time
 from functools import partial

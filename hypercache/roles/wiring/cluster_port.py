@@ -1,7 +1,5 @@
 """Construction of the cluster port: link layers, membership and message handlers."""
 
-from __future__ import annotations
-
 import platform
 from functools import partial
 from pathlib import Path

@@ -3,8 +3,6 @@
 Each check looks at the objects that the core itself uses, and consults the settings only to explain what it finds.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Any
 

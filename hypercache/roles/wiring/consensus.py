@@ -1,7 +1,5 @@
 """Construction of the Raft-based components: control plane, stores of level raft, and the command gateway."""
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any

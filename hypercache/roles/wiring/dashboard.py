@@ -1,7 +1,5 @@
 """Construction of the dashboard: its access policy, and the queries about data that a member answers."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from hypercache.admin.dashboard.access import AccessPolicy

@@ -1,7 +1,5 @@
 """Construction of a node's outbound feeds, and of its gateway for Redis and Valkey replicas."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.cluster_state.losses import lineage_of

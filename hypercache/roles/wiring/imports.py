@@ -1,7 +1,5 @@
 """The imports that are connected to a member, for its report."""
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Construction of a node's keyspace."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import msgspec

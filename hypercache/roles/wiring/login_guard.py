@@ -1,7 +1,5 @@
 """Keeps the ports between nodes from being a way around a login or a socket's mode: peers must then show a credential."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from twisted.logger import Logger

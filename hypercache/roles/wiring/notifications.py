@@ -1,7 +1,5 @@
 """Construction of cluster-wide client notifications: pub/sub messages, invalidations of tracked keys, and barriers."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.cluster.clients._deliveries import Deliveries

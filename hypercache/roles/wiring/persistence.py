@@ -1,7 +1,5 @@
 """Local persistence of a node's stores: recovery, append-only log and snapshots (docs/internals/durability.md)."""
 
-from __future__ import annotations
-
 import time
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final

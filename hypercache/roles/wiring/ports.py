@@ -1,7 +1,5 @@
 """The listening ports of a process: endpoints, TLS wrappers and advertised addresses."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shlex

@@ -1,7 +1,5 @@
 """Construction of the proxy's data path: routing, near cache, filters and circuit breakers (docs/guide/proxy.md)."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING
 

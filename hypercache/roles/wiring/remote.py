@@ -1,7 +1,5 @@
 """Construction of a node's remote port, and of its replication to and from other clusters."""
 
-from __future__ import annotations
-
 import platform
 from functools import partial
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """Construction of a node's command routing, and of the fences that stop it from serving slots that it may have lost."""
 
-from __future__ import annotations
-
 import time
 from typing import TYPE_CHECKING
 

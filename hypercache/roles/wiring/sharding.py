@@ -1,7 +1,5 @@
 """Construction of a node's sharding: the ring, replication and the quorum stores."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """A node's statistics: INFO sections, /stats and /metrics."""
 
-from __future__ import annotations
-
 import os
 import platform
 import resource

@@ -1,7 +1,5 @@
 """Construction of a cache node's side of the storage tier: write-behind and read-through (docs/guide/storage.md)."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """The data that the supervisor passes to a new worker, and the settings that the worker derives from the proxy's."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any, Final

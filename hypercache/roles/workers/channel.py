@@ -3,8 +3,6 @@
 It does not depend on the cluster's links, so supervision and metrics also work while no node can be reached.
 """
 
-from __future__ import annotations
-
 import inspect
 from typing import TYPE_CHECKING, Any, Final
 

@@ -3,8 +3,6 @@
 SO_REUSEPORT would spread few connections unevenly, send some to workers that are starting or frozen, and exclude Unix sockets.
 """
 
-from __future__ import annotations
-
 import socket
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, Protocol

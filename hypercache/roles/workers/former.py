@@ -4,8 +4,6 @@ If a whole proxy is removed, it stops its workers, and the leader removes them o
 deletes its data directory and exits, and its successor joins as a new member.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from twisted.logger import Logger

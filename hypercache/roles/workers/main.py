@@ -1,7 +1,5 @@
 """The life cycle of a worker's process."""
 
-from __future__ import annotations
-
 import ctypes
 import signal
 import socket

@@ -1,7 +1,5 @@
 """How a worker's commands reach the other workers, through the supervisor."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import ensureDeferred

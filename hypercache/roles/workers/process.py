@@ -4,8 +4,6 @@ If the supervisor dies, Linux kills the workers. On other systems they stop when
 settings that the others have: those of the proxy's start, the reloadable changes since then, and the values from CONFIG SET.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

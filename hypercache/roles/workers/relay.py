@@ -1,7 +1,5 @@
 """The supervisor's answers to the workers' requests, which it passes on to the other workers."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """The main process of a proxy with workers: it owns the ports and the configuration, and serves no client itself."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from functools import partial

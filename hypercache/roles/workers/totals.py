@@ -1,7 +1,5 @@
 """The statistics of a proxy with workers: the sums over its processes, and a section about each worker."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final

@@ -1,7 +1,5 @@
 """A worker: a proxy that gets its settings and its clients from the supervisor."""
 
-from __future__ import annotations
-
 import shutil
 import time
 from typing import TYPE_CHECKING, Any

@@ -9,8 +9,6 @@
 | no update in time | `ABANDON`; the wait continues, unless the command may have been running: its outcome is then unknown |
 """
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import count
 from typing import TYPE_CHECKING, Any, Final

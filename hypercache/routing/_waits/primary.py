@@ -4,8 +4,6 @@ A reply is written to the link before the writer's reply, unless it waits for a 
 member's waits instead of serving them while that member is silent or late, or has 64 MiB of unreleased replies.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 

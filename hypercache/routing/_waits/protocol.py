@@ -3,8 +3,6 @@
 Only the primary ends a wait. It sends `SERVED` or `RETURNED`, and runs the command no more after either.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:

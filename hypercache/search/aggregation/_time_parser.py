@@ -4,8 +4,6 @@ Text may follow the format. White space in the format and before a number is opt
 beyond the end of its month is one of the next month.
 """
 
-from __future__ import annotations
-
 import calendar
 import re
 from datetime import date

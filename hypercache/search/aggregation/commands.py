@@ -1,7 +1,5 @@
 """FT.AGGREGATE and FT.CURSOR. They run on the client's node, which may be a proxy, and first check the user's key permissions."""
 
-from __future__ import annotations
-
 import secrets
 from bisect import bisect_right
 from functools import partial

@@ -4,8 +4,6 @@ The primary of a slot that the cursor's number selects keeps it, and every read 
 continue a cursor. A share query may run twice, so each of these has the same effect if it is repeated.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import msgspec

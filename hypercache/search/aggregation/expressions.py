@@ -9,8 +9,6 @@ The grammar, where the binary operators are those of `_PRECEDENCE`::
 As in Redis, the expression after ``!`` extends to the next ``&&`` or ``||``.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """The operators and functions of expressions. An argument of the wrong type makes the result null."""
 
-from __future__ import annotations
-
 import calendar
 import math
 import operator

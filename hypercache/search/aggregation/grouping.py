@@ -1,7 +1,5 @@
 """GROUPBY: collects rows in groups, and merges the partial groups of the primaries."""
 
-from __future__ import annotations
-
 import math
 from itertools import product
 from typing import TYPE_CHECKING, Any, Final

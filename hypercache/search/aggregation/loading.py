@@ -1,7 +1,5 @@
 """Makes rows of documents. A value comes from the index if that has it, and otherwise from the key."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.errors import CommandError

@@ -1,7 +1,5 @@
 """The arguments of FT.AGGREGATE as a list of steps. They can be parsed without the schema, which a proxy does not have."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 import msgspec

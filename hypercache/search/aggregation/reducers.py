@@ -1,7 +1,5 @@
 """The functions of REDUCE. A result does not depend on the order of the rows, or on how they are split into partial groups."""
 
-from __future__ import annotations
-
 import heapq
 import math
 import random

@@ -1,7 +1,5 @@
 """Encodes the replies of FT.AGGREGATE and FT.CURSOR in the shapes of Redis 8."""
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, Final

@@ -1,7 +1,5 @@
 """One primary's part of an aggregation. Arguments and answers are MessagePack, to which later releases may add fields."""
 
-from __future__ import annotations
-
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final
 

@@ -1,7 +1,5 @@
 """Sorts in steps, and keeps the first rows of a stream."""
 
-from __future__ import annotations
-
 import heapq
 from itertools import islice
 from operator import attrgetter

@@ -1,7 +1,5 @@
 """Runs steps on rows, and combines the parts that the primaries send."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 import msgspec

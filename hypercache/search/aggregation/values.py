@@ -1,7 +1,5 @@
 """Rows and their values: conversion, order and size."""
 
-from __future__ import annotations
-
 import math
 import struct
 from typing import Final

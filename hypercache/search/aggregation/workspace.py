@@ -1,7 +1,5 @@
 """The memory that aggregations use on one node: the budgets of those that run, and the cursors."""
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from time import monotonic

@@ -1,7 +1,5 @@
 """The counts over all documents that scores depend on. Each primary counts its slots, and the client's node adds them up."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import msgspec

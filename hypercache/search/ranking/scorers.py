@@ -1,7 +1,5 @@
 """The scoring functions of SCORER. docs/guide/search.md has their formulas."""
 
-from __future__ import annotations
-
 import math
 import struct
 from collections.abc import Callable

@@ -5,8 +5,6 @@ scored in chunks, one term at a time. The frequency of a term is counted in the 
 That of a tag or a range is 1.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from itertools import compress, islice, pairwise, repeat

@@ -1,7 +1,5 @@
 """Snowball stemmers from PyStemmer, which is optional."""
 
-from __future__ import annotations
-
 from functools import cache
 from typing import TYPE_CHECKING, Final
 

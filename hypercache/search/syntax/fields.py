@@ -1,7 +1,5 @@
 """Finds the fields that a query names, and checks that they allow its conditions."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.errors import CommandError

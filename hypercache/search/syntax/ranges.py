@@ -1,7 +1,5 @@
 """Parses the conditions on numeric and geospatial fields, in a query and in the options FILTER and GEOFILTER."""
 
-from __future__ import annotations
-
 import math
 from typing import TYPE_CHECKING, Final
 

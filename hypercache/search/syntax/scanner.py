@@ -1,7 +1,5 @@
 """Reads the symbols of a query, and enforces the limits on its size."""
 
-from __future__ import annotations
-
 import re
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """The tests of fuzzy and wildcard matching. They get words or tags in the case that the index holds."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final

@@ -8,8 +8,6 @@ The grammar::
 Punctuation in a tag without quotes stands for itself, unless it has the form of an operator.
 """
 
-from __future__ import annotations
-
 import re
 from typing import TYPE_CHECKING, Final
 

@@ -8,8 +8,6 @@ The grammar::
 In dialect 1, consecutive words are one operand, and single quotes are punctuation without a meaning.
 """
 
-from __future__ import annotations
-
 import re
 from typing import TYPE_CHECKING, Final
 

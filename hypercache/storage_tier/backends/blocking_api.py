@@ -1,7 +1,5 @@
 """Blocking engine interface, which `storage_tier.backends.threaded` wraps in Deferreds."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:

@@ -5,8 +5,6 @@ digest, and the value. The first checksum covers everything but the value, inclu
 by a flipped bit is detected too. Records of the first release have neither the high bit nor checksums.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Chunking of large values, so that the size and duration of each request to a server stay limited."""
 
-from __future__ import annotations
-
 import struct
 from typing import TYPE_CHECKING, Final
 

@@ -5,8 +5,6 @@ There are three tables: ``records``, keyed by store number, slot and key; ``due`
 by its digest and stored in front of the value. Every read verifies checksums (`hypercache.storage_tier.backends.checksums`).
 """
 
-from __future__ import annotations
-
 import struct
 import threading
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Opens LMDB environments and detects missing, empty or truncated files, on which LMDB would start empty or crash."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The ``postgres`` backend: records in PostgreSQL or a compatible server."""
 
-from __future__ import annotations
-
 from functools import partial
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final

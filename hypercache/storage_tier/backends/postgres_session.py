@@ -4,8 +4,6 @@ A transaction pooler may give each transaction a different server connection. A 
 prepared statements, settings or temporary tables.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import threading

@@ -5,8 +5,6 @@ a separate column. Stamps are 16 bytes that sort in stamp order. Value sizes are
 by separate statements to stay within the timeout.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 LAYOUT: Final = {

@@ -5,8 +5,6 @@ names contain the slot as a hash tag, so a whole slot is on one server and one s
 chunks, as the fields of a separate hash.
 """
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final

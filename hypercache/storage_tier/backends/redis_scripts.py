@@ -1,7 +1,5 @@
 """Lua scripts that compare stamps and atomically write or delete a record with its index entry and chunks."""
 
-from __future__ import annotations
-
 from typing import Final
 
 # Compare byte by byte, because Lua's string comparison depends on the server's locale.

@@ -1,7 +1,5 @@
 """Lookup of the configured storage backend."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from hypercache.config.choices import choose

@@ -4,8 +4,6 @@ Writes that arrive during a write are merged into the next one (group commit), b
 as for twenty. Reads are merged in the same way to share a round trip.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """Normalization of ``storage.url``, which may contain an unescaped password."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Final

@@ -1,7 +1,5 @@
 """Lookup of the configured loader plug-in."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from zope.interface.exceptions import Invalid

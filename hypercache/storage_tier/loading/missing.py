@@ -1,7 +1,5 @@
 """Finds the keys that must be fetched before a batch of commands can run."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Protocol
 
 from hypercache.resp.placement import key_positions

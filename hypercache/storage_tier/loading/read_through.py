@@ -9,8 +9,6 @@ A load holds the key's fill lease (`hypercache.store.fill_leases`), or shares th
 and take precedence: a written value is not replaced, and after a deletion or a flush the load is repeated.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict, deque
 from functools import partial
 from numbers import Real

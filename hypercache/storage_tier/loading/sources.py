@@ -1,7 +1,5 @@
 """Chains two sources of missing keys (`hypercache.resp.contracts.Source`): the second loads the keys that the first lacks."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:

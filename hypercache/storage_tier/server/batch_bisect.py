@@ -1,7 +1,5 @@
 """Bisection of failed write batches, so that one rejected record does not block the others."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any, Final

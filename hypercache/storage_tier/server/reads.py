@@ -12,8 +12,6 @@
 Records are encoded by `hypercache.storage_tier.records.pack`.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from twisted.internet.defer import Deferred, DeferredLock, ensureDeferred, gatherResults, inlineCallbacks, succeed

@@ -1,7 +1,5 @@
 """Start-up check that a storage backend plug-in preserves value types other than strings."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from hypercache.errors import BackendError

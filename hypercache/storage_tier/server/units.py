@@ -3,8 +3,6 @@
 The messages are those of `hypercache.changes.units`, except that a commit's position is the request number of its first part.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace

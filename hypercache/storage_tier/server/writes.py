@@ -1,7 +1,5 @@
 """Write path of a storage node. A unit, or the single changes from one socket read, become one backend write."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from twisted.internet.defer import Deferred, DeferredList, ensureDeferred, succeed

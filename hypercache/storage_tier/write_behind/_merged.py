@@ -4,8 +4,6 @@ While a member is not in sync, and always with two nodes, a primary queues the r
 it could evict a merged record before the tier has it.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.changes.dispatcher import Sink

@@ -5,8 +5,6 @@ catching up *parks* the changes in slots that it does not serve, so that they do
 flush, the node removes all held changes of that store.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from functools import partial
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Decides when the storage tier may get a node's changes: only when no failover can discard them any more."""
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from functools import partial
 from typing import TYPE_CHECKING

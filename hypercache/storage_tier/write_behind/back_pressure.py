@@ -4,8 +4,6 @@ Replicas can fill a node's memory, so the node may exceed ``maxmemory`` by 1/16 
 until the other primaries have evicted.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from hypercache.levels import ASYNC

@@ -15,8 +15,6 @@ If the tier has a later version, this copy was not in sync, so the node fetches 
 slots after a partition or a stall. Backfill stays within ``replication.rebalance_rate``, by default 32 MiB/s here.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from operator import gt
 from typing import TYPE_CHECKING, Any, Final

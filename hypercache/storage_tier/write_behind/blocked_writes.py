@@ -1,7 +1,5 @@
 """Queue of commands that are blocked until the storage tier catches up."""
 
-from __future__ import annotations
-
 from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, Any

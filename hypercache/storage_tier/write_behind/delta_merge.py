@@ -1,7 +1,5 @@
 """Reconstructs a value from a queued base record and the deltas that follow it."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace

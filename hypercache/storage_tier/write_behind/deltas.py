@@ -4,8 +4,6 @@ The first change of a value is sent immediately. Later ones wait for the next fu
 and ends early once the deltas add up to that size.
 """
 
-from __future__ import annotations
-
 from heapq import heappop, heappush
 from typing import TYPE_CHECKING, Any
 

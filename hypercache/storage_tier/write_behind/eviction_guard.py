@@ -1,7 +1,5 @@
 """Prevents the eviction of records that the storage tier may not have yet."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.levels import QUORUM

@@ -8,8 +8,6 @@ An entry that has only changed a deadline is flagged, and has the stamp of the q
 after a failover.
 """
 
-from __future__ import annotations
-
 import struct
 from contextlib import contextmanager
 from enum import IntEnum

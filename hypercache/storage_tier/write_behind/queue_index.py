@@ -1,7 +1,5 @@
 """In-memory index of the write-behind queue, by key and by sequence number."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections import OrderedDict, deque
 from typing import TYPE_CHECKING, Final

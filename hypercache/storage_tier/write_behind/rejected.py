@@ -1,7 +1,5 @@
 """Changes that a storage node has rejected individually. They stay queued and are retried periodically."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from itertools import islice

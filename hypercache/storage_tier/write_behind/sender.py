@@ -1,7 +1,5 @@
 """Sends the write-behind queue to one storage node: in order, in units of whole transactions, with retries."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from twisted.internet.defer import Deferred, ensureDeferred

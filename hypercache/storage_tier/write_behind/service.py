@@ -13,8 +13,6 @@ large value and has other keys too, no unit may end until the full value is queu
 They also get no change that a failover can discard (`hypercache.storage_tier.write_behind._release`).
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol
 

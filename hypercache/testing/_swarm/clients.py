@@ -1,7 +1,5 @@
 """The clients' connections. They stay open, also to nodes that are cut off, and no request is sent twice."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from typing import TYPE_CHECKING, Any, Final
 

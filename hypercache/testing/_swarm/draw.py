@@ -1,7 +1,5 @@
 """Draws a scenario from a seed. The cluster, the stores and the steps each have their own random numbers."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final

@@ -1,7 +1,5 @@
 """The clients' requests and replies, and the violations in them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from math import inf

@@ -1,7 +1,5 @@
 """Sends the requests of all workloads to random nodes and proxies."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 from enum import StrEnum

@@ -1,7 +1,5 @@
 """The parameters of a run."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, fields
 from enum import StrEnum
 from typing import Any, Final

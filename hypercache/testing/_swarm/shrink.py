@@ -1,7 +1,5 @@
 """Reduces the steps of a failed run."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:

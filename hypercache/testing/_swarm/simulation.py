@@ -1,7 +1,5 @@
 """One seeded run of the swarm simulation."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final

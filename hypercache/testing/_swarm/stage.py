@@ -1,7 +1,5 @@
 """The cluster of a run, and everything that its faults and checks share."""
 
-from __future__ import annotations
-
 from collections import Counter
 from math import inf
 from typing import TYPE_CHECKING, Any, Final

@@ -1,7 +1,5 @@
 """Counts the writes whose loss the checks would have excused."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass, field
 from itertools import islice

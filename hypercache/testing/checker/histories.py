@@ -1,7 +1,5 @@
 """Operation histories, the input of the checker (`hypercache.testing.checker.linearizability`)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterable
 from enum import IntEnum
 from math import inf

@@ -3,8 +3,6 @@
 Linearizability is a local property, so each key is checked separately by `hypercache.testing.checker.ordering`.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Hashable, Iterable, Sequence
 from typing import Any, Final

@@ -11,8 +11,6 @@ completed before its invocation are ordered. Further pruning:
 - A write whose value is never observed is ordered just before any other write that may come next, or omitted if optional.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 

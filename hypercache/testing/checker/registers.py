@@ -1,7 +1,5 @@
 """Sequential models against which histories are checked."""
 
-from __future__ import annotations
-
 from enum import Enum
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 

@@ -1,7 +1,5 @@
 """The faults of a simulated disk, and the writes from which a node's real `DiskWatch` learns of them."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """The events of a run, with the nodes' log lines, for the report of a failure."""
 
-from __future__ import annotations
-
 import inspect
 import sys
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The write-behind queue of a simulated node: its file and the thread that writes it."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace

@@ -3,8 +3,6 @@
 The cache nodes need ``persistence.mode=storage``. A storage node is one of `World.machines`, so partitions can name its number.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 

@@ -1,7 +1,5 @@
 """Clients of a simulated cluster. Each sends one command at a time to a random node."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 

@@ -1,7 +1,5 @@
 """A simulated client's connection to the client port of a node or a proxy."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Any
 

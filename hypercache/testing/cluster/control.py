@@ -1,7 +1,5 @@
 """Control plane of a simulated node: the production `ControlPlane`, with a simulated log in place of Raft."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred, succeed

@@ -1,7 +1,5 @@
 """Runs the steps of a fault script (`hypercache.testing.cluster.scripts`): commands, faults and control plane decisions."""
 
-from __future__ import annotations
-
 import math
 from itertools import product
 from typing import TYPE_CHECKING, Final

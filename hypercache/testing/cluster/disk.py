@@ -1,7 +1,5 @@
 """Disk of a simulated machine: decides which records and synced epochs survive a crash."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """The environments of simulated nodes and proxies: virtual time, a simulated network and disk, and an idealized Raft log."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING, Any, Final, cast
 

@@ -1,7 +1,5 @@
 """Base of the workloads that stage one fault at a time, and let the cluster recover after each."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from hypercache.testing.raft.invariants import InvariantError

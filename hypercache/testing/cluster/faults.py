@@ -1,7 +1,5 @@
 """Seeded faults and operator actions for a simulated cluster. Every fault is eventually repaired."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """The machines of a simulated cluster: those of the nodes, which have disks, and those of the proxies."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from hypercache.testing.cluster._device import Device, DiskFault

@@ -4,8 +4,6 @@ A read must return a write between the last one acknowledged before the read beg
 Deleted, expired or flushed values must not reappear.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from math import inf
 

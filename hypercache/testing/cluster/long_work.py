@@ -4,8 +4,6 @@ One client writes the next generation to all keys of an unsharded store. After e
 must have one generation in all keys: the new one if the write was acknowledged, and the old one if a failover has discarded it.
 """
 
-from __future__ import annotations
-
 from itertools import count, product
 from typing import TYPE_CHECKING, Any, Final
 

@@ -1,7 +1,5 @@
 """A simulated machine, which runs a node or a proxy. It queues the callbacks of that process while it is paused."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 

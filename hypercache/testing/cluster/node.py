@@ -1,7 +1,5 @@
 """A simulated node: the production assembly in a simulated environment, with faults for the requests of quorum stores."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from twisted.internet.defer import Deferred, maybeDeferred

@@ -4,8 +4,6 @@ A failover may lose unreplicated writes. But a version held by a node that never
 node hands it over with its slots.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import msgspec

@@ -1,7 +1,5 @@
 """The files of a simulated node."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred, succeed

@@ -1,7 +1,5 @@
 """What simulated nodes and proxies have in common, and the simulated proxy."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from hypercache.roles.proxy_assembly import ProxyParts, assemble_proxy

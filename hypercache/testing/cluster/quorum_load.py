@@ -6,8 +6,6 @@ faults are repaired, every slot whose majority still has its data must be served
 Base peers, eviction and tombstone collection are not simulated.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 

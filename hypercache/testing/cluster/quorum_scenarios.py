@@ -1,7 +1,5 @@
 """Scenarios of the cluster simulator with a store of level `quorum`, derived from seeds."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING, Any, Final
 

@@ -4,8 +4,6 @@ Entries are applied by the real state machine, and real nodes decide what to pro
 `hypercache.testing.raft.simulation`.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec

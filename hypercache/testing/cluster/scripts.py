@@ -4,8 +4,6 @@ The slot's replicas are ``a``, ``b`` and so on, in the order in which they becom
 is an INCR: a SET of unknown outcome may legally take effect at any time.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec.structs import replace

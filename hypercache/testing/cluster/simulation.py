@@ -6,8 +6,6 @@ surviving node may be lost, nothing deleted or older may reappear, and DBSIZE an
 A quorum store has stronger invariants (`hypercache.testing.cluster.quorum_load`).
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Final
 

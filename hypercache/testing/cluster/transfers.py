@@ -5,8 +5,6 @@ not at a replica, and not after the replicas have converged. Only overlapping fa
 has them, the check ends when a node logs that it serves or merges copies without an agreed history.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.testing.cluster.observed_data import STORE, store_of

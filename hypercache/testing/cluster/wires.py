@@ -1,7 +1,5 @@
 """Simulated TCP connections: bytes arrive in order, wait during a partition, and are lost only with their connection."""
 
-from __future__ import annotations
-
 from collections import deque
 from itertools import product
 from typing import TYPE_CHECKING, Any, Final

@@ -1,7 +1,5 @@
 """The environment of a simulated cluster: clock, machines, network and shared log."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable, Sequence
 from math import inf

@@ -1,7 +1,5 @@
 """A small state machine for Raft simulations: versioned registers ("cells") and the set of allowed proposers."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable
 from enum import IntEnum

@@ -1,7 +1,5 @@
 """A simulated Raft group: nodes, network, time and randomness from one seed (docs/internals/testing.md)."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING, Any
 

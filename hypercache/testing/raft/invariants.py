@@ -4,8 +4,6 @@ The checks do not trust the nodes: state counts as durable once it was given to 
 restart must then find it. The cost of a check is proportional to what changed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import Final, NoReturn, Protocol
 

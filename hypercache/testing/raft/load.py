@@ -5,8 +5,6 @@ as new as every version returned before the operation started. This check is che
 `hypercache.testing.checker.linearizability`, which does not rely on versions.
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import TYPE_CHECKING, Any
 

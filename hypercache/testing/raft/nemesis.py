@@ -1,7 +1,5 @@
 """Seeded faults for the Raft simulator. Every fault is eventually repaired."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 

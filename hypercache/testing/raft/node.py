@@ -1,7 +1,5 @@
 """A node of a simulated group: real driver, core and storage on a simulated disk, clock and network. It can crash anywhere."""
 
-from __future__ import annotations
-
 import random
 import traceback
 from typing import TYPE_CHECKING, Any, Final

@@ -1,7 +1,5 @@
 """Independent model of a node's log, built only from what the node gives to its storage."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from hypercache.raft import HardState, Ready, SnapshotMeta

@@ -1,7 +1,5 @@
 """One seeded run of the Raft simulator: scenarios, execution and failure reports."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Wrappers that report the calls to a node's state machine and storage."""
 
-from __future__ import annotations
-
 import struct
 import zlib
 from itertools import chain

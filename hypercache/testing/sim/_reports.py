@@ -1,7 +1,5 @@
 """The statistics, events and failure of a simulation."""
 
-from __future__ import annotations
-
 import zlib
 from collections import deque
 from collections.abc import Callable

@@ -4,8 +4,6 @@
 deterministic: events due at the same time run in the order in which they were scheduled.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from heapq import heapify, heappop, heappush

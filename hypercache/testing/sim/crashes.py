@@ -4,8 +4,6 @@ A crash is a BaseException raised at the point. Code that catches it cannot revi
 messages are dropped.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 

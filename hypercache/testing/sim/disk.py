@@ -1,7 +1,5 @@
 """In-memory `hypercache.persistence.disk.Disk` that loses unsynced data in a crash and simulates disk errors."""
 
-from __future__ import annotations
-
 import errno
 import os
 from functools import partial

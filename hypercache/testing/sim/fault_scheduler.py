@@ -1,7 +1,5 @@
 """Random fault scheduling, shared by the fault injectors of all simulators."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:

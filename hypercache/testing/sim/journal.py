@@ -1,7 +1,5 @@
 """Simulated disk I/O worker with latency in virtual time (`hypercache.raft_driver.contracts.Journal`)."""
 
-from __future__ import annotations
-
 from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, Any

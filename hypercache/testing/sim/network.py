@@ -1,7 +1,5 @@
 """Simulated message network with loss, delay, reordering, duplication and partitions."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from hypercache.testing.sim.partitions import Partitions

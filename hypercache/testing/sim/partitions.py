@@ -1,7 +1,5 @@
 """Network partitions between simulated nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 

@@ -1,7 +1,5 @@
 """Runs many simulation seeds in parallel."""
 
-from __future__ import annotations
-
 import gc
 import multiprocessing
 import sys

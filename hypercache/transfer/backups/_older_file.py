@@ -1,7 +1,5 @@
 """Keeps a backup or an export of an emptied cluster from replacing a file that may be the only copy of its keys."""
 
-from __future__ import annotations
-
 import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, BinaryIO

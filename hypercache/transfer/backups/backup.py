@@ -1,7 +1,5 @@
 """Writes a backup of a whole cluster."""
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING

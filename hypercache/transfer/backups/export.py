@@ -1,7 +1,5 @@
 """Writes the keys and functions of a cluster to an RDB file for Redis or Valkey."""
 
-from __future__ import annotations
-
 import re
 from functools import partial
 from typing import TYPE_CHECKING, Final

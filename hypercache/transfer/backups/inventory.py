@@ -1,7 +1,5 @@
 """Reads what a cluster has besides keys: stores, database numbers, function libraries and plug-in metadata."""
 
-from __future__ import annotations
-
 import re
 from typing import TYPE_CHECKING, Any, Final
 

@@ -1,7 +1,5 @@
 """Where backups and exports are kept: a file, standard output or input, or an S3 object."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import shutil

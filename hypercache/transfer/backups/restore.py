@@ -1,7 +1,5 @@
 """Checks a backup, and loads it into a cluster."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, BinaryIO, Final
 

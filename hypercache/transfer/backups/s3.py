@@ -1,7 +1,5 @@
 """Objects in S3 or a compatible server. docs/guide/backup.md lists the permissions that each operation needs."""
 
-from __future__ import annotations
-
 from contextlib import closing, contextmanager
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, BinaryIO, Final

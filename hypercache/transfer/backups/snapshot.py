@@ -1,7 +1,5 @@
 """Reads the stores of a cluster with HYPERCACHE.SNAPSHOT."""
 
-from __future__ import annotations
-
 import time
 from typing import TYPE_CHECKING, Any, Final
 

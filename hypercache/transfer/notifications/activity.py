@@ -15,8 +15,6 @@ Redis 8.8 and Valkey 9.1 report these changes:
 The importer never writes to the source or runs CONFIG there, so it cannot test whether events are on.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from typing import TYPE_CHECKING, Final, NamedTuple

@@ -1,7 +1,5 @@
 """Limits the time for which the source is blocked by DUMP of large keys that keep changing."""
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 

@@ -4,8 +4,6 @@ A merge remembers a hash of each key that it has imported, and deletes only thos
 the same name in another database.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections import Counter, defaultdict

@@ -1,7 +1,5 @@
 """The steps of an import that follows notifications: the first copy, following, recovery, and the final check."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from contextlib import ExitStack, suppress

@@ -1,7 +1,5 @@
 """The primaries of the source, each with a subscription."""
 
-from __future__ import annotations
-
 from collections import Counter
 from contextlib import ExitStack
 from typing import TYPE_CHECKING, Final

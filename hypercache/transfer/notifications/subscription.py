@@ -1,7 +1,5 @@
 """Receives the change notifications of one primary."""
 
-from __future__ import annotations
-
 import re
 import threading
 from itertools import islice

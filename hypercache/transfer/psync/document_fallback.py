@@ -1,7 +1,5 @@
 """Copies the JSON documents of a snapshot that the target has refused, if the import does not follow its source."""
 
-from __future__ import annotations
-
 from itertools import groupby
 from operator import itemgetter
 from typing import TYPE_CHECKING

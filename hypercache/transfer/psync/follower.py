@@ -1,7 +1,5 @@
 """Applies the replication stream of one primary to the target."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import TYPE_CHECKING, Final, NamedTuple
 

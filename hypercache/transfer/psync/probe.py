@@ -1,7 +1,5 @@
 """Finds out whether a server accepts PSYNC, without making it take a snapshot."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from hypercache.transfer.connection import Connection, ConnectionLostError, pack

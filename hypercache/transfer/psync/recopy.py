@@ -7,8 +7,6 @@ and written to the target when the stream has reached exactly that offset.
 Pipelines of DUMP commands are limited in size, because the source counts its output buffers toward ``maxmemory``.
 """
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from itertools import islice, takewhile

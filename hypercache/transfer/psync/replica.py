@@ -1,7 +1,5 @@
 """Import from a running Redis or Valkey server, or from all primaries of a Redis Cluster, by acting as a replica (PSYNC)."""
 
-from __future__ import annotations
-
 import hashlib
 import time
 from contextlib import suppress

@@ -5,8 +5,6 @@ A checkpoint has no names of keys. So the next run starts again if slots have mo
 the checkpoint completes.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.slots import SLOTS, slot_of

@@ -1,7 +1,5 @@
 """Separates what a primary of a Redis Cluster sends for its own slots from what it sends for slots that are moving."""
 
-from __future__ import annotations
-
 from itertools import groupby
 from typing import TYPE_CHECKING, Final
 

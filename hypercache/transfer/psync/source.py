@@ -1,7 +1,5 @@
 """The connections to a Redis or Valkey server that is imported, and the primaries of a Redis Cluster."""
 
-from __future__ import annotations
-
 import ssl
 import threading
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar

@@ -1,7 +1,5 @@
 """A limited queue of bytes between two threads, which overflows from memory into a temporary file."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import tempfile

@@ -7,8 +7,6 @@ PSYNC, because a PSYNC outside the backlog starts a snapshot. It announces no no
 does it announce dual-channel or RDB-channel replication, so a server with these settings uses one connection for it.
 """
 
-from __future__ import annotations
-
 import re
 import socket
 import threading

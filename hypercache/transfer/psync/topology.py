@@ -1,7 +1,5 @@
 """The servers whose data an import copies: a single one, or the primaries of a Redis Cluster."""
 
-from __future__ import annotations
-
 import threading
 from contextlib import suppress
 from typing import TYPE_CHECKING

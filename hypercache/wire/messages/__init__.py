@@ -1,7 +1,5 @@
 """Every message of the protocol, declared once (wire-protocol.md, sections 1 and 4)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from hypercache.wire.messages import _waits, data, disk, links, members, quorum, raft

@@ -1,7 +1,5 @@
 """Messages by which a blocked client waits at the primary of its keys (docs/internals/routing.md, "Blocked clients")."""
 
-from __future__ import annotations
-
 from hypercache.wire.kinds import blob, count, entries, length, rest, text, u8, u32, u64
 from hypercache.wire.schema import Message
 

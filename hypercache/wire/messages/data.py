@@ -1,7 +1,5 @@
 """Data messages between nodes: replication, anti-entropy, forwarded commands, filters, pub/sub and invalidation."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from hypercache.wire.codes import Status

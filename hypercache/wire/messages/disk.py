@@ -1,7 +1,5 @@
 """Message types used only on disk: file headers, Raft hard state and batch markers."""
 
-from __future__ import annotations
-
 from hypercache.wire.kinds import u8, u16, u64
 from hypercache.wire.schema import Message
 

@@ -1,7 +1,5 @@
 """Link-level messages: handshake, authentication, flow control and shutdown (wire-protocol.md, section 4)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from hypercache.limits import SIGNATURE_BYTES

@@ -1,7 +1,5 @@
 """Membership, failure detection and cluster state messages."""
 
-from __future__ import annotations
-
 import msgspec
 
 from hypercache.wire.kinds import count, entries, flag, length, reserved, rest, short_text, text, u8, u16, u32, u64

@@ -1,7 +1,5 @@
 """Messages of quorum stores: leases, comparison and writes."""
 
-from __future__ import annotations
-
 from hypercache.wire.kinds import blob, count, entries, flag, length, text, u8, u16, u32, u64
 from hypercache.wire.schema import Message
 

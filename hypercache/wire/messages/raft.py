@@ -1,7 +1,5 @@
 """Consensus: votes, entries, snapshots, proposals, reads (wire-protocol.md, sections 1 and 4)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from hypercache.wire.kinds import blob, count, entries, flag, length, reserved, rest, trailing_flag, u8, u64

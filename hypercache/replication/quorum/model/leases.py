@@ -3,8 +3,6 @@
 Times are in seconds. The holder uses CLOCK_BOOTTIME; the leader may use any monotonic clock.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """Changes not yet on a majority, and the replies that wait for them (consistency.md, rule 1; docs/internals/quorum.md)."""
 
-from __future__ import annotations
-
 from collections import OrderedDict, deque
 from typing import TYPE_CHECKING
 

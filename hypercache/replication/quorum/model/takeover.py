@@ -3,8 +3,6 @@
 `Epoch` takes responses and times as input and returns effects as values. It never touches records. See docs/internals/quorum.md.
 """
 
-from __future__ import annotations
-
 from copy import copy
 from enum import IntEnum
 from math import inf

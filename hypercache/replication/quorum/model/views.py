@@ -8,8 +8,6 @@ A synced epoch is logged after the records that it covers, and its reset before 
 understate it.
 """
 
-from __future__ import annotations
-
 from array import array
 from typing import TYPE_CHECKING
 

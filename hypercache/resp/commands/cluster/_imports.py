@@ -1,7 +1,5 @@
 """HYPERCACHE.IMPORT: the cluster's records of imports, which keep it from erasing the servers that it has imported."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Final
 

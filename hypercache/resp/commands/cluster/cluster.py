@@ -5,8 +5,6 @@ others, so each appears as a master with its slots. An unsharded store has one m
 know no other nodes than these, and need one of them to find the next primary.
 """
 
-from __future__ import annotations
-
 from functools import partial, wraps
 from typing import TYPE_CHECKING, Any, Final
 

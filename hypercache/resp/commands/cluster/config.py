@@ -1,7 +1,5 @@
 """HYPERCACHE.CONFIG: lists and removes the cluster-wide values from CONFIG SET."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """HYPERCACHE.NODE CONTINUITY: what a client must compare to know that its earlier writes are still there."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Final
 

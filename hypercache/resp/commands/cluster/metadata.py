@@ -1,7 +1,5 @@
 """HYPERCACHE.METADATA: read and change the cluster metadata of store plug-ins, for backups and repairs."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Final
 

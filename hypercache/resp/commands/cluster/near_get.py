@@ -1,7 +1,5 @@
 """Internal read command for a proxy's near cache. Clients cannot call it."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol
 

@@ -1,7 +1,5 @@
 """HYPERCACHE.NODE: list, weight and remove cluster members, and raise their feature level."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Final
 

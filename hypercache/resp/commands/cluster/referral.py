@@ -1,7 +1,5 @@
 """Internal commands that notify other nodes of Sentinel clients (`hypercache.resp.sentinel`). Clients cannot call them."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.resp.replies import OK

@@ -1,7 +1,5 @@
 """HYPERCACHE.REMOTE: add, inspect, promote and remove standby clusters."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 

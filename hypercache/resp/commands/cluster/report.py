@@ -1,7 +1,5 @@
 """HYPERCACHE.REPORT: the admin port's `/cluster`, for tools that know only a client port."""
 
-from __future__ import annotations
-
 import json
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """SENTINEL commands. Each node reports on the whole cluster; a proxy reports itself as a master without replicas."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Final
 

@@ -4,8 +4,6 @@ The first argument identifies the requester's slot assignment (`Router.assignmen
 assignment refuses, because a slot would be counted twice or not at all.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """HYPERCACHE.SNAPSHOT: reads a store as it was at one instant on each of its primaries."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Final
 

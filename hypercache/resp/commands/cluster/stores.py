@@ -1,7 +1,5 @@
 """HYPERCACHE.STORE: create, change, drop and inspect stores."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final

@@ -1,7 +1,5 @@
 """WAIT and WAITAOF, and the internal commands that answer their queries. `hypercache.resp.wait` does the counting."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """DUMP, RESTORE, HYPERCACHE.RESTOREPARTS and HYPERCACHE.DUMPSLOTS, using Redis' RDB format."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Key expiration commands."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.errors import CommandError

@@ -1,7 +1,5 @@
 """Commands on single keys of any type."""
 
-from __future__ import annotations
-
 import re
 from functools import partial
 from itertools import pairwise

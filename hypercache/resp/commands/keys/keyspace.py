@@ -5,8 +5,6 @@ The handlers of the first four read only the local store. In a cluster, these co
 responses.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Final
 

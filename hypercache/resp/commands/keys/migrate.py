@@ -4,8 +4,6 @@ Other clients are served meanwhile, so a key may change in transit. A key is del
 is sent again.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 

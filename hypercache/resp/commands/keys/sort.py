@@ -1,7 +1,5 @@
 """SORT and SORT_RO."""
 
-from __future__ import annotations
-
 import re
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final

@@ -1,7 +1,5 @@
 """HYPERCACHE.TAG: adds and lists the tags of a key, and invalidates all keys of a tag."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Final
 

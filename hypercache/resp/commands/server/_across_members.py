@@ -3,8 +3,6 @@
 Each runs on the caller's node, which validates it, and then on the others. Its reply combines theirs.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING
 

@@ -3,8 +3,6 @@
 The commands of a transaction cannot wait. There a placeholder stands for such a reply, and EXEC waits until it has them all.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """CLIENT commands."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import CommandError

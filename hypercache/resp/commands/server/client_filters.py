@@ -1,7 +1,5 @@
 """The filters of CLIENT LIST and CLIENT KILL, as in Valkey 9."""
 
-from __future__ import annotations
-
 from itertools import takewhile
 from typing import TYPE_CHECKING, Final
 

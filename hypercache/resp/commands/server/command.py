@@ -1,7 +1,5 @@
 """COMMAND: command introspection."""
 
-from __future__ import annotations
-
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, Final
 

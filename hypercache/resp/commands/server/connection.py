@@ -1,7 +1,5 @@
 """Connection commands: PING, ECHO, HELLO, AUTH, SELECT, QUIT and RESET."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Final
 

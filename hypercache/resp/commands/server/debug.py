@@ -1,7 +1,5 @@
 """DEBUG subcommands used by the test suites of Redis and its clients. Enabled by ``resp.debug_command``."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from hypercache.core.dumps import encode_value

@@ -1,7 +1,5 @@
 """INFO sections and formatting."""
 
-from __future__ import annotations
-
 from itertools import compress
 from typing import TYPE_CHECKING, Final
 

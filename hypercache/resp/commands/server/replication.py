@@ -1,7 +1,5 @@
 """The commands with which Redis and Valkey servers follow a cluster: REPLCONF, PSYNC and SYNC. REPLICAOF is refused."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 

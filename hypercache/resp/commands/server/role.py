@@ -1,7 +1,5 @@
 """Reports the server's role and identity to clients: ROLE, the matching INFO fields, standalone mode, LOLWUT and MODULE."""
 
-from __future__ import annotations
-
 import re
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Final

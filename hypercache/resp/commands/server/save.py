@@ -1,7 +1,5 @@
 """Persistence commands: SAVE, BGSAVE, BGREWRITEAOF, LASTSAVE and SHUTDOWN."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 

@@ -1,7 +1,5 @@
 """Server commands: INFO, CONFIG, COMMAND and TIME."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """Adds up the INFO texts of a proxy's workers."""
 
-from __future__ import annotations
-
 import re
 from typing import TYPE_CHECKING, Final
 

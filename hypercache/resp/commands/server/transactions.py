@@ -4,8 +4,6 @@ Commands are queued on the node that the client is connected to. If the store is
 Otherwise the data commands are sent as one batch (`hypercache.resp.execution.batch`), and the rest run locally after its reply.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """XDELEX and XACKDEL: delete stream entries, with a choice of what happens if consumer groups still refer to them."""
 
-from __future__ import annotations
-
 from itertools import compress
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """Stream commands that add, trim and read entries."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """Parsing of stream IDs, and encoding of stream entries."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

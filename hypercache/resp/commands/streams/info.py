@@ -1,7 +1,5 @@
 """XINFO commands."""
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """XREAD and XREADGROUP."""
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import islice, takewhile
 from typing import TYPE_CHECKING, Final, NamedTuple

@@ -1,7 +1,5 @@
 """Writes to streams that concern no blocked reader."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from typing import TYPE_CHECKING
 

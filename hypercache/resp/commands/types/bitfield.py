@@ -1,7 +1,5 @@
 """BITFIELD: integers of any width at any bit offset of a string."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """Bitmap commands. Bit 0 is the most significant bit of the first byte."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """Commands for fill leases (`hypercache.store.fill_leases`), which prevent cache stampedes and outdated fills."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Final
 

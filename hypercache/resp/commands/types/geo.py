@@ -1,7 +1,5 @@
 """Geospatial commands. Locations are stored as the scores of a sorted set."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 

@@ -3,8 +3,6 @@
 Longitude and latitude are halved alternately, and each halving yields one bit. A shorter prefix identifies a *cell*.
 """
 
-from __future__ import annotations
-
 from math import asin, cos, pi, radians, sin, sqrt
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Hash field expiration, as in Redis 7.4 and 8."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.errors import CommandError

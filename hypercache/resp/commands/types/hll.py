@@ -4,8 +4,6 @@ An element's hash selects one of 16,384 registers, which stores the longest run 
 or run-length encoding (*sparse*) while that is shorter.
 """
 
-from __future__ import annotations
-
 import re
 from base64 import b64decode, b64encode
 from math import inf, sqrt

@@ -3,8 +3,6 @@
 Rows correspond to prefixes of the shorter string, so there are few rows and the work happens in big-integer operations.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import CommandError

@@ -1,7 +1,5 @@
 """List commands."""
 
-from __future__ import annotations
-
 from functools import lru_cache, partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final

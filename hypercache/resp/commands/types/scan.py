@@ -1,7 +1,5 @@
 """Shared implementation of HSCAN, SSCAN and ZSCAN."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 from zlib import crc32
 

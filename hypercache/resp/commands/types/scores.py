@@ -1,7 +1,5 @@
 """Parsing and formatting of sorted set scores and ranges, compatible with Redis."""
 
-from __future__ import annotations
-
 import re
 from math import inf, isnan
 from typing import TYPE_CHECKING, Final

@@ -1,7 +1,5 @@
 """Set commands."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 

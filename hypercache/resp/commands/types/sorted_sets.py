@@ -1,7 +1,5 @@
 """Commands on a single sorted set."""
 
-from __future__ import annotations
-
 from functools import partial
 from math import isnan
 from typing import TYPE_CHECKING, Any, Final

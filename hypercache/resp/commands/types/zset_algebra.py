@@ -1,7 +1,5 @@
 """Union, intersection and difference of sorted sets. Members of a plain set count with score 1."""
 
-from __future__ import annotations
-
 from math import isnan
 from typing import TYPE_CHECKING, Any, Final
 

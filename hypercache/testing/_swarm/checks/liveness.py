@@ -1,7 +1,5 @@
 """The checks that the cluster serves again, first with a majority and then with all nodes."""
 
-from __future__ import annotations
-
 from itertools import cycle
 from typing import TYPE_CHECKING, Any, Final
 

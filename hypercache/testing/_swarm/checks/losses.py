@@ -1,7 +1,5 @@
 """The table "What a failure can lose" of docs/guide/high-availability.md, applied to a timeline of faults."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple

@@ -1,7 +1,5 @@
 """The checks of the data."""
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import TYPE_CHECKING
 

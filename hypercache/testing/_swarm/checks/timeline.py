@@ -1,7 +1,5 @@
 """Which nodes the injected faults have affected, and when. It uses nothing that a node says about its own data."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from dataclasses import dataclass, field
 from itertools import combinations, permutations

@@ -1,7 +1,5 @@
 """The base class of faults and operator actions."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Faults of processes, machines and disks."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.testing._swarm.checks.timeline import RECOVERY_SECONDS

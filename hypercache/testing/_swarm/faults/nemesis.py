@@ -1,7 +1,5 @@
 """Carries out the steps of a scenario."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING, Final
 

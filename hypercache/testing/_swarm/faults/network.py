@@ -1,7 +1,5 @@
 """Faults of the network."""
 
-from __future__ import annotations
-
 from itertools import permutations, product
 from typing import TYPE_CHECKING
 

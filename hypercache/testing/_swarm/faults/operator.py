@@ -1,7 +1,5 @@
 """Operator actions. They use the documented commands, which a cluster with faults may refuse."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from math import inf
 from typing import TYPE_CHECKING, Any, Final

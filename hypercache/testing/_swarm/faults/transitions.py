@@ -1,7 +1,5 @@
 """The named transitions at which a fault can be aimed. They only decide when a fault begins, and excuse nothing."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final

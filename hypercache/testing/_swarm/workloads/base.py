@@ -1,7 +1,5 @@
 """The base class of workloads."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from math import inf
 from typing import TYPE_CHECKING, Final

@@ -1,7 +1,5 @@
 """The workload of counters."""
 
-from __future__ import annotations
-
 from types import NoneType
 from typing import TYPE_CHECKING, Final
 

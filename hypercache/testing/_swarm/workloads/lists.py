@@ -1,7 +1,5 @@
 """Workloads whose lists collect unique numbers, so that a read names each write that it reflects."""
 
-from __future__ import annotations
-
 from types import NoneType
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """Workloads that replace and delete values, so that a read names the last write."""
 
-from __future__ import annotations
-
 from math import inf
 from typing import TYPE_CHECKING, Final
 

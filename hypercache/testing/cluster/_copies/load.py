@@ -1,7 +1,5 @@
 """The clients. They keep their connections, also to nodes that are cut off, and pipeline WAIT behind some transactions."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 

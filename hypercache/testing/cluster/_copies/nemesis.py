@@ -1,7 +1,5 @@
 """The faults of `ClusterNemesis`, shorter, and with flapping links and restarts from older files."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Final
 

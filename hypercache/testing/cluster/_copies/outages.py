@@ -1,7 +1,5 @@
 """Records which nodes have failed when, and which slots the nodes have reported as merged."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from math import inf
 from typing import TYPE_CHECKING, Final

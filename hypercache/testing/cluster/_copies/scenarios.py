@@ -1,7 +1,5 @@
 """The parameters of a run. A seed draws each of them independently, whatever the release under test supports."""
 
-from __future__ import annotations
-
 import random
 from enum import StrEnum
 from typing import Final

@@ -4,8 +4,6 @@ Clients send transactions while nodes fail. After the faults, the cluster must s
 `hypercache.testing.cluster._copies.verdict` judges each transaction.
 """
 
-from __future__ import annotations
-
 from contextlib import AbstractContextManager
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final

@@ -1,7 +1,5 @@
 """Transactions that leave evidence: each adds its id to several keys of a group, and the keys accumulate these ids."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, field
 from math import inf

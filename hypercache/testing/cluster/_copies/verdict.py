@@ -7,8 +7,6 @@ After any other outage, these do:
 - for a lost transaction that WAIT has confirmed: all nodes that had it failed before all replicas had it.
 """
 
-from __future__ import annotations
-
 from dataclasses import astuple, dataclass
 from typing import TYPE_CHECKING, Final
 

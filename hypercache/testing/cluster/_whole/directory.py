@@ -1,7 +1,5 @@
 """The data directory of a whole node."""
 
-from __future__ import annotations
-
 from copy import deepcopy
 from typing import TYPE_CHECKING
 

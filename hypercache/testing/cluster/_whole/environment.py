@@ -1,7 +1,5 @@
 """The environment of a whole node, which builds the same persistence and control plane as `NodeContext`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 

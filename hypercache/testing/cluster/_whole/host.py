@@ -1,7 +1,5 @@
 """The machine of a whole node."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.listeners import Listeners

@@ -1,7 +1,5 @@
 """A cluster of whole nodes."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, cast
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """A simulated client that keeps its connection, so that the server's state of that connection matters."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 import hiredis

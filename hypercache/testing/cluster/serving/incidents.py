@@ -3,8 +3,6 @@
 The seed chooses the victim, the kind of fault, the timing, and whether the client uses a node or the proxy.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 from functools import partial
 from itertools import count

@@ -10,8 +10,6 @@ failure, nor what it wrote itself once it has written again. A new connection kn
 Liveness: without a failure, WAIT gets the replicas that it asks for, also on slow links and soon after a clock step.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from functools import partial
 from math import inf

@@ -1,7 +1,5 @@
 """Workload of transfers between accounts, whose sum must stay 0 for the readers of both clusters."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.testing.cluster.standby.pair import is_error

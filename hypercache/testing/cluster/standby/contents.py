@@ -1,7 +1,5 @@
 """Compares the records and definitions of two simulated clusters, on every replica."""
 
-from __future__ import annotations
-
 from hashlib import sha256
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Staged failures of a source, its standby or their link, and changes of definitions. Each begins and ends while clients write."""
 
-from __future__ import annotations
-
 from itertools import count
 from typing import TYPE_CHECKING, Final
 

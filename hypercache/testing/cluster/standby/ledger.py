@@ -10,8 +10,6 @@ A failover within a cluster may lose an acknowledged write too. So a write count
 only one node of a cluster may fail at a time.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any, Final

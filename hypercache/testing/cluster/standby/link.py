@@ -1,7 +1,5 @@
 """The simulated network between the remote ports of several clusters."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from twisted.internet import error

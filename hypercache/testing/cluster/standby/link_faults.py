@@ -1,7 +1,5 @@
 """Seeded faults of the link between two simulated clusters."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.testing.sim.fault_scheduler import FaultScheduler

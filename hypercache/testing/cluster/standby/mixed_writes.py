@@ -1,7 +1,5 @@
 """Workload that writes values of all types at the source. Only the final comparison of the clusters checks it."""
 
-from __future__ import annotations
-
 from itertools import count
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """Two simulated clusters, and what an operator does with them."""
 
-from __future__ import annotations
-
 from math import inf
 from typing import TYPE_CHECKING, Any, Final
 

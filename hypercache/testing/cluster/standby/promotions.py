@@ -1,7 +1,5 @@
 """Staged promotions of a standby. Each begins and ends while the clients write."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.testing.cluster.faults import ClusterFaults, ClusterNemesis

@@ -1,7 +1,5 @@
 """Scenarios for a cluster and its standby, derived from seeds."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Any, Final

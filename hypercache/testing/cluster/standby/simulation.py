@@ -4,8 +4,6 @@ The workloads check what clients see meanwhile. After the faults, changes must s
 has lost data, and all replicas of both clusters must have the same records and definitions.
 """
 
-from __future__ import annotations
-
 from contextlib import ExitStack, contextmanager
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Final

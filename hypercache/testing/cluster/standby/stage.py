@@ -1,7 +1,5 @@
 """A source and its standby with their workloads, on which incidents are staged."""
 
-from __future__ import annotations
-
 from math import inf
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """Base of the workloads on a source and its standby."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
