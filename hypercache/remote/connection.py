@@ -6,9 +6,7 @@ import msgspec
 from twisted.internet.defer import CancelledError, Deferred, ensureDeferred
 from twisted.python.failure import Failure
 
-from hypercache.cluster.nodes.members import announcement_of
 from hypercache.errors import RemoteError
-from hypercache.releases import LOWEST_LEVEL, describe_level
 from hypercache.remote._limits import REMOTE_DIAL_SECONDS, REMOTE_WINDOW_BYTES
 from hypercache.remote.channel import Channel
 
@@ -38,15 +36,6 @@ def within(seconds: float, clock: IReactorTime, result: Deferred[Any], reason: s
         return outcome
 
     return result.addTimeout(max(0.0, seconds), clock, time_out)
-
-
-def require_recent_release(link: PeerLink) -> None:
-    """Raise RemoteError if the node at the other end is older than the previous release."""
-    level = 0 if link.greeting is None else announcement_of(link.greeting).level
-    if level < LOWEST_LEVEL:
-        raise RemoteError(
-            f"a source and its standby require {describe_level(LOWEST_LEVEL)}, but one has {describe_level(level)}; upgrade it"
-        )
 
 
 class Connection:
@@ -103,11 +92,6 @@ class Connection:
         if not is_given and self._is_member(link.node_id):
             link.cut("it is a member")
             raise RemoteError("it leads to this cluster; set remote.advertise in the other one")
-        try:
-            require_recent_release(link)
-        except RemoteError:
-            link.cut("its release is too old")
-            raise
         return link
 
     async def ask(self, remote: Remote, request: object, seconds: float, silent: str = "it does not respond") -> Any:

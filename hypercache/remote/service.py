@@ -9,7 +9,6 @@ from hypercache.cluster_state.remotes import standby_of
 from hypercache.cluster_state.state import Role
 from hypercache.errors import CommandError, RemoteError
 from hypercache.remote._limits import REMOTE_REQUEST_MAX_BYTES, REMOTE_VALUE_MAX_BYTES
-from hypercache.remote.connection import require_recent_release
 from hypercache.remote.exchange import Exchanger
 from hypercache.remote.messages import Enlist, Exchange, Resume, StepDown, Unit
 from hypercache.remote.pairing import Pairing, require_complete_source
@@ -65,7 +64,6 @@ class RemoteService:
 
     def serve(self, link: PeerLink, request: ExternalRequest) -> Any:
         """Handle a request of another cluster (`hypercache.remote.channel.Responder`)."""
-        require_recent_release(link)
         if isinstance(request, Unit):
             return self._gateway.receive(link, request)
         if isinstance(request, Exchange):

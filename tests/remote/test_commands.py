@@ -7,14 +7,10 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from hypercache.cluster.nodes.members import announcement_of
-from hypercache.cluster_state.feature_level import Announcement
 from hypercache.errors import TransferError
 from hypercache.framework.link_context import LinkContext
-from hypercache.releases import LOWEST_LEVEL, describe_level
 from hypercache.remote._limits import REMOTE_SILENCE_SECONDS
 from hypercache.transfer.loader import check_fatal
-from hypercache.wire.messages import Hello, HelloReply
 from tests.harness.regions import LISTEN, Region, regions
 from tests.remote.pairs import LIBRARY, ask, catch_up, fields, in_store, pair, remote, status, wait_for
 
@@ -153,7 +149,7 @@ def test_clusters_of_an_older_release_are_refused_in_both_directions(monkeypatch
     monkeypatch.setattr(LinkContext, "hello", older_hello)
     for source, standby in ((older, newer), (newer, older)):
         assert "upgrade the cluster that has feature level 6" in str(remote(source, "ADD", "dr", *standby.addresses))
-        assert not standby.state.remotes
+        assert not source.state.remotes and not standby.state.remotes
 
 
 def test_restore_into_a_standby_does_not_advise_a_flush() -> None:
@@ -289,17 +285,3 @@ def test_slot_is_syncing_until_the_standby_has_acknowledged_its_copy() -> None:
     source.link.heal()
     wait_for(source, "in-sync")
     assert ask(standby, "GET", "key") == b"1"
-
-
-@pytest.mark.parametrize("older", ["source", "standby"])
-def test_a_cluster_before_the_previous_release_is_refused(monkeypatch: pytest.MonkeyPatch, older: str) -> None:
-    source, standby = regions(1, 1)
-    node_id = {"source": source, "standby": standby}[older].first
-
-    def announced(greeting: Hello | HelloReply) -> Announcement:
-        found = announcement_of(greeting)
-        return replace(found, level=LOWEST_LEVEL - 1) if greeting.node_id == node_id else found
-
-    monkeypatch.setattr("hypercache.remote.connection.announcement_of", announced)
-    assert f"but one has {describe_level(LOWEST_LEVEL - 1)}" in str(remote(source, "ADD", "dr", *standby.addresses))
-    assert not source.state.remotes and not standby.state.remotes

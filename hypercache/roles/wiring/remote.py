@@ -213,7 +213,7 @@ class RemoteWiring:
 
 def _release_refusal(link: PeerLink) -> str:
     """Return why a node of another cluster is too old; empty if it is not."""
-    level = LOWEST_LEVEL if link.greeting is None else announcement_of(link.greeting).level
+    level = 0 if link.greeting is None else announcement_of(link.greeting).level
     if level >= LOWEST_LEVEL:
         return ""
     return f"a source and its standby need {describe_level(LOWEST_LEVEL)}; upgrade the cluster that has {describe_level(level)}"
