@@ -50,7 +50,6 @@ FIELD_DEADLINE_MAX_MS: Final = (1 << 46) - 1
 FIRST_RECENT_TYPE: Final = 22
 """The first type that Redis 7.2 lacks."""
 
-_RELEASED_VERSION_MAX: Final = 12
 _VALKEY_HASH: Final = 22
 _FOOTER: Final = struct.Struct("<HQ")
 _ID: Final = struct.Struct(">QQ")

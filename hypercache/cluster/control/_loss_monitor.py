@@ -38,7 +38,6 @@ class LossMonitor:
     """Supplies this node's reports to the cluster state, and logs and shows the losses.
 
     Args:
-        data_since: returns the first boot whose data this node has kept; 0 for this boot.
         has_unused_files: returns whether this boot has found saved keys, and has not loaded them.
         has_old_files: whether the data directory is from below feature level 6.
         mode: the node's ``persistence.mode``. With a storage tier, lost copies are no lost data, and nothing is shown.
@@ -56,7 +55,6 @@ class LossMonitor:
         boot: int,
         state: Callable[[], ControlState],
         is_linked: Callable[[int], bool],
-        data_since: Callable[[], int],
         has_unused_files: Callable[[], bool],
         has_old_files: bool,
         mode: str,
@@ -69,7 +67,6 @@ class LossMonitor:
         self._boot = boot
         self._state = state
         self._is_linked = is_linked
-        self._data_since = data_since
         self._has_unused_files = has_unused_files
         self._mode = mode
         self._has_old_files = has_old_files and mode in ("log", "snapshot")

@@ -148,7 +148,6 @@ class ShardingWiring(DataPlane):
             boot=identity.boot,
             state=self._state,
             is_linked=lambda node_id: self.links.link_to(node_id) is not None,
-            data_since=self.data_since,
             has_unused_files=unused_directory(Path(settings.node.data_dir), identity.boot).exists,
             has_old_files=identity.needs_raise and identity.feature_level < COPY_HISTORIES_LEVEL,
             mode=settings.persistence.mode,
