@@ -1,7 +1,7 @@
 """Data losses below feature level 6, where copies have no history (docs/internals/formats.md).
 
 The rules do not follow each slot or store. An *outage* is a state in which the ring members that are down or have restarted could
-hold all copies of a slot. Release 0.5.0 applies the same log, so the results of `track` must never change.
+hold all copies of a slot. Release 0.7.0 replays the same log, so the results of `track` must never change.
 
 It applies to the replay of old logs, and until the members that were out of sync at the raise to level 6 have returned.
 """

@@ -37,7 +37,7 @@ def with_time_and_seed(data: bytes, when_ms: int, seed: int) -> bytes:
 
 
 def with_import_mode(data: bytes) -> bytes:
-    """Return proposal data that is applied in import mode. Requires feature level 4."""
+    """Return proposal data that is applied in import mode."""
     if len(data) < PREFIX_BYTES:
         return data
     when_ms, seed, kind, payload = split_entry(data)

@@ -36,7 +36,7 @@ LOSS_RECORDS_MAX_COUNT: Final = 32
 """One more record replaces the oldest."""
 
 LOSSES_LEVEL: Final = 5
-"""The feature level from which losses are counted. Members of earlier releases would not apply the rules."""
+"""The feature level from which losses are counted. Older entries replay without the rules."""
 
 
 # Queries

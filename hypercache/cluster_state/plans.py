@@ -13,8 +13,7 @@ if TYPE_CHECKING:
     from hypercache.cluster_state.state import ControlState
 
 LASTING_PLANS_LEVEL: Final = 5
-"""The feature level from which a plan outlasts the failure of a ring member. Earlier releases do not name the ring version in their
-reports, and do not compare the slots that they gain again when they return."""
+"""The feature level from which all reports on a plan name the ring version."""
 
 
 class PlanData(msgspec.Struct, frozen=True):

@@ -103,7 +103,7 @@ def should_be_unsharded(state: ControlState, name: str, ring: Sized) -> bool:
 def tolerates_partitions(state: ControlState, name: str) -> bool:
     """Return True if both sides of a partition may serve a store although it is unsharded: it has only ever needed single slots.
 
-    Such a store is unsharded as a precaution, for its scripts. A member of an earlier release would discard the minority's writes.
+    Such a store is unsharded as a precaution, for its scripts.
     """
     is_precaution = mode_of(state, name) is Sharding.AUTO and sharding_of(state, name).use is not Use.CROSS_SLOT
     return is_precaution and state.feature_level >= _PARTITIONS_LEVEL

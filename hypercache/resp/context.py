@@ -125,7 +125,7 @@ class ServerContext:
         self.table = table or CommandTable([])
         self.core: Any = None  # state shared by the compiled engines; created with the first one
         self.halts = False  # whether commands may have to wait for a pause or a suspended script to end
-        # The error reply for each feature that some member lacks (`Command.wants`); changed by `set_unsupported`.
+        # The error reply for each feature that the cluster cannot use (`Command.wants`); changed by `set_unsupported`.
         self.unsupported: Mapping[str, str] = {}
         self.packing = Packing()  # size thresholds of Redis' compact encodings
         self.value_max_bytes = VALUE_MAX_BYTES  # maximum value size (``proto-max-bulk-len``)

@@ -32,7 +32,7 @@ class Event(Enum):
     CUT_OFF = "cut off"  # it has no leader and suspects a majority of the voters
     RECONNECTED = "reconnected"
     MINORITY_WRITES_FOUND = "minority writes found"  # it has reconnected with writes that must not be served or merged
-    MINORITY_WRITES_SETTLED = "minority writes settled"  # it has been failed over, no side had a majority, or it is cut off again
+    MINORITY_WRITES_SETTLED = "minority writes settled"  # it has adopted its branch, or stepped down
     LEADER_LOST = "leader lost"
     ELECTION_OVERDUE = "election overdue"  # it has had no leader for `READY_NO_LEADER_SECONDS`
     LEADER_FOUND = "leader found"
