@@ -166,14 +166,6 @@ def test_script_publishes_once(command, state):
     assert (len(published), states(cluster)) == (1, {state})
 
 
-@pytest.mark.medium
-def test_write_counts_if_its_primary_has_no_dry_runs(monkeypatch):
-    monkeypatch.setattr("hypercache.routing.command_handler._is_forwardable", lambda entry: entry.name != "hypercache.dryrun")
-    cluster, entry = target("proxy")
-    watch(cluster)
-    assert (cluster.client(entry).ask("INCR", "a"), states(cluster)) == (1, {b"written"})
-
-
 @pytest.mark.parametrize("seed", [0, *(pytest.param(each, marks=pytest.mark.medium) for each in range(1, 4))])
 def test_no_deletion_by_the_importer_follows_an_acknowledged_write(seed):
     rng, cluster = random.Random(seed), new_cluster()

@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     from hypercache.resp.table import Command
 
 _DRY_RUN: Final = "hypercache.dryrun"
-_EARLIER_RELEASE: Final = b"-ERR unknown command"
 
 
 @command(
@@ -91,7 +90,7 @@ def try_batch(session: Session, watched: dict[bytes, bytes], commands: Unit, don
     keys = [request[i] for entry, request in commands for i in key_positions(entry, request)]
     request = batch.batch_request(watched, keys, [as_user(session, *each) for each in commands])
     request[0] = _DRY_RUN.encode()
-    submit(session, request, lambda reply: done(MAY_CHANGE if reply.startswith(_EARLIER_RELEASE) else reply))
+    submit(session, request, done)
 
 
 def try_command(session: Session, entry: Command, request: list[bytes], done: Callable[[bytes], None]) -> None:
