@@ -35,6 +35,7 @@ class UsersFile:
         Raises a ConfigurationError that lists all errors in the file and how to fix them.
         """
         users: dict[str, User] = {}
+        numbers: dict[str, int] = {}
         problems = []
         for number, line in enumerate(read_text(self._path, "the users file").splitlines(), 1):
             words = line.split()
@@ -43,9 +44,11 @@ class UsersFile:
             problem = ""
             if words[0].lower() != "user" or len(words) < 2:
                 problem = f"a line begins with the word user and a name, as in: {_EXAMPLE}"
-            elif words[1] in users:
-                problem = f"user {words[1]!r} is defined twice; put all of its rules on one line"
+            elif words[1] in numbers:
+                # The name is not shown, because it may be a misplaced password.
+                problem = f"line {numbers[words[1]]} defines this user too; put all of its rules on one line"
             else:
+                numbers[words[1]] = number
                 try:
                     users[words[1]] = _user([word.encode() for word in words[2:]], catalogue, all_channels=all_channels)
                 except CommandError as refusal:

@@ -41,7 +41,7 @@ def test_encoding_line_endings_and_case_do_not_matter(tmp_path: Path, data: byte
     ("line", "fault"),
     [
         ("billing on", "a line begins with the word user and a name"),
-        ("user ada on", "user 'ada' is defined twice"),
+        ("user ada on", "line 1 defines this user too"),
         ("user u +gett", "'+gett': Unknown command or category name in ACL; did you mean get?"),
         ("user u -@dangerus", "did you mean @dangerous?"),
         ("user u (+get", "Unmatched parenthesis"),
@@ -61,6 +61,12 @@ def test_bad_line_error_has_a_hint_and_no_password(tmp_path: Path, line: str, fa
     assert fault in first
     assert "hidden" not in first
     assert second.startswith("/users:5: '+nothing'")
+
+
+def test_error_about_a_repeated_name_does_not_show_it(tmp_path: Path) -> None:
+    with pytest.raises(ConfigurationError, match="users:3: line 2 defines this user too") as caught:
+        read(tmp_path / "users", b"user ada\nuser >hidden on\nuser >hidden +get\n")
+    assert "hidden" not in str(caught.value)
 
 
 def test_acl_load_and_save_use_the_file(tmp_path: Path) -> None:
