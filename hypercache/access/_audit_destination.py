@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from hypercache.access._limits import AUDIT_OLD_CHANGES_FILES_COUNT, AUDIT_OLD_FILES_COUNT
 from hypercache.errors import ConfigurationError
+from hypercache.masking import masked
 from hypercache.private_files import FILE_MODE, make_directory, make_log_private
 from hypercache.resp.acl._audit import CHANGES
 
@@ -41,7 +42,9 @@ def descriptor_of(file: str) -> int | None:
 
 
 def destination_of(settings: AuditSettings) -> Descriptor | RotatedFile:
-    """Return the writer for ``audit.file``."""
+    """Return the writer for ``audit.file``. Raises ConfigurationError for a URL."""
+    if "://" in settings.file:
+        raise ConfigurationError(f"audit.file = {masked(settings.file)!r} is a URL; give a path or stdout")
     descriptor = descriptor_of(settings.file)
     return RotatedFile(settings) if descriptor is None else Descriptor(settings.file, descriptor)
 

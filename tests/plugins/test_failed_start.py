@@ -115,6 +115,14 @@ async def test_audit_file_that_cannot_be_opened_stops_a_node(tmp_path, name):
     assert "audit.file" in await refusal(tmp_path, {"audit.file": tmp_path / name})
 
 
+@pytest.mark.parametrize("url", ["https://ada:hidden@logs/in", "syslog://ada:hidden//x@logs", "https://logs/in?token=hidden"])
+@pytest_twisted.ensureDeferred
+async def test_url_as_the_audit_file_is_refused_without_its_password(tmp_path, url):
+    line = await refusal(tmp_path, {"audit.file": url})
+    assert "hidden" not in line
+    assert "is a URL" in line
+
+
 @pytest.mark.trial
 @pytest.mark.parametrize(
     ("role", "setting"), [("proxy", "proxy.workers=0"), ("proxy", "proxy.workers=1"), ("storage", "log.level=info")]

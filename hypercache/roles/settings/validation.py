@@ -99,7 +99,7 @@ def _checks(settings: Settings, role: str, plugins: Plugins, reactor: IReactor) 
         yield partial(check_limit, settings.memory)
         yield partial(check_authenticators, settings, plugins.authenticators)
         if settings.audit.file:
-            yield partial(destination_of(settings.audit).check, settings.node.data_dir)
+            yield lambda: destination_of(settings.audit).check(settings.node.data_dir)
     if role == "node" and settings.resp_cluster.listen.strip():
         # Otherwise it uses the interface of ``resp``.
         yield partial(make_endpoint, settings.resp_cluster.listen, f"{CLUSTER_CLIENTS}.listen", reactor)
