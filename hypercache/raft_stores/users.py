@@ -73,12 +73,18 @@ class ClusterUsers:
     def start(self) -> None:
         """Wait until this node has caught up with the log, then follow each change."""
         if not self._stopped:
-            self._log.read().addCallbacks(lambda _: self._follow(), lambda _: self._clock.callLater(_RETRY_SECONDS, self.start))
+            self._log.read().addCallbacks(self._caught_up, lambda _: self._clock.callLater(_RETRY_SECONDS, self.start))
 
     def stop(self) -> None:
         """Stop retrying."""
         self._stopped = True
         self._reporter.stop()
+
+    def _caught_up(self, _: None) -> None:
+        self._recovered = None
+        # A founder's state has no feature level until the founding is applied. `changed` then follows it.
+        if self._machine.control.state.cluster_id:
+            self._follow()
 
     def _follow(self) -> None:
         follow_state(self._users, self._machine.control.state)

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+import pytest
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import Clock
@@ -11,12 +12,11 @@ from twisted.internet.task import Clock
 from hypercache.cluster.nodes.members import CAPABILITIES
 from hypercache.cluster_state.entries import split_entry
 from hypercache.cluster_state.machine import ControlMachine
+from hypercache.cluster_state.state import ControlState
 from hypercache.raft_stores.users import ClusterUsers
+from hypercache.releases import USER_SOURCES_LEVEL
 from tests.cluster_state.plane import founded
 from tests.resp.exchange import EngineClient
-
-if TYPE_CHECKING:
-    from hypercache.cluster_state.state import ControlState
 
 OK = b"+OK\r\n"
 
@@ -24,7 +24,7 @@ OK = b"+OK\r\n"
 class SharedUsers:
     """Nodes whose proposals commit immediately. `known` has the users recovered at start-up."""
 
-    def __init__(self, count: int = 2, known: Any = None) -> None:
+    def __init__(self, count: int = 2, known: Any = None, feature_level: int = USER_SOURCES_LEVEL) -> None:
         state = founded().state
         members = {number: replace(member, capabilities=int(CAPABILITIES)) for number, member in state.members.items()}
         self.control = ControlMachine(replace(state, members=members))
@@ -35,6 +35,7 @@ class SharedUsers:
         self.keepers = [ClusterUsers(self, self, self.clock, lambda _: known is None) for _ in range(count)]  # type: ignore[arg-type]
         recovered = None if known is None else replace(state, users=known)
         for number, (keeper, door) in enumerate(zip(self.keepers, self.doors, strict=True), 1):
+            door.server.cluster.feature_level = lambda: feature_level
             keeper.serve(door.server.users, number, recovered, is_new=False, joins=False)
 
     def propose(self, data: bytes) -> Deferred[bytes]:
@@ -73,6 +74,27 @@ def test_concurrent_changes_of_a_user_are_both_applied() -> None:
     cluster.clock.advance(0)
     assert [door.raw(b"") for door in cluster.doors] == [OK, OK]
     assert cluster.control.state.users["u"].endswith(b"-@all +get +set +del")
+
+
+def test_founder_accepts_a_password_before_its_cluster_is_in_the_log() -> None:
+    cluster = SharedUsers(1)
+    state = replace(cluster.control.state, feature_level=USER_SOURCES_LEVEL)
+    cluster.control = ControlMachine(ControlState())
+    cluster.keepers[0].start()
+    cluster.level.callback(None)
+    assert cluster.run(0, "config", "set", "requirepass", "x") == OK
+    cluster.control.changed.subscribe(cluster._changed)
+    cluster.control.adopt(replace(state, user_sources=cluster.control.state.user_sources))
+    assert cluster.doors[0].server.users.settled
+    assert cluster.run(0, "auth", "default", "y").startswith(b"-WRONGPASS")
+    assert cluster.run(0, "auth", "x") == OK
+
+
+@pytest.mark.parametrize(("level", "reply"), [(USER_SOURCES_LEVEL - 1, b"-ERR CONFIG SET failed"), (USER_SOURCES_LEVEL, OK)])
+def test_node_that_has_not_caught_up_uses_its_known_feature_level(level: int, reply: bytes) -> None:
+    cluster = SharedUsers(1, known={}, feature_level=level)
+    assert cluster.run(0, "config", "set", "requirepass", "x").startswith(reply)
+    assert bool(cluster.control.state.user_sources) == (reply == OK)
 
 
 def test_restarted_node_uses_its_last_users_until_it_has_caught_up() -> None:

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from hypercache.errors import CommandError, ConfigurationError
 from hypercache.listeners import Listeners
 from hypercache.masking import MASK, has_token, looks_random
+from hypercache.releases import USER_SOURCES_LEVEL
 from hypercache.resp.acl._audit import LOGIN, LOGIN_FAILED, Audit
 from hypercache.resp.acl.account import DEFAULT, GONE, Account
 from hypercache.resp.acl.catalogue import Catalogue
@@ -438,6 +439,7 @@ class Users:
     def join(self, committer: UserCommitter, node_id: int, *, is_new: bool, are_known: bool) -> None:
         """Become part of a cluster, before clients connect. ``is_new`` says that this member's data directory was empty."""
         self.committer, self.settled, self.are_known = committer, False, are_known
+        self._can_record = self._server.cluster.feature_level() >= USER_SOURCES_LEVEL
         self._member, self._committed = Member(node_id, may_edit=not is_new), Registry()
         self._refresh()
 
