@@ -160,8 +160,7 @@ def test_workers_take_turns_and_serve_the_same_keys_on_compiled_paths(shared):
     assert two.ask("SUBSCRIBE", "news") == [b"subscribe", b"news", 1]
     assert one.ask("PUBLISH", "news", "m") == 1
     assert two.read() == [b"message", b"news", b"m"]
-    is_compiled = one.info("server")["hypercache_core"] == "compiled"
-    assert {each["compiled"] for each in shared.page("/stats")["paths"].values()} == {int(is_compiled)}
+    assert {each["compiled"] for each in shared.page("/stats")["paths"].values()} == {1}
     assert shared.log.read_text().count(" ready: ") == 1
 
 
