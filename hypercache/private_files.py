@@ -1,4 +1,4 @@
-"""Files and directories that only their owner can access, whatever the umask."""
+"""Files and directories that only their owner can access, regardless of the umask."""
 
 import os
 import stat

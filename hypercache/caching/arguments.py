@@ -47,7 +47,7 @@ _CONTENTS: Final[dict[type, Callable[[Any], object]]] = {
     OrderedDict: lambda value: list(OrderedDict.items(value)),
     defaultdict: lambda value: (value.default_factory, list(dict.items(value))),
 }
-"""What a value of each type consists of. The functions call the type itself, because a subclass may override its methods."""
+"""Functions that return the parts of a value, by type. They call the type itself, because a subclass may override its methods."""
 if sys.version_info >= (3, 15):
     _CONTENTS[builtins.frozendict] = lambda value: list(builtins.frozendict.items(value))
 

@@ -17,7 +17,7 @@ class SignatureError(Exception):
 
 
 class Secret:
-    """What is derived from a secret. The secret itself is not kept."""
+    """The namespace and the signing key that are derived from a secret. The secret itself is not kept."""
 
     def __init__(self, secret: bytes) -> None:
         self.namespace: Final = hmac.digest(secret, b"hypercache namespace", "sha256")[:_NAMESPACE_BYTES].hex()

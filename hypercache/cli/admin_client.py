@@ -38,7 +38,7 @@ _OPTIONS: Final[tuple[Decorator, ...]] = (
 
 
 class AdminPort:
-    """The member that the options of `admin_options` name. No other is asked. All methods raise ConfigurationError."""
+    """The member that the options of `admin_options` name. There is no fallback. All methods raise ConfigurationError."""
 
     def __init__(
         self,
@@ -144,7 +144,7 @@ def names_of(report: dict[str, Any]) -> dict[int, str]:
 
 
 def _parse_admin(text: str) -> tuple[tuple[str, int], bool, str]:
-    """Return the address in HOST:PORT or an HTTP URL, whether it asks for TLS, and the URL's USER:PASSWORD."""
+    """Return the address in HOST:PORT or an HTTP URL, whether it uses TLS, and the URL's USER:PASSWORD."""
     scheme, is_url, rest = text.strip().partition("://")
     if not is_admin_url(text) and (is_url or "@" in text):
         raise ConfigurationError("write an admin port as HOST:PORT or http[s]://HOST:PORT, and a client port as --url redis://…")

@@ -92,7 +92,7 @@ def has_own_tls(endpoint: str) -> bool:
 def with_private_mode(endpoint: str) -> str:
     """Return an endpoint string in which a Unix socket has the mode 600, unless it has another. Twisted's default is 666.
 
-    Twisted sets the mode before the socket listens, so nobody can connect earlier.
+    Twisted sets the mode before the socket listens, so no client can connect earlier.
     """
     parts = _SEPARATOR.split(endpoint)
     # An endpoint such as haproxy wraps another.

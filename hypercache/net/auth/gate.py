@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class Access(Enum):
-    """What a link may carry."""
+    """The messages that are allowed on a link."""
 
     REFUSED = auto()  # nothing
     VISITOR = auto()  # the messages of plug-ins, for as long as the port requires no proof
@@ -81,7 +81,7 @@ class RemoteGate(Gate):
 
     @property
     def recognizes_members(self) -> bool:
-        """Whether the port has keys or asks for certificates."""
+        """Whether the port has keys or requests certificates."""
         return self._has_provider or self._asks_certificates
 
     def _access_by(self, certificate: Certificate) -> Access:

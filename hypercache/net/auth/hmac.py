@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
 _BINDING_BYTES: Final = 32
 _REVOKED_KEY_SECONDS: Final = 3.0
-"""How long a link outlives its deleted key. Meanwhile a dialler with another key replaces the link without an interruption."""
+"""How long a link stays open after its key is deleted, so that the peer can replace it with a link that uses another key."""
 
 
 @implementer(IAuthentication)

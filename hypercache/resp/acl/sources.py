@@ -73,7 +73,7 @@ class Source(msgspec.Struct, frozen=True):
 
 
 class Sources(msgspec.Struct, frozen=True):
-    """What the cluster state records beside the users. The field names are stored, and must never change."""
+    """The users' sources, as the cluster state records them. The field names are stored, and must never change."""
 
     file: Source = Source()
     settings: Source = Source()
@@ -112,7 +112,7 @@ class UserLines:
 
     @cached_property
     def version(self) -> bytes:
-        """Identifies the users, whatever their order and the comments are."""
+        """Identifies the users, regardless of their order and of comments."""
         return _version_of(self.entries)
 
 
@@ -204,7 +204,7 @@ class Registry(msgspec.Struct, frozen=True):
 
 
 def _valid(hashes: Mapping[str, bytes]) -> tuple[bytes, ...]:
-    """Return the hashes in order. A second password counts only beside a first one."""
+    """Return the hashes in order. A second password counts only if there is a first one."""
     return tuple(dict.fromkeys(hashes[name] for name in PASSWORD_NAMES if name in hashes)) if PASSWORD in hashes else ()
 
 

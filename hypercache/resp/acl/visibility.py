@@ -1,4 +1,4 @@
-"""What a user may see of the commands of other clients, in the command logs, ACL LOG, MONITOR and the lists of hot keys."""
+"""Filters the command logs, ACL LOG, MONITOR and the lists of hot keys by the permissions of the user who reads them."""
 
 from typing import TYPE_CHECKING, Final
 

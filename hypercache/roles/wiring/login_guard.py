@@ -81,7 +81,7 @@ def _joins_others(settings: Settings) -> bool:
 
 
 class LoginGuard:
-    """Tells the gates of a process whether to require proof.
+    """Makes the ports between nodes require authentication while clients must log in.
 
     Args:
         cluster: the links of the cluster port.

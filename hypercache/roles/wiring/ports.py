@@ -92,7 +92,7 @@ class Ports:
     async def listen_for_cluster_clients(self, factory: Any, released: Callable[[], None] | None = None) -> None:
         """Open the port for Redis Cluster clients. Call this after opening the main client port, from which the default is derived.
 
-        There is no default beside an endpoint with its own TLS, because the default port would serve the same keys without TLS.
+        There is no default if the client endpoint has its own TLS, because the default port would serve the same keys without it.
         If ``released`` is given, the default port is closed when another node is configured to use it, and ``released`` is called.
         Raises ConfigurationError if an explicitly configured port cannot be opened.
         """

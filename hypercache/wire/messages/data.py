@@ -170,7 +170,7 @@ class MemoryReportResponse(Message, frozen=True, gc=False):
 
 
 class BranchEnded(Message, frozen=True, gc=False):
-    """Tells a member that writes which the sender accepted while it was cut off may be discarded."""
+    """Notifies a member that the writes which the sender accepted during a partition may be discarded."""
 
     TYPE = 0x36
     PARTS = (u64("count"),)
