@@ -242,7 +242,7 @@ class _Collector:
             else:
                 content["sections"] = (*content.get("sections", ()), (key, value))
         if 0 < (hold := sections.get("cluster", {}).get("max_feature_level", 0)) < LOWEST_LEVEL:
-            reason = f"cluster.max_feature_level = {hold} must be at least {LOWEST_LEVEL}; raise it, or remove the setting"
+            reason = f"cluster.max_feature_level = {hold} must be at least {LOWEST_LEVEL}; see docs/guide/upgrading.md"
             self._add_error(self._written["cluster.max_feature_level"].place, reason)
         try:
             derive_timeouts(sections)

@@ -77,6 +77,7 @@ def test_no_node_serves_or_changes_the_cluster_state_until_the_last_one_has_star
     assert any(line.startswith("the raise of the feature level waits for node n3 (") for line in log_lines)
     for node in nodes:
         assert "waits for node n3 (" in not_ready(node)
+        assert "start this node on that release again" in not_ready(node).partition("hypercache node remove")[0]
         assert "hypercache node remove" in not_ready(node)
         assert held_by(node) == [f"feature level {OLD_LEVEL}, held back because", "  n3 is down or runs an older release"]
         for level in LEVELS:

@@ -466,6 +466,7 @@ class ControlPlane:
             return "the Raft log"
         return (
             f"node {self.state.format_nodes(*absent)} to start on this release. "
+            "If the others still run an older release, stop them all, or start this node on that release again. "
             f"If a node is gone for good, run: hypercache node remove {absent[0]} (without a majority: hypercache recover)"
         )
 
