@@ -6,6 +6,8 @@ as it has a link.
 
 from typing import TYPE_CHECKING, Any, Final
 
+from hypercache.limits import FORWARD_TIMEOUT_SECONDS
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -15,8 +17,11 @@ if TYPE_CHECKING:
     from hypercache.resp.session import Session
     from hypercache.resp.table import Command
 
-_MAX_SECONDS: Final = 2.0
-"""After this time a restarted node serves with the users in its log, and a new member refuses its clients."""
+_RESTART_SECONDS: Final = 2.0
+"""After this time a restarted node serves with the users in its log."""
+
+_JOIN_SECONDS: Final = FORWARD_TIMEOUT_SECONDS
+"""After this time a new member refuses its clients. A command waits as long for its primary."""
 
 _STATUS_GROUPS: Final = ("connection", "server", "cluster")
 _HELD_FLAGS: Final = frozenset(("admin", "write", "readonly"))
@@ -34,7 +39,7 @@ class StartHold:
 
     def begin(self) -> None:
         """Hold the commands from now on."""
-        self._timer = self._clock.callLater(_MAX_SECONDS, self.end)
+        self._timer = self._clock.callLater(_RESTART_SECONDS if self._server.users.are_known else _JOIN_SECONDS, self.end)
         self._server.admission.start_delay = self._delay
         self._server.choose_engine()
 

@@ -58,7 +58,11 @@ def wait_for_voters(nodes: list[NodeProcess]) -> None:
     """Wait until each node knows these and no other members, all of which vote and hold slots."""
 
     def is_complete(node: NodeProcess) -> bool:
-        members = [dict(zip(row[::2], row[1::2], strict=True)) for row in client(node).execute_command("HYPERCACHE.NODE", "LIST")]
+        try:
+            rows = client(node).execute_command("HYPERCACHE.NODE", "LIST")
+        except redis.exceptions.ClusterDownError:
+            return False
+        members = [dict(zip(row[::2], row[1::2], strict=True)) for row in rows]
         return len(members) == len(nodes) and all(each[b"slots"] and each[b"role"] not in (b"learner", b"none") for each in members)
 
     wait_until(lambda: all(map(is_complete, nodes)))
@@ -66,7 +70,8 @@ def wait_for_voters(nodes: list[NodeProcess]) -> None:
 
 def test_identical_nodes_form_a_cluster_that_a_wiped_founder_joins(identical: IdenticalNodes) -> None:
     nodes = [identical.start(0), identical.start(1)]
-    assert client(nodes[0]).info()["hypercache_cluster_id"] == 0
+    with pytest.raises(redis.exceptions.ClusterDownError, match="has not joined"):
+        client(nodes[0]).info()
     assert "waiting to form a cluster: every address in cluster.join must respond" in nodes[0].log.read_text()
     nodes.append(identical.start(2))
     wait_for_voters(nodes)
