@@ -317,8 +317,23 @@ def test_a_proxy_that_cannot_join_accepts_no_client(tmp_path: Path) -> None:
     cluster = Members(tmp_path)
     cluster.kill(*NODES)
     proxy = cluster.world.add_proxy("resp.password=one").number
-    for command in (("PING",), ("AUTH", "one")):
+    for command in (("PING",), ("INFO",), ("HELLO", 3), ("AUTH", "one")):
         assert "has not joined" in str(cluster.ask(proxy, *command))
+
+
+def test_a_member_without_a_password_answers_only_probes_until_it_joins(tmp_path: Path) -> None:
+    cluster = Members(tmp_path, password="one")
+    cluster.kill(*NODES, durable=True)
+    client = cluster.client(proxy := cluster.world.add_proxy().number)
+    assert b"proto" in client.ask("HELLO", 2)
+    assert client.ask("PING") == b"PONG"
+    assert b"redis_version" in client.ask("INFO")
+    for command in (("GET", "key"), ("SUBSCRIBE", "news"), ("CLIENT", "TRACKING", "ON", "BCAST"), ("CONFIG", "GET", "*")):
+        assert "has not joined" in str(client.ask(*command))
+    cluster.start(*NODES)
+    cluster.wait(lambda: cluster.logged_in(proxy, "default one"))
+    for command in (("PING",), ("INFO",), ("HELLO", 2), ("GET", "key")):
+        assert "NOAUTH" in str(client.ask(*command))
 
 
 def test_a_cut_off_member_keeps_its_users_until_it_is_back(tmp_path: Path) -> None:

@@ -70,8 +70,7 @@ def wait_for_voters(nodes: list[NodeProcess]) -> None:
 
 def test_identical_nodes_form_a_cluster_that_a_wiped_founder_joins(identical: IdenticalNodes) -> None:
     nodes = [identical.start(0), identical.start(1)]
-    with pytest.raises(redis.exceptions.ClusterDownError, match="has not joined"):
-        client(nodes[0]).info()
+    assert client(nodes[0]).info()["hypercache_cluster_id"] == 0
     assert "waiting to form a cluster: every address in cluster.join must respond" in nodes[0].log.read_text()
     nodes.append(identical.start(2))
     wait_for_voters(nodes)

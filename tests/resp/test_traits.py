@@ -16,6 +16,7 @@ EXPECTED = {
         "sentinel|get-master-addr-by-name sentinel|master sentinel|masters sentinel|replicas sentinel|slaves "
         "sentinel|sentinels"
     ),
+    "PROBE": "ping info",
     "COUNTS_AS_WRITE": "pfcount publish spublish",
     "READS_STORE": "cluster|countkeysinslot cluster|getkeysinslot hypercache.snapshot|open hypercache.snapshot|read",
     "RUNS_IN_MULTI": "exec discard multi watch quit reset",

@@ -238,6 +238,10 @@ class Users:
             raise CommandError(_WRONGPASS)
         self.admit(session, account, "password")
 
+    def allows_probes(self, session: Session) -> bool:
+        """Return whether this member has not joined yet, and its own settings would let the client in. It has no data then."""
+        return not (self.are_known or self.requires_login or session.is_protected)
+
     def refusal_of(self, session: Session) -> str:
         """Return the error for a command of a client that has not logged in."""
         if not self.are_known:

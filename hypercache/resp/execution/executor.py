@@ -17,6 +17,7 @@ from hypercache.resp.metadata.traits import (
     ALLOW_SUBSCRIBED,
     IS_BATCH,
     NO_MULTI,
+    PROBE,
     RUNS_IN_MULTI,
     RUNS_TRANSACTION,
     SELECTS_STORE,
@@ -113,7 +114,8 @@ class Executor:
             if start_delay is not None and session.transaction is None and start_delay(session, entry) is not None:
                 # `_switch_for` holds it, and it is then admitted again.
                 return entry
-            if not session.server.sentinel.is_public(entry, request):
+            is_probe = PROBE in entry.traits and session.server.users.allows_probes(session)
+            if not is_probe and not session.server.sentinel.is_public(entry, request):
                 session.server.users.audit.record(session, DENIED, reason="not logged in", object=entry.name)
                 return self._refuse(entry, session.server.users.refusal_of(session))
             permissions = None

@@ -19,6 +19,9 @@ ALLOW_PAUSED: Final = Trait("allow_paused")
 DISCOVERY: Final = Trait("discovery")
 """Sent by Sentinel clients to find the primary. If built in, it needs no authentication while ``resp.sentinel_auth`` is off."""
 
+PROBE: Final = Trait("probe")
+"""Reports only on the process, so a new member runs it before it has the users (`Users.allows_probes`)."""
+
 COUNTS_AS_WRITE: Final = Trait("counts_as_write")
 """Counts as a write for pauses and read-only scripts, because it updates a cached count or delivers messages."""
 

@@ -15,6 +15,7 @@ from hypercache.resp.metadata.traits import (
     ALLOW_SUBSCRIBED,
     DISCOVERY,
     JOINS_BATCH,
+    PROBE,
     RUNS_IN_MULTI,
     SELECTS_STORE,
     SKIP_SLOWLOG,
@@ -67,7 +68,7 @@ _command = partial(command, group=_GROUP)
     syntax="[message]",
     tips="request_policy:all_shards response_policy:all_succeeded",
     complexity="O(1)",
-    traits={ALLOW_SUBSCRIBED, DISCOVERY},
+    traits={ALLOW_SUBSCRIBED, DISCOVERY, PROBE},
 )
 def ping(session: Session, args: list[bytes]) -> bytes:
     """Reply with PONG, or echo the argument."""
@@ -147,6 +148,8 @@ def hello(session: Session, args: list[bytes]) -> bytes | None:
         if users.may_defer_login(session, args):
             return users.login_or_defer(session, *credentials, partial(_greet, session, version, name))
         users.authenticate(session, *credentials)
+    if session.server.users.allows_probes(session):
+        return _greet(session, version, name)
     if not session.server.users.are_known:
         raise CommandError(session.server.users.refusal_of(session))
     if not session.authenticated and session.server.sentinel.requires_auth:

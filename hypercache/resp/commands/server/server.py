@@ -10,6 +10,7 @@ from hypercache.resp.commands.server.command import COMMAND_SUBCOMMANDS, command
 from hypercache.resp.commands.server.info import info_text
 from hypercache.resp.execution.confirmation import confirmed
 from hypercache.resp.glob import Glob
+from hypercache.resp.metadata.traits import PROBE
 from hypercache.resp.replies import OK, bulk, bulks, mapping, text, verbatim
 from hypercache.resp.table import command, container
 
@@ -33,6 +34,7 @@ _command = partial(command, group=_GROUP)
     tips="request_policy:all_shards response_policy:special nondeterministic_output",
     direct="quiet",
     complexity="O(S + N + C) for S stores, N clients, and C commands in the statistics sections",
+    traits={PROBE},
 )
 def info(session: Session, args: list[bytes]) -> bytes:
     """Reply with the default or the named INFO sections."""
