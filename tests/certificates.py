@@ -1,7 +1,5 @@
 """Real certificates for tests: an authority of their own, and what it issues, as files."""
 
-from __future__ import annotations
-
 import ssl
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Shared fixtures and helpers: real Redis servers and node processes."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

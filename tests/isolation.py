@@ -1,7 +1,5 @@
 """Run a check in a new process, for measurements that other tests would disturb."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

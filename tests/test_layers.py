@@ -1,7 +1,5 @@
 """Import layering, as listed in docs/architecture.md."""
 
-from __future__ import annotations
-
 import ast
 import re
 from functools import cache

@@ -1,7 +1,5 @@
 """Where limits are defined."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from pathlib import Path

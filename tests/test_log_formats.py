@@ -1,7 +1,5 @@
 """Every field in a log format has an argument. Twisted formats lazily, so a mismatch would only show when the line is needed."""
 
-from __future__ import annotations
-
 import ast
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`pydoc hypercache.x.y` explains every module: its classes are made of names that are there when it runs."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """The cooperative scheduler: one time budget per iteration, and a turn for every task."""
 
-from __future__ import annotations
-
 import random
 import re
 import sys

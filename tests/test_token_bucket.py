@@ -1,7 +1,5 @@
 """The token bucket: exact arithmetic, against a reference in fractions."""
 
-from __future__ import annotations
-
 from fractions import Fraction
 
 import pytest

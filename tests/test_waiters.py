@@ -1,7 +1,5 @@
 """Callbacks that wait for a condition are woken by checks and by their timeouts, and never poll."""
 
-from __future__ import annotations
-
 from twisted.internet.task import Clock
 
 from hypercache.waiters import Waiters

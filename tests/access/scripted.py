@@ -1,7 +1,5 @@
 """Simulated nodes with authenticators that a test controls, and with their audit events."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 from twisted.internet.defer import Deferred

@@ -1,7 +1,5 @@
 """The events of the audit log."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.persistence.stores.fsync_guard import MISCONF

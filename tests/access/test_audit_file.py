@@ -1,7 +1,5 @@
 """The audit file: its lines, its limits and its rotation."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

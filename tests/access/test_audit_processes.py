@@ -1,7 +1,5 @@
 """The audit log of real processes: its destinations, reloads, our own tools, and messages that many clients share."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """AUTH and HELLO with authenticators: their order, their failures, their limits, and the expiry of a login."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """A forwarded command keeps its client, in the audit log and in the command logs."""
 
-from __future__ import annotations
-
 from itertools import count
 
 import pytest

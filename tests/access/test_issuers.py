@@ -1,7 +1,5 @@
 """The issuers of tokens on real nodes and proxies: restarts, health and reloads."""
 
-from __future__ import annotations
-
 import signal
 from urllib.request import urlopen
 

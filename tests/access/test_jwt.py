@@ -1,7 +1,5 @@
 """The authenticator ``jwt``: the tokens that it accepts, its keys and its settings."""
 
-from __future__ import annotations
-
 import base64
 import hmac
 import json

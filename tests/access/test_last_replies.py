@@ -1,7 +1,5 @@
 """If the node closes a healthy connection, a command either gets its reply or has no effect."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.access.scripted import Guarded

@@ -1,7 +1,5 @@
 """The settings of examples/hypercache-ldap. test_processes.py runs it against OpenLDAP."""
 
-from __future__ import annotations
-
 import runpy
 import socket
 

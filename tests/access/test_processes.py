@@ -1,7 +1,5 @@
 """Real nodes with real clients, a server of keys, and OpenLDAP."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -3,8 +3,6 @@
 The quick tests replace a token by one for another user, which CLIENT LIST shows. In the trials, tokens really expire.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """What a connection has begun ends when its user no longer may begin it."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.access.scripted import Guarded

@@ -1,7 +1,5 @@
 """An issuer of tokens, and the HTTPS server with its keys."""
 
-from __future__ import annotations
-
 import json
 import ssl
 import threading

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import json
 from urllib.error import HTTPError
 from urllib.request import ProxyHandler, Request, build_opener

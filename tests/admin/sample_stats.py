@@ -1,7 +1,5 @@
 """Sample node statistics."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from hypercache.admin.remotes import remote_stats

@@ -1,7 +1,5 @@
 """The dashboard in headless Chromium, against real nodes. The screenshots stay in the test's temporary directory."""
 
-from __future__ import annotations
-
 import os
 import random
 import signal

@@ -1,7 +1,5 @@
 """`/cluster`, the metrics that it shares, and the commands that print it."""
 
-from __future__ import annotations
-
 import copy
 import json
 from pathlib import Path

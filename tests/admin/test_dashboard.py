@@ -1,7 +1,5 @@
 """The dashboard's API, on clusters in this process."""
 
-from __future__ import annotations
-
 import json
 from base64 import urlsafe_b64encode
 from http.client import HTTPException

@@ -1,7 +1,5 @@
 """What the dashboard shows a user, and when a login ends."""
 
-from __future__ import annotations
-
 import pytest
 import pytest_twisted
 from msgspec.structs import replace

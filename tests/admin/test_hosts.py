@@ -1,7 +1,5 @@
 """The admin port answers only at its own host names."""
 
-from __future__ import annotations
-
 import json
 import platform
 import socket

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import json
 from typing import TYPE_CHECKING, Any
 from urllib.error import HTTPError

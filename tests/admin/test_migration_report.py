@@ -1,7 +1,5 @@
 """A migration in `/cluster` and in the commands that print it."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

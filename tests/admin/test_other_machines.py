@@ -1,7 +1,5 @@
 """What a client on another machine can do without a password, at the client port and the admin port."""
 
-from __future__ import annotations
-
 import random
 import ssl
 from base64 import b64encode

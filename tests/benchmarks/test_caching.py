@@ -1,7 +1,5 @@
 """The caching benchmark runs, and the pages name the versions of the libraries that it uses."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

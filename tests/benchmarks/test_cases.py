@@ -1,7 +1,5 @@
 """The `commands` benchmark has a case for every data command, and each case runs and keeps its data at a steady size."""
 
-from __future__ import annotations
-
 import re
 from itertools import count, cycle
 from types import SimpleNamespace

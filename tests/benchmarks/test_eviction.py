@@ -1,7 +1,5 @@
 """The eviction benchmark: its baselines and its input."""
 
-from __future__ import annotations
-
 import lzma
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Short runs of the benchmarks of a full cache and a large cache."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

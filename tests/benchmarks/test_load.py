@@ -1,7 +1,5 @@
 """The client of the benchmarks: what it sends, and how it reads answers however they are cut."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import socket

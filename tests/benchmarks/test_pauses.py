@@ -1,7 +1,5 @@
 """The benchmark of pauses: its selection of cases, its verdicts, and a short run."""
 
-from __future__ import annotations
-
 import json
 import math
 import os

@@ -1,7 +1,5 @@
 """The fixture that runs a test by every route."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.resp.execution import blocking

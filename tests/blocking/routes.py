@@ -1,7 +1,5 @@
 """Simulated clusters with blocking plug-in commands, and the ways by which a client can reach a key."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from hypercache.plugin_loader import Plugins

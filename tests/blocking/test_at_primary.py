@@ -1,7 +1,5 @@
 """Clients of other nodes and proxies wait at the primary, which alone decides between serving them and ending their wait."""
 
-from __future__ import annotations
-
 from collections import Counter
 from functools import partial
 from typing import TYPE_CHECKING, Any

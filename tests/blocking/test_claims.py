@@ -1,7 +1,5 @@
 """A reader that is blocked in XREADGROUP with CLAIM gets an entry once that has been idle for long enough."""
 
-from __future__ import annotations
-
 from tests.blocking.routes import Route, served
 from tests.blocking.test_order import ids
 

@@ -1,7 +1,5 @@
 """No cost grows with the number of waiters that are not served."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, NamedTuple

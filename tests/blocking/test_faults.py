@@ -1,7 +1,5 @@
 """Workers time out, disconnect and are unblocked while links break and primaries change: no job is lost or delivered twice."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from functools import partial

@@ -1,7 +1,5 @@
 """Which waiters a change serves, and in which order."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Plug-in commands that block on keys."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Random joins, writes, timeouts and disconnects that overlap on slow links: no client keeps waiting for data that is there."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING, Any, NamedTuple
 

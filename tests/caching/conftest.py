@@ -1,7 +1,5 @@
 """A node for the tests of one module, and an application in both styles."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """The processes of `test_failover`. The database is an array of version numbers in shared memory."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -1,7 +1,5 @@
 """An application that uses the cache before it forks: ``forking_app.py``, a WSGI application, or a Celery application."""
 
-from __future__ import annotations
-
 import logging
 import os
 import sys

@@ -1,7 +1,5 @@
 """Runs the same test against a synchronous function and a coroutine function."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import itertools

@@ -1,7 +1,5 @@
 """Two arguments that a function can tell apart never share a key."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import enum

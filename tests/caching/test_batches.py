@@ -1,7 +1,5 @@
 """The decorator `cached_batch`."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import threading

@@ -1,7 +1,5 @@
 """The decorator `cached` with redis-py and a real node."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

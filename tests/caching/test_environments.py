@@ -1,7 +1,5 @@
 """The library, as the package ``hypercache_caching``, with other versions of Python and redis-py and in forking servers."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

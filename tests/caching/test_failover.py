@@ -1,7 +1,5 @@
 """The library in a cluster that loses a node."""
 
-from __future__ import annotations
-
 import multiprocessing
 import random
 import time

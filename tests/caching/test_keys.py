@@ -1,7 +1,5 @@
 """The decorator `cached` without a server: keys, arguments and introspection."""
 
-from __future__ import annotations
-
 import dataclasses
 import inspect
 import os

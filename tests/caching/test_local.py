@@ -1,7 +1,5 @@
 """The local tier."""
 
-from __future__ import annotations
-
 import io
 import itertools
 import pickle

@@ -1,7 +1,5 @@
 """A function is cached under a name that identifies it, or it is refused."""
 
-from __future__ import annotations
-
 import functools
 import importlib
 import subprocess

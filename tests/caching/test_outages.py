@@ -1,7 +1,5 @@
 """Calls while the cache fails."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import threading

@@ -1,7 +1,5 @@
 """The folder hypercache/caching works as a package of its own."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

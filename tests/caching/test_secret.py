@@ -1,7 +1,5 @@
 """The secret separates deployments, and only values with its signature are used."""
 
-from __future__ import annotations
-
 import os
 import pickle
 import random

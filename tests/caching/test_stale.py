@@ -1,7 +1,5 @@
 """Old results after errors and during refreshes, and the options for TTLs."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import pickle

@@ -1,7 +1,5 @@
 """The counters of a function, and listeners."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

@@ -1,7 +1,5 @@
 """No caller waits for nothing: neither for one failure after another, nor for a caller that waits for it."""
 
-from __future__ import annotations
-
 import gc
 import json
 import pickle

@@ -1,7 +1,5 @@
 """Socketless nodes (stores, feeds and appliers) connected by queues that a test steps manually."""
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Random schedules for socketless nodes: writes, delayed or lost messages, and broken links."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Stores with version vectors: nodes converge, and no write is lost without reaching the resolver."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Linked nodes converge after any operations in any order."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

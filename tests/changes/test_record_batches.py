@@ -1,7 +1,5 @@
 """Record batches: they hold the state of the changed keys, and the compiled core applies them exactly as Python does."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Record encoding: compatible with earlier releases, which must never mistake a typed value for a string."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

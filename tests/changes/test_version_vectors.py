@@ -1,7 +1,5 @@
 """Version vectors: detection and resolution of concurrent writes."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

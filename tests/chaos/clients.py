@@ -1,7 +1,5 @@
 """RESP load clients that record a history of requests and replies."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

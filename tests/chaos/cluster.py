@@ -1,7 +1,5 @@
 """Real nodes connected through relays. They can be killed, paused, restarted and partitioned."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

@@ -1,7 +1,5 @@
 """Reads each replica's local copy of a key, using READONLY at every node that the ring assigns to it."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.ring import RingMember, SlotTable

@@ -4,8 +4,6 @@ Each key has one writer, which numbers its sequential writes. The valid results 
 last write acknowledged before the read began, and the last write begun before it ended.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from typing import TYPE_CHECKING, Any, Final

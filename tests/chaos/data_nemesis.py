@@ -1,7 +1,5 @@
 """Nemesis for a cluster with data: joins, drains and removals; kills, pauses and partitions."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from typing import TYPE_CHECKING, Any, Final

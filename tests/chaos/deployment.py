@@ -1,7 +1,5 @@
 """A full deployment of real processes (proxies, cache nodes and storage tier) and its nemesis."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING, Final
 

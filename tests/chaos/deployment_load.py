@@ -3,8 +3,6 @@
 In addition to `DataLoad`, it writes values of many sizes and expiring keys, and reads unchanging keys with GET and SCAN.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import deque

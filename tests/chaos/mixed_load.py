@@ -4,8 +4,6 @@ Each writer has keys of its own. A transaction adds its number to one key of eac
 a marker key that no later one touches. So all keys must list the same numbers, and a revived write shows as a marker.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from typing import TYPE_CHECKING, Any, Final

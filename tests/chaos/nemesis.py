@@ -1,7 +1,5 @@
 """Nemesis that injects faults into a cluster of real nodes, one at a time."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from typing import TYPE_CHECKING, Final

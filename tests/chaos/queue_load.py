@@ -8,8 +8,6 @@ There are three kinds of queue. Their redis-py clients move to another node on f
 - ``stream``: XADD, XREADGROUP and XACK. Unacknowledged entries are read again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

@@ -1,7 +1,5 @@
 """Helper servers on the test's asyncio loop."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from typing import TYPE_CHECKING, Final

@@ -3,8 +3,6 @@
 Instead of the seconds, a file named ``*.offset`` can hold them as a C double. Overwriting it in place steps the clock.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 import sys

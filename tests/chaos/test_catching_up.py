@@ -1,7 +1,5 @@
 """Empty or lagging real nodes catch up from a snapshot under load, with limited memory on both sides."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

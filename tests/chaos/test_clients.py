@@ -1,7 +1,5 @@
 """Self-test of the load clients: histories of a linearizable server pass, and those of faulty ones fail."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import subprocess

@@ -1,7 +1,5 @@
 """Raft stores on real nodes stay linearizable and lose nothing while leaders are killed, paused or partitioned."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

@@ -1,7 +1,5 @@
 """Both sides of a partition write the same keys, and a plug-in's resolver merges them after it heals."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

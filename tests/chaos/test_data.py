@@ -1,7 +1,5 @@
 """Async stores on real nodes: rebalancing loses nothing, and replicas converge after faults."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

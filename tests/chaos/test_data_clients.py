@@ -1,7 +1,5 @@
 """Redis Cluster clients against real nodes during rebalancing, in both routing modes."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import re

@@ -1,7 +1,5 @@
 """Demanding clients whose commands real nodes must forward to another node."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

@@ -1,7 +1,5 @@
 """Keys on real nodes that die, are partitioned, lose their data or run out of memory."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

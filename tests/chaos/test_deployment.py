@@ -1,7 +1,5 @@
 """Nodes, proxies and storage nodes as real processes, under mixed load and all supported faults."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

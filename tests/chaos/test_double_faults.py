@@ -3,8 +3,6 @@
 No transaction is torn, none that was confirmed is lost, none that was discarded returns, and two nodes serve without the third.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from contextlib import asynccontextmanager

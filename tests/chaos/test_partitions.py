@@ -1,7 +1,5 @@
 """Three real nodes with TLS and a log on disk, of which one freezes, loses one link, or runs one slow command."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -1,7 +1,5 @@
 """Job queues at every level while their nodes are killed: no acknowledged job is lost or delivered twice."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

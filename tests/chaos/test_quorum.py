@@ -1,7 +1,5 @@
 """Quorum stores on real nodes: linearizable per key, with no acknowledged write lost in failures or partitions."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

@@ -1,7 +1,5 @@
 """Transfers between accounts on three real nodes with TLS and a log on disk, while the primary fails."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

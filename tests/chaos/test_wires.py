@@ -1,7 +1,5 @@
 """Self-test of the fault-injecting relays: one-way and two-way faults, and dialer identification."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

@@ -1,7 +1,5 @@
 """Fault-injecting network: a TCP relay in front of each node identifies the dialer and delays, blocks or breaks traffic."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """``hypercache certs``: certificates pass an independent verifier, and keys are private."""
 
-from __future__ import annotations
-
 import datetime
 import ipaddress
 import stat

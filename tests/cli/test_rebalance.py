@@ -1,7 +1,5 @@
 """``hypercache rebalance``: showing and watching a plan."""
 
-from __future__ import annotations
-
 import json
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """``hypercache recover`` on the directories of in-process nodes."""
 
-from __future__ import annotations
-
 import json
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """``hypercache status`` against a fake admin port."""
 
-from __future__ import annotations
-
 import json
 import ssl
 import time

@@ -1,7 +1,5 @@
 """Scripted in-memory servers for client tests."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Any
 

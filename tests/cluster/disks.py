@@ -1,7 +1,5 @@
 """Disks of the nodes on a `Network` that can be full, slow or hung. The files are real."""
 
-from __future__ import annotations
-
 import errno
 import os
 from collections import deque

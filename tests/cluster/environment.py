@@ -1,7 +1,5 @@
 """The environment of a node on a `Network`: a fake clock and fake sockets, but real Raft and real files."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 from typing import TYPE_CHECKING, Any

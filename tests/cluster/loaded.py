@@ -1,7 +1,5 @@
 """A cluster on a `Network` with a store of each level, and what its clients and operators see."""
 
-from __future__ import annotations
-
 from itertools import count
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """An in-memory network with a fake clock, for tests that inspect or change the traffic between nodes."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.address import IPv4Address

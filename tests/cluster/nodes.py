@@ -1,7 +1,5 @@
 """The members of a `Network`: whole nodes, and cluster ports that have only replication or an observer behind them."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, Any
 

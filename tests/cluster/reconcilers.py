@@ -1,7 +1,5 @@
 """Nodes with the real Raft driver, control plane and reconciler, on a fake clock with in-memory disks."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING, Any
 

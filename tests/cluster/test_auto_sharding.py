@@ -1,7 +1,5 @@
 """SHARDING auto on simulated nodes: what unshards a store, what is recorded, and what happens when the cluster grows."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """The cluster barrier: whom it waits for, and for how long."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Base peers (version 0x01 only): inbound and outbound links, and requests from non-members."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Nodes with identical settings form one cluster, and never two."""
 
-from __future__ import annotations
-
 import random
 import shutil
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Client ids are unique in the cluster, and CLIENT commands reach a client on any node or proxy."""
 
-from __future__ import annotations
-
 from itertools import permutations
 from typing import Any
 

@@ -1,7 +1,5 @@
 """CLIENT PAUSE, CLIENT KILL, ACL LOG and the limits on clients cover all members, with default settings."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Membership by consensus: founding, joining, leaving, failure and recovery (consistency.md, rules 12 to 14)."""
 
-from __future__ import annotations
-
 import shutil
 from typing import TYPE_CHECKING, Any
 

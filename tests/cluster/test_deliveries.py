@@ -1,7 +1,5 @@
 """A reply follows the messages and invalidations that its command has caused on other nodes, although one of the links is slow."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The dialer's TCP endpoint."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

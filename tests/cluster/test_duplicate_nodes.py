@@ -1,7 +1,5 @@
 """Two processes on copies of one data directory: one stays a member, and the other detects that it is a duplicate."""
 
-from __future__ import annotations
-
 import shutil
 from typing import TYPE_CHECKING, Any
 

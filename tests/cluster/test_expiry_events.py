@@ -1,7 +1,5 @@
 """Each key that expires while its primary changes has one ``expired`` event."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import pytest

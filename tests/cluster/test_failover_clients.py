@@ -1,7 +1,5 @@
 """Clients of another node while the primary of an unsharded store fails."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.limits import FORWARD_TIMEOUT_SECONDS

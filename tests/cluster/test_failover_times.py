@@ -1,7 +1,5 @@
 """How long keys take no writes when a node fails, with real Raft and default settings, in virtual time."""
 
-from __future__ import annotations
-
 import random
 from functools import partial
 from itertools import count, pairwise

@@ -1,7 +1,5 @@
 """The phi accrual failure detector, with synthetic arrival times."""
 
-from __future__ import annotations
-
 import math
 import random
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """The cluster's feature level: when it rises, what holds it back, and whom it refuses."""
 
-from __future__ import annotations
-
 import json
 import random
 from typing import TYPE_CHECKING, Any

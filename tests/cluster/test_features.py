@@ -1,7 +1,5 @@
 """Feature gates: commands that are refused below a feature level, and the bits that the previous release checks."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.cluster.control.features import FEATURES, Feature, FeatureGate

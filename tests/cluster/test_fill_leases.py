@@ -1,7 +1,5 @@
 """Fill leases while the primary of their key changes."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.slots import slot_of

@@ -1,7 +1,5 @@
 """Heartbeats of a node that is idle or out of file descriptors."""
 
-from __future__ import annotations
-
 import errno
 from unittest.mock import Mock
 

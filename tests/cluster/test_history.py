@@ -1,7 +1,5 @@
 """A configured cluster id is no proof of a shared history (consistency.md, rule 13)."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING, Any
 

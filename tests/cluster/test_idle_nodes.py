@@ -1,7 +1,5 @@
 """Idle nodes: their late timers, and the cost of promises."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import pytest

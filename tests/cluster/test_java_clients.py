@@ -1,7 +1,5 @@
 """Clients that follow the rules of Lettuce, Redisson and Jedis while a node fails."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The work of a node does not grow with the cluster's history, and a ring change does not cost a message per pair of nodes."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

@@ -1,7 +1,5 @@
 """Log output during membership changes."""
 
-from __future__ import annotations
-
 import gc
 from typing import TYPE_CHECKING, Any
 from unittest.mock import AsyncMock, Mock

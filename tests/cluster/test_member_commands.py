@@ -1,7 +1,5 @@
 """HYPERCACHE.NODE: listing, removing and weighting members, and leadership transfer."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import pytest

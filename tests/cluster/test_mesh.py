@@ -1,7 +1,5 @@
 """Membership and the full mesh of links."""
 
-from __future__ import annotations
-
 from itertools import permutations
 from typing import TYPE_CHECKING, Any
 from unittest.mock import patch

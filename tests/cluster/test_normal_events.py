@@ -1,7 +1,5 @@
 """Normal operation logs no errors, and a failure still does. `tests/process/test_normal_events.py` has real processes."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

@@ -1,7 +1,5 @@
 """Proxies and storage nodes observe the cluster state from outside the Raft group (consistency.md, rule 19)."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING, Any
 

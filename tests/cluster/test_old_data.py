@@ -1,7 +1,5 @@
 """A cluster whose data directories are below the lowest feature level raises itself before it serves."""
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 

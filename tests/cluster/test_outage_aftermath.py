@@ -1,7 +1,5 @@
 """The state that a node has from a time without a majority does no harm afterwards."""
 
-from __future__ import annotations
-
 from itertools import pairwise, product
 from unittest.mock import patch
 

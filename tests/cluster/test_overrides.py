@@ -1,7 +1,5 @@
 """Cluster-wide values from CONFIG SET: partitions, restarts, older members, and precedence against the settings."""
 
-from __future__ import annotations
-
 from collections import deque
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any

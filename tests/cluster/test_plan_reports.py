@@ -1,7 +1,5 @@
 """Rebalancing progress reports: validation and expiry."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Rebalancing plans with the real Raft driver, core and reconciler (consistency.md, rules 6 and 12)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from hypercache.cluster_state.commands import AddMember, Code, SetMemberState, SetWeight

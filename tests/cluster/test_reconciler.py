@@ -1,7 +1,5 @@
 """The reconciler with the real Raft driver and core: founding, joining, suspicion, replacement and leaving."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Reading ACL users from the Raft log before it is replayed."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 

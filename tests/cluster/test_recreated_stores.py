@@ -1,7 +1,5 @@
 """Nothing of a dropped store reaches a later store with its name."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

@@ -1,7 +1,5 @@
 """Writes that are in flight to a primary when it fails: they run once at the next primary, or their outcome is unknown."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A restarted node replays its log, whose early states show it as the only node with the data."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.harness.simulated import SimulatedCluster

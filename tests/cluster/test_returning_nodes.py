@@ -1,7 +1,5 @@
 """Nodes with damaged or older files, replaced nodes and dead links: each wait ends, or the cluster says what to type."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Processes that have the boot number of an earlier one, because their data directory was restored or emptied."""
 
-from __future__ import annotations
-
 import shutil
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """A node's ring view, derived from the cluster state and local suspicion."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """The first script that uses another database runs to its end: SHARDING auto gives those databases one primary before it starts."""
 
-from __future__ import annotations
-
 from hashlib import sha1
 
 import pytest

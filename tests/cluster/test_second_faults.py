@@ -1,7 +1,5 @@
 """A second fault in a simulated cluster of three: two nodes still serve, and the probes of a node that does not serve say so."""
 
-from __future__ import annotations
-
 from unittest.mock import patch
 
 import pytest

@@ -1,7 +1,5 @@
 """Every node answers as a Sentinel, in a simulated cluster."""
 
-from __future__ import annotations
-
 import re
 
 import hiredis

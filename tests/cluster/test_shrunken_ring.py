@@ -1,7 +1,5 @@
 """A live majority serves after the ring has shrunk to an even number of replicas, and half of them have failed."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

@@ -1,7 +1,5 @@
 """A node whose disk is full, hung or slow, with real Raft and real files (docs/internals/disk-faults.md)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

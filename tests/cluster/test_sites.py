@@ -1,7 +1,5 @@
 """A copy of a data directory with other seeds stays away from the original cluster; a member with other seeds does not."""
 
-from __future__ import annotations
-
 import random
 import shutil
 import struct

@@ -1,7 +1,5 @@
 """HYPERCACHE.STORE SET with MAXMEMORY, EVICTION and TTL."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.cluster_state.state import decode_state, encode_state

@@ -1,7 +1,5 @@
 """The topology reported to Redis Cluster clients."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The byte stream of a relayed link: ordering, flow control and closing."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

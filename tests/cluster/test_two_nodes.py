@@ -1,7 +1,5 @@
 """Replication between two nodes, including link failures."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import msgspec

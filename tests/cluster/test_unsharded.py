@@ -1,7 +1,5 @@
 """Unsharded stores on simulated nodes: placement, switches, handovers and partitions."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

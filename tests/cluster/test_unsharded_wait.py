@@ -1,7 +1,5 @@
 """WAIT on an unsharded store depends on its primary, not on every node."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.harness.simulated import SimulatedCluster

@@ -1,7 +1,5 @@
 """Users files, configured passwords and commands in clusters of whole simulated nodes. Only real logins are checked."""
 
-from __future__ import annotations
-
 import random
 from itertools import count
 from typing import TYPE_CHECKING, Any

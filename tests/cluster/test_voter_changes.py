@@ -1,7 +1,5 @@
 """An unsharded store keeps one primary while the set of voters changes, with real Raft in virtual time."""
 
-from __future__ import annotations
-
 from itertools import product
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Waivers: a member confirms subscriptions without a barrier, and still no message is lost and no count is wrong."""
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from types import SimpleNamespace

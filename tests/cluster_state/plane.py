@@ -1,7 +1,5 @@
 """Control plane fixtures."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.cluster_state.apply import Applied, apply

@@ -1,7 +1,5 @@
 """Applying control plane entries."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

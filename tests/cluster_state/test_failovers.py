@@ -1,7 +1,5 @@
 """The records of failovers in the cluster state (consistency.md, rule 21)."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.cluster_state.apply import apply

@@ -1,7 +1,5 @@
 """The record of the slots that members may still have (consistency.md, rule 11)."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.cluster_state._limits import FORMER_RINGS_MAX_COUNT

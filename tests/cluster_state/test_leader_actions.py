@@ -1,7 +1,5 @@
 """Table tests of the leader's next membership action."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

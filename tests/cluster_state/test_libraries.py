@@ -1,7 +1,5 @@
 """Function libraries in the control plane."""
 
-from __future__ import annotations
-
 from hypercache.cluster_state._limits import LIBRARIES_MAX_BYTES
 from hypercache.cluster_state.commands import ChangeLibraries, Code
 from hypercache.cluster_state.state import decode_state, encode_state

@@ -1,7 +1,5 @@
 """The metadata of store plug-ins in the control plane."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.cluster_state._limits import (

@@ -1,7 +1,5 @@
 """Quorum stores in the cluster state: plans, ring versions and accepted data loss."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import msgspec

@@ -1,7 +1,5 @@
 """The cluster status report."""
 
-from __future__ import annotations
-
 import json
 
 import msgspec

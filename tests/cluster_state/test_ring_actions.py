@@ -1,7 +1,5 @@
 """Table tests of when the leader begins, aborts and completes a plan (consistency.md, rules 6 and 12)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

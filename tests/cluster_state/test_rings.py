@@ -1,7 +1,5 @@
 """Applying ring entries (consistency.md, rules 2, 6 and 12)."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """Snapshots of the cluster state, and the control state machine."""
 
-from __future__ import annotations
-
 from itertools import permutations
 from typing import TYPE_CHECKING, Any
 

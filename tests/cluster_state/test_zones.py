@@ -1,7 +1,5 @@
 """Zones keep the replicas of a slot and the voters apart."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

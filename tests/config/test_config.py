@@ -1,7 +1,5 @@
 """Settings: defaults, files, overrides and error messages."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

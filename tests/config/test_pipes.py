@@ -1,7 +1,5 @@
 """Files that deliver their content once."""
 
-from __future__ import annotations
-
 import os
 from typing import TYPE_CHECKING
 

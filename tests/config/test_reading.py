@@ -1,7 +1,5 @@
 """Reading settings from the file, the environment and options, and reporting errors."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

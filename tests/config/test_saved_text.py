@@ -1,7 +1,5 @@
 """Text encodings and line endings of input files."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

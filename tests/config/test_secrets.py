@@ -1,7 +1,5 @@
 """No secret appears in what people see."""
 
-from __future__ import annotations
-
 import json
 import os
 import pty

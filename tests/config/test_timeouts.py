@@ -1,7 +1,5 @@
 """The settings that follow from ``cluster.failover_after``."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.config import Settings, load_settings

@@ -1,7 +1,5 @@
 """Fixtures of the table tests."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

@@ -1,7 +1,5 @@
 """Makes the core hand all of some work to Python, as it does with rare cases, so that a test can compare the two paths."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.net.peers.protocol import PeerLink

@@ -1,7 +1,5 @@
 """Helpers for testing the record table."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """The declared boundary between Python and the compiled core matches both sides."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import re

@@ -1,7 +1,5 @@
 """The recorders of outbound feeds."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.core._compiled import ChangedKeys

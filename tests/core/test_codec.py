@@ -1,7 +1,5 @@
 """Parity of the compiled and Python message codecs: bytes, fields and errors."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Large collections that a replica receives: the table decodes the same values as Python, without Python objects."""
 
-from __future__ import annotations
-
 import math
 import tracemalloc
 from typing import TYPE_CHECKING, Any

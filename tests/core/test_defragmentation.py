@@ -1,7 +1,5 @@
 """Defragmentation empties sparse slabs, and changes nothing that commands can see."""
 
-from __future__ import annotations
-
 import random
 import sys
 from functools import partial

@@ -1,7 +1,5 @@
 """Changes to large values: the core edits, logs and replays them as Python does, at a cost that does not depend on the size."""
 
-from __future__ import annotations
-
 import random
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """The compiled codecs of the DUMP format agree with `hypercache.values.rdb`, also on damaged input."""
 
-from __future__ import annotations
-
 import io
 import math
 import random

@@ -1,7 +1,5 @@
 """Batched pub/sub fan-out in the compiled core delivers the same messages as Python's immediate delivery."""
 
-from __future__ import annotations
-
 import random
 import time
 

@@ -1,7 +1,5 @@
 """The compiled class of large hashes with field TTLs equals the Python class, and a small command does not copy or index it."""
 
-from __future__ import annotations
-
 import random
 import sys
 

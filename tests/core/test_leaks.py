@@ -1,7 +1,5 @@
 """Commands leak neither Python objects nor malloc memory."""
 
-from __future__ import annotations
-
 import ctypes
 import gc
 import sys

@@ -1,7 +1,5 @@
 """The linter of the compiled core reads included files."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

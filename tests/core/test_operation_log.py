@@ -1,7 +1,5 @@
 """The chains of the operation log: merging, limits, and a comparison with lists of steps."""
 
-from __future__ import annotations
-
 import random
 from itertools import dropwhile
 

@@ -1,7 +1,5 @@
 """The eviction policy ``s3fifo``."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections import OrderedDict

@@ -1,7 +1,5 @@
 """Table contract: records, time, stamps, slots, sampling and expiry."""
 
-from __future__ import annotations
-
 import sys
 from collections import Counter
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """The table behaves like a dict under random operations."""
 
-from __future__ import annotations
-
 import random
 import sys
 from typing import Any, Final, NamedTuple

@@ -1,7 +1,5 @@
 """Table snapshots are unaffected by later changes; bulk operations (sift, adopt)."""
 
-from __future__ import annotations
-
 import gc
 from typing import TYPE_CHECKING, Any
 

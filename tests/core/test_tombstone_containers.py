@@ -1,7 +1,5 @@
 """The compiled containers of tombstones behave like a dict and a deque."""
 
-from __future__ import annotations
-
 import random
 from collections import deque
 

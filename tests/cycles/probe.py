@@ -1,7 +1,5 @@
 """A server loads this as ``sitecustomize``. It turns the garbage collector off, and reports reference cycles on a Unix socket."""
 
-from __future__ import annotations
-
 import gc
 import json
 import os

@@ -4,8 +4,6 @@ The requests of a session run in order on one connection. ``@name`` stands for t
 for a value that the test provides.
 """
 
-from __future__ import annotations
-
 import hashlib
 import shlex
 from typing import Final

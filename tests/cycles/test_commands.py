@@ -4,8 +4,6 @@ A node collects garbage rarely, and by the number of objects instead of their si
 outside ``maxmemory``.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

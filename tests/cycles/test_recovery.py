@@ -3,8 +3,6 @@
 A node freezes the objects of its start, so a cycle would keep the recovered entries in memory until the process ends.
 """
 
-from __future__ import annotations
-
 import gc
 import weakref
 

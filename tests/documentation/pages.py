@@ -1,7 +1,5 @@
 """Lists the pages of the manual and extracts their code blocks."""
 
-from __future__ import annotations
-
 import re
 from typing import TYPE_CHECKING
 

@@ -7,8 +7,6 @@ expected output, in which any number matches a number and ``…`` matches anythi
 that file. Servers run until the text says Ctrl-C or the page ends. Each page starts without data. The first failure ends the run.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

@@ -1,7 +1,5 @@
 """The generated references of the Python API and of the command line are complete and up to date."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

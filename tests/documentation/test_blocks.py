@@ -1,7 +1,5 @@
 """Each code block in the manual is valid in its language. test_typed.py covers the console blocks."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

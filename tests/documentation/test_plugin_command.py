@@ -1,7 +1,5 @@
 """The plug-in tutorial's example command, and its table of how writes affect a key's TTL."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

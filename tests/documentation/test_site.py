@@ -1,7 +1,5 @@
 """What tools/build_site.py hands to the site generator. `make docs` builds the site itself."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

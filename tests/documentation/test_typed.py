@@ -1,7 +1,5 @@
 """Runs the manual's console blocks and checks their output."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Real Redis and Valkey servers that follow a cluster of real processes."""
 
-from __future__ import annotations
-
 import re
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """A replica for simulated clusters. Like Redis, it reconnects, asks to continue, and never removes a key on its own."""
 
-from __future__ import annotations
-
 import io
 import random
 import re

@@ -1,7 +1,5 @@
 """Redis 7.0, Redis 8 and Valkey 9 follow one node, and five nodes with TLS, through all kinds of writes and faults."""
 
-from __future__ import annotations
-
 import random
 import threading
 from contextlib import closing, contextmanager, suppress

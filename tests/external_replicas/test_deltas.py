@@ -1,7 +1,5 @@
 """Small changes of large values reach real servers in few bytes, and have the same effect there."""
 
-from __future__ import annotations
-
 from collections import Counter
 from contextlib import closing
 from itertools import count

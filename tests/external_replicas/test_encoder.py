@@ -1,7 +1,5 @@
 """The compiled `state_commands` and the Python path of the encoder give a replica the same data."""
 
-from __future__ import annotations
-
 import random
 
 import hiredis

@@ -1,7 +1,5 @@
 """Values with the extreme values of each number reach real servers, and come back, in each format."""
 
-from __future__ import annotations
-
 import pytest
 import redis
 

@@ -1,7 +1,5 @@
 """The feeds never skip or repeat a change silently, and what they cost a node is limited."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.changes.apply import Applier

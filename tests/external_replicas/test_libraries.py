@@ -1,7 +1,5 @@
 """Redis and Valkey get exactly the function libraries that they can load."""
 
-from __future__ import annotations
-
 import subprocess
 from contextlib import closing
 

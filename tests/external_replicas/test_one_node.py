@@ -1,7 +1,5 @@
 """Real replicas and tools at a single node: users, files, limits, and what is left out."""
 
-from __future__ import annotations
-
 import re
 import select
 import signal

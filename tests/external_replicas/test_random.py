@@ -1,7 +1,5 @@
 """A replica follows a simulated cluster through random writes, changes and faults."""
 
-from __future__ import annotations
-
 import random
 from itertools import count
 

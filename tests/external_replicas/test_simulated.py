@@ -1,7 +1,5 @@
 """A replica follows a simulated cluster through its changes and faults."""
 
-from __future__ import annotations
-
 import random
 from functools import partial
 from itertools import count

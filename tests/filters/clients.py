@@ -1,7 +1,5 @@
 """An in-process client with the filter commands."""
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

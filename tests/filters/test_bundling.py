@@ -1,7 +1,5 @@
 """The filters are ordinary plug-ins: they give way to installed plug-ins. tests/public_api checks what they import."""
 
-from __future__ import annotations
-
 import json
 import sys
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Filters as deployed: three nodes with persistence and a proxy, used with redis-py."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import subprocess

@@ -1,7 +1,5 @@
 """The replies of BF.* and CF.*. Expected values come from the documentation and the behavior of Redis 8."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import pytest_twisted
 
 from tests.framework.custom_links import Links

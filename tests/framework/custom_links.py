@@ -1,7 +1,5 @@
 """A port and a link to it, for tests of custom messages."""
 
-from __future__ import annotations
-
 import msgspec
 
 from hypercache import Message, connect, listen

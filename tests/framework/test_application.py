@@ -1,7 +1,5 @@
 """`LinkFactory` and `LinkService` on Twisted's endpoints, and what the framework imports."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

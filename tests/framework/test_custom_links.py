@@ -1,7 +1,5 @@
 """Application-defined messages over the peer protocol."""
 
-from __future__ import annotations
-
 import gc
 import socket
 import time

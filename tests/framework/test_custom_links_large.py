@@ -1,7 +1,5 @@
 """Large messages on custom links."""
 
-from __future__ import annotations
-
 import random
 import time
 from typing import ClassVar

@@ -1,7 +1,5 @@
 """Mistakes and incompatible versions of custom messages fail one request at once, with the cause, and never the link."""
 
-from __future__ import annotations
-
 import sys
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """Messages arrive unchanged and in order, or are refused: for generated declarations, values and sizes, on real links."""
 
-from __future__ import annotations
-
 import random
 import time
 from functools import partial

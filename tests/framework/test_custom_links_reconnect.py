@@ -1,7 +1,5 @@
 """Custom links across lost connections."""
 
-from __future__ import annotations
-
 import gc
 
 import pytest

@@ -1,7 +1,5 @@
 """The log of frames and the spans of custom messages."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

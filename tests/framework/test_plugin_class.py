@@ -1,7 +1,5 @@
 """A subclass of `Plugin` behaves the same in a node, behind `listen` and behind `connect`."""
 
-from __future__ import annotations
-
 import sys
 from types import ModuleType
 

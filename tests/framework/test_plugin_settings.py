@@ -1,7 +1,5 @@
 """The sections ``[plugins.NAME]``."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Annotated
 

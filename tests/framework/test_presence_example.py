@@ -1,7 +1,5 @@
 """examples/hypercache-presence on real processes, as docs/guide/messages.md uses it."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

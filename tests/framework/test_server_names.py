@@ -1,7 +1,5 @@
 """`connect` over TLS: the server's certificate must be for the host that was dialled."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

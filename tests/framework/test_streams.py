@@ -1,7 +1,5 @@
 """`link.stream`: order, back pressure, errors and ends."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -9,8 +9,6 @@ reproduce a crash, pass the name of its input file. A failed trial prints that i
     LD_PRELOAD=$RUNTIME .venv/bin/python tests/fuzz/core.py requests build/fuzzed/_compiled*.so crash
 """
 
-from __future__ import annotations
-
 import contextlib
 import random
 import sys

@@ -1,7 +1,5 @@
 """The fuzz target for the JSONPath parser. Run ``python -m tests.fuzz.json_paths [libFuzzer options]``."""
 
-from __future__ import annotations
-
 import sys
 
 from hypercache.errors import CommandError

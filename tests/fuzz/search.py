@@ -3,8 +3,6 @@
 An input is a list of arguments, separated by line feeds. It is either refused with a CommandError, or works.
 """
 
-from __future__ import annotations
-
 import contextlib
 import struct
 import sys

@@ -1,7 +1,5 @@
 """Fuzzing: no input causes a memory error in the compiled core, or a reply that differs from Python's."""
 
-from __future__ import annotations
-
 import base64
 import fcntl
 import os

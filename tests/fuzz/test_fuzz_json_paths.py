@@ -1,7 +1,5 @@
 """Fuzzing: no path causes an internal error, or selects other values in stored text than in a decoded document."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from importlib.util import find_spec

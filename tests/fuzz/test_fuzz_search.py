@@ -1,7 +1,5 @@
 """Fuzzing: the parsers of the search plug-in refuse an input with an error reply, or produce something that works."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The interface of a test cluster."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from contextlib import closing
 from typing import TYPE_CHECKING, Any, Protocol

@@ -1,7 +1,5 @@
 """Makes small values count as large for the senders, and watches how they are encoded."""
 
-from __future__ import annotations
-
 import sys
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final

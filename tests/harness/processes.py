@@ -1,7 +1,5 @@
 """A cluster of real processes on loopback."""
 
-from __future__ import annotations
-
 import json
 import re
 import signal

@@ -1,7 +1,5 @@
 """Two simulated clusters in different regions, on one virtual clock."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.testing.cluster.world import World

@@ -1,7 +1,5 @@
 """The fault-injecting relays of `tests.chaos.wires`, for tests without an asyncio loop."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import threading

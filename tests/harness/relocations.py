@@ -1,7 +1,5 @@
 """Random commands that move large values between three keys of three databases, and swap the databases."""
 
-from __future__ import annotations
-
 MEMBERS = [f"member:{number}" for number in range(400)]
 KEYS = ("a", "b", "c")
 DATABASES_COUNT = 3

@@ -1,7 +1,5 @@
 """A cluster of simulated nodes in virtual time."""
 
-from __future__ import annotations
-
 from itertools import count
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Both implementations of `Cluster` behave alike."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import hiredis

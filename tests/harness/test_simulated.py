@@ -1,7 +1,5 @@
 """The proxies, slow links, clock steps and raft stores of `SimulatedCluster`."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.harness.simulated import SimulatedCluster

@@ -1,7 +1,5 @@
 """An in-process client with the JSON plug-in."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from hypercache.plugins import bundled_json

@@ -1,7 +1,5 @@
 """Encoding 4 of Redis' JSON module. No build of that module is available, so the payloads follow its source and RFC 8949."""
 
-from __future__ import annotations
-
 import random
 import struct
 from compression import zstd

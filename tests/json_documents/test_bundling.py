@@ -1,7 +1,5 @@
 """JSON is an ordinary plug-in: it gives way to an installed one. tests/public_api checks what it imports."""
 
-from __future__ import annotations
-
 import sys
 from typing import TYPE_CHECKING
 

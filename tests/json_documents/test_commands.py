@@ -1,7 +1,5 @@
 """The replies of JSON.*. Expected values follow the documentation of Redis 8 and the tests of redis-py."""
 
-from __future__ import annotations
-
 import json
 import shlex
 

@@ -1,7 +1,5 @@
 """The limits for depth, size and time, and damaged documents."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import random

@@ -1,7 +1,5 @@
 """Nested and repeated matches of a path."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.json_documents.clients import JSONClient

@@ -1,7 +1,5 @@
 """Path syntax and what each path selects, in decoded and in stored documents."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import random

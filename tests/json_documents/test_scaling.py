@@ -1,7 +1,5 @@
 """Ten times the arguments, paths, matches or values cost about ten times the work."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

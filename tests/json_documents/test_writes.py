@@ -1,7 +1,5 @@
 """Path writes agree with a plain model, and their patches keep a replica equal to the primary."""
 
-from __future__ import annotations
-
 import json
 import random
 from typing import Any

@@ -1,7 +1,5 @@
 """Standalone RESP client port, without a node."""
 
-from __future__ import annotations
-
 import random
 import time
 from typing import Any

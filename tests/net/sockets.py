@@ -1,7 +1,5 @@
 """Socket test helpers: ports and connections, polling with deadlines, and self-signed certificates."""
 
-from __future__ import annotations
-
 import datetime
 from typing import TYPE_CHECKING, Any
 

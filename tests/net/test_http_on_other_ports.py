@@ -1,7 +1,5 @@
 """Cross-protocol protection: the client and cluster ports execute nothing sent in an HTTP request."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import pytest

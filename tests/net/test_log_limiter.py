@@ -1,7 +1,5 @@
 """Rate limiting of log lines that untrusted peers can trigger."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.task import Clock

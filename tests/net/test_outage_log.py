@@ -1,7 +1,5 @@
 """Outage logging: start and recovery are logged immediately, repeated failures at a limited rate."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -3,8 +3,6 @@
 As soon as a command has replied, every connection must have received what its twin has.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from contextlib import closing
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """Connections that keep everything that they receive, to a real server or a simulated node."""
 
-from __future__ import annotations
-
 import socket
 from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, Any

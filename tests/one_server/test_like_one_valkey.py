@@ -1,7 +1,5 @@
 """Connections that are spread over three nodes and a proxy see what they see on one Valkey, although the links are slow."""
 
-from __future__ import annotations
-
 import random
 from contextlib import closing
 from itertools import combinations

@@ -1,7 +1,5 @@
 """Copies of the source tree for build and install tests."""
 
-from __future__ import annotations
-
 import shutil
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Fixtures for the tests of the distributions."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 from zipfile import ZipFile
 

@@ -1,7 +1,5 @@
 """Wheels and source archives contain only the listed files, and no stray files from the checkout."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

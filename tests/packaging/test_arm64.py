@@ -3,8 +3,6 @@
 Linux on arm64 gives a process addresses above 2^47, which LuaJIT cannot use. QEMU does so only with a negative guest base.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

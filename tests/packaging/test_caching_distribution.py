@@ -1,7 +1,5 @@
 """The light distribution hypercache-caching, which ships hypercache/caching as the package ``hypercache_caching``."""
 
-from __future__ import annotations
-
 import ast
 import os
 import re

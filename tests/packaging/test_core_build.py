@@ -1,7 +1,5 @@
 """tools/build_core.py, tested with a two-line core."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """The core in wheels and source archives, installed outside the checkout."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The server refuses to run without a core that was built from its sources, and the caching library needs none."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

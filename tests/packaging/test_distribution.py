@@ -1,7 +1,5 @@
 """The distribution name: `hypercache` on PyPI is an unrelated package."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import sys

@@ -1,7 +1,5 @@
 """examples/fastapi-shop, in two uvicorn processes that have the light distribution and not the server's."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

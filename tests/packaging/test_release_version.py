@@ -1,7 +1,5 @@
 """Everything that reports or repeats the version agrees with hypercache/version.py."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 

@@ -1,7 +1,5 @@
 """Dependency versions: known broken releases are excluded, and the lowest allowed versions work together."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

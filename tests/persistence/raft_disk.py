@@ -1,7 +1,5 @@
 """Helpers for Raft storage tests: Ready builders and a model of the recoverable state."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import msgspec

@@ -1,7 +1,5 @@
 """Appends on the event loop: same bytes as `write`, with slow cases left to `write`."""
 
-from __future__ import annotations
-
 import errno
 import os
 import threading

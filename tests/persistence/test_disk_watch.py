@@ -1,7 +1,5 @@
 """When a disk counts as sick, and when as repaired."""
 
-from __future__ import annotations
-
 from twisted.internet.task import Clock
 
 from hypercache.limits import MIB

@@ -1,7 +1,5 @@
 """Manifests: missing, emptied or truncated data files are rejected by name, while crash remnants are accepted."""
 
-from __future__ import annotations
-
 import errno
 from typing import TYPE_CHECKING
 

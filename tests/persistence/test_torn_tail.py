@@ -1,7 +1,5 @@
 """Torn writes are truncated, corruption is rejected, and acknowledged data is never dropped silently."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from itertools import product
 from random import Random

@@ -1,7 +1,5 @@
 """A plug-in with asynchronous and scatter/gather commands, for simulated and real clusters."""
 
-from __future__ import annotations
-
 import sys
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """A plug-in whose commands run any function, and a store of each level."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import cache, cached_property

@@ -1,7 +1,5 @@
 """Fixtures for temporary plug-in modules and the example distribution."""
 
-from __future__ import annotations
-
 import importlib
 import sys
 import textwrap

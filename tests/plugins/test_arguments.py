@@ -1,7 +1,5 @@
 """An invalid argument of the plug-in API fails where it is passed, and changes nothing on any node."""
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Iterator
 from math import inf, nan

@@ -1,7 +1,5 @@
 """Asynchronous and scatter/gather commands of plug-ins, in simulated clusters."""
 
-from __future__ import annotations
-
 from functools import cache
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Asynchronous commands on one node: declarations, raft stores, ACL prefixes, and the older ``steps``."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Generator
 from typing import TYPE_CHECKING, Any

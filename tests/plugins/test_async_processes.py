@@ -1,7 +1,5 @@
 """Asynchronous and scatter/gather commands on three real nodes and a proxy, on stores of every level."""
 
-from __future__ import annotations
-
 import os
 import socket
 from contextlib import closing

@@ -1,7 +1,5 @@
 """An exception in a plug-in fails only the command or link that called it, and the log names the plug-in."""
 
-from __future__ import annotations
-
 import random
 import sys
 from types import SimpleNamespace

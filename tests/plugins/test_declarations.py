@@ -1,7 +1,5 @@
 """Plug-ins declare modules, and convert the RDB types of Redis modules."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

@@ -1,7 +1,5 @@
 """Plug-in discovery and validation."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import TYPE_CHECKING, ClassVar

@@ -1,7 +1,5 @@
 """The plug-in tutorials show each file of their examples as it is, or link to it."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

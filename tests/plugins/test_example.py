@@ -1,7 +1,5 @@
 """The plug-ins of the example distribution, one by one."""
 
-from __future__ import annotations
-
 import secrets
 from math import inf
 from typing import TYPE_CHECKING, Any

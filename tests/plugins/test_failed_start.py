@@ -1,7 +1,5 @@
 """A plug-in that fails stops the start with one line, by default."""
 
-from __future__ import annotations
-
 import os
 import sys
 

@@ -1,7 +1,5 @@
 """A data type whose functions fail harms only the key or command that uses them."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import pytest

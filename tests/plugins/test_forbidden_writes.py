@@ -1,7 +1,5 @@
 """A plug-in's write is refused if the reply would not wait until the store has replicated or logged it."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import pytest

@@ -1,7 +1,5 @@
 """HyperCache and the example plug-in, installed from wheels in a separate environment outside the checkout."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """On three real nodes with TLS, a plug-in that is slow or has changed its messages does not harm the cluster."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.conftest import wait_until

@@ -1,7 +1,5 @@
 """What a plug-in can do with a collection does not depend on its size, and includes what it could do with the stored object."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator, Mapping, MutableSequence, Sequence
 from copy import copy, deepcopy

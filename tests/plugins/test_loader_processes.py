@@ -1,7 +1,5 @@
 """The example's loader on real nodes: one load per key across the cluster, with and without the storage tier."""
 
-from __future__ import annotations
-
 import os
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Any

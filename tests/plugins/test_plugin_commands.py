@@ -1,7 +1,5 @@
 """Plug-in commands are routed and loaded like built-in ones, based only on their declaration."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING, Any
 

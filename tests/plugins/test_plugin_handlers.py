@@ -1,7 +1,5 @@
 """Message handlers from plug-ins, and schema requests."""
 
-from __future__ import annotations
-
 import json
 from typing import TYPE_CHECKING, Any, ClassVar
 

@@ -1,7 +1,5 @@
 """``hypercache plugins``, and the commands that show frames of plug-ins."""
 
-from __future__ import annotations
-
 import json
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Valid and invalid return values of plug-in commands and handlers."""
 
-from __future__ import annotations
-
 import socket
 from typing import TYPE_CHECKING, Any
 

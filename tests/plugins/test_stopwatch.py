@@ -1,7 +1,5 @@
 """Slow plug-in calls are counted and logged."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import pytest

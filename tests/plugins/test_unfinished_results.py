@@ -1,7 +1,5 @@
 """A coroutine, a generator, a Deferred or a wrong type never counts as a plug-in's consent, or as its finished work."""
 
-from __future__ import annotations
-
 from concurrent.futures import Future
 from math import inf, nan
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """A change that a plug-in makes in place takes effect only when it is stored, and then on all nodes."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Clients that fill a cluster's memory, for `test_memory_limit.py`."""
 
-from __future__ import annotations
-
 import random
 import re
 import socket

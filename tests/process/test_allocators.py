@@ -1,7 +1,5 @@
 """A node works with any malloc. The libraries are looked up in the linker's cache and in LD_LIBRARY_PATH."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Real nodes with identical settings form one cluster, and recover it from one survivor."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """Slow commands on three real nodes and a proxy: they cause no failover, and a node that was replaced never replies OK."""
 
-from __future__ import annotations
-
 import shutil
 import struct
 import subprocess

@@ -1,7 +1,5 @@
 """A script that writes and then loops: what the operator sees, and how it ends."""
 
-from __future__ import annotations
-
 import socket
 from typing import TYPE_CHECKING
 

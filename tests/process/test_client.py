@@ -1,7 +1,5 @@
 """The client with real servers: three nodes, a node with TLS and users, Redis, Redis Cluster."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Client-side caching with redis-py, against one node and three."""
 
-from __future__ import annotations
-
 import resource
 import socket
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Redis Cluster clients against three real nodes: they query each node and sum the results."""
 
-from __future__ import annotations
-
 import subprocess
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """After a reply, every node and proxy acts on the command. No test here waits or retries before it checks that."""
 
-from __future__ import annotations
-
 import signal
 from itertools import permutations
 from typing import TYPE_CHECKING, Any

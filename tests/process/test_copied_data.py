@@ -1,7 +1,5 @@
 """A node started on a copy of a running node's data directory."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

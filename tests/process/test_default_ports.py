@@ -1,7 +1,5 @@
 """The default port for Redis Cluster clients does not keep a second node from starting."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import suppress
 from typing import TYPE_CHECKING

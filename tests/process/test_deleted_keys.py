@@ -1,7 +1,5 @@
 """Real nodes whose disks have keys that were deleted since: a restart does not bring them back (consistency.md, rule 11)."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -1,7 +1,5 @@
 """Database 0 as a raft store on three real nodes and a proxy."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Real nodes publish an ``expired`` event for every key, although its primary changes while it expires."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

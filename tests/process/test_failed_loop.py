@@ -1,7 +1,5 @@
 """A process whose event loop keeps failing exits with an error, so that its supervisor restarts it."""
 
-from __future__ import annotations
-
 import socket
 import sys
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """A node with a low file descriptor limit and the maximum number of clients."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """What a process creates is private, whatever the umask."""
 
-from __future__ import annotations
-
 import os
 import stat
 

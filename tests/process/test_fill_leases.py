@@ -1,7 +1,5 @@
 """Fill leases with real processes: 1,000 clients on three nodes and two proxies."""
 
-from __future__ import annotations
-
 import resource
 from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any

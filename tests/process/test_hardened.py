@@ -1,7 +1,5 @@
 """Processes that are denied writable and executable memory, as under systemd's ``MemoryDenyWriteExecute``."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 import subprocess

@@ -1,7 +1,5 @@
 """Import mode in a cluster of real processes."""
 
-from __future__ import annotations
-
 import signal
 import time
 from contextlib import suppress

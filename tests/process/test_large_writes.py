@@ -1,7 +1,5 @@
 """Large values, transactions and scripts on real nodes that are stopped or killed right after the reply."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any
 

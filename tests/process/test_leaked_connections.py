@@ -1,7 +1,5 @@
 """An administrator reaches a node or proxy whose connections a client has leaked."""
 
-from __future__ import annotations
-
 import socket
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Every command on every level of three real nodes, compared with a single node: alone, in MULTI and in a script."""
 
-from __future__ import annotations
-
 import random
 import re
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Thousands of blocked clients: their cost, and service to other clients."""
 
-from __future__ import annotations
-
 import os
 import re
 import resource

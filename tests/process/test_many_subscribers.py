@@ -1,7 +1,5 @@
 """10,000 subscribers, some of them stalled: memory cost, complete delivery and service to other clients."""
 
-from __future__ import annotations
-
 import time
 from typing import TYPE_CHECKING
 

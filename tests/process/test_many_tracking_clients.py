@@ -1,7 +1,5 @@
 """1,000 clients that track 1,000 keys each: memory cost, invalidation and service to other clients."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

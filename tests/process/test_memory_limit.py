@@ -1,7 +1,5 @@
 """Real processes stay within ``memory.limit``, as the kernel's `VmHWM` shows. ``pytest -s`` prints the peaks."""
 
-from __future__ import annotations
-
 import shutil
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress

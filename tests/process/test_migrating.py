@@ -1,7 +1,5 @@
 """MIGRATE to redis-server and to other nodes: each key ends up complete on one side."""
 
-from __future__ import annotations
-
 import socketserver
 import threading
 from contextlib import closing

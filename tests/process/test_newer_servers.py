@@ -3,8 +3,6 @@
 A server is found through its environment variable, where `make newer-servers` installs it, or on the PATH.
 """
 
-from __future__ import annotations
-
 import random
 import re
 from contextlib import ExitStack, closing

@@ -1,7 +1,5 @@
 """End-to-end tests of real nodes with twistd, redis-cli, redis-py and raw sockets."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import signal

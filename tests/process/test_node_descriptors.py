@@ -1,7 +1,5 @@
 """Real nodes with more clients and peers than their file descriptor limit allows."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import resource

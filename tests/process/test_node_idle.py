@@ -1,7 +1,5 @@
 """Real nodes go idle without requests, and wake for pending work."""
 
-from __future__ import annotations
-
 import json
 from urllib.request import urlopen
 

@@ -1,7 +1,5 @@
 """Prometheus metrics of a real node."""
 
-from __future__ import annotations
-
 import json
 import socket
 from typing import TYPE_CHECKING

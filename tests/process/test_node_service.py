@@ -1,7 +1,5 @@
 """Real nodes as services: signals, daemon mode, sd_notify, health probes and the ready line."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Normal operation logs no errors."""
 
-from __future__ import annotations
-
 import json
 import re
 import signal

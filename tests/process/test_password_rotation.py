@@ -1,7 +1,5 @@
 """The password changes while clients log in, on nodes and on the workers of a proxy."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import signal

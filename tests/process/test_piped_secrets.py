@@ -1,7 +1,5 @@
 """Nodes and proxies whose files are pipes that deliver their content once."""
 
-from __future__ import annotations
-
 import os
 import signal
 import threading

@@ -1,7 +1,5 @@
 """Real nodes through rolling restarts, joins, removals and replacements: no key is lost and no client gets an error."""
 
-from __future__ import annotations
-
 import shutil
 import threading
 from collections import Counter

@@ -1,7 +1,5 @@
 """End-to-end tests of proxies in front of real nodes."""
 
-from __future__ import annotations
-
 import json
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """A proxy with workers, as real processes."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

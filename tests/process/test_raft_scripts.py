@@ -1,7 +1,5 @@
 """A slow script on a raft store of real nodes commits while other clients keep writing its key."""
 
-from __future__ import annotations
-
 import threading
 from concurrent.futures import ThreadPoolExecutor
 

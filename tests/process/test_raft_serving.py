@@ -1,7 +1,5 @@
 """A store of level raft behind a proxy, through freezes, partitions and restarts."""
 
-from __future__ import annotations
-
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """A removed member follows the advice in its log, and returns with an empty data directory."""
 
-from __future__ import annotations
-
 import shutil
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Copies of data directories that start with another `--join` stay away from the cluster that they were copied from."""
 
-from __future__ import annotations
-
 import shutil
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """A real node that returns from a partition, a freeze or a restart does not damage the data of the others."""
 
-from __future__ import annotations
-
 import shutil
 import time
 from concurrent.futures import ThreadPoolExecutor

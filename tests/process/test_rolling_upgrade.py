@@ -1,7 +1,5 @@
 """Upgrades of real clusters from older releases. Those run from the git history, without their compiled core."""
 
-from __future__ import annotations
-
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress

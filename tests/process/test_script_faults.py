@@ -1,7 +1,5 @@
 """Real nodes that stop during a script, or die of a signal."""
 
-from __future__ import annotations
-
 import signal
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """Real nodes through a second fault: two of three serve, the probes tell the truth, and discarded writes stay discarded."""
 
-from __future__ import annotations
-
 import pytest
 import redis
 

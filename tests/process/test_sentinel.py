@@ -1,7 +1,5 @@
 """redis-py finds and follows the primary of real nodes through Sentinel, with passwords and TLS."""
 
-from __future__ import annotations
-
 import contextlib
 
 import pytest

@@ -1,7 +1,5 @@
 """Random command sequences get the same replies as from redis-server, on one node and on three."""
 
-from __future__ import annotations
-
 import random
 from contextlib import closing
 from typing import TYPE_CHECKING

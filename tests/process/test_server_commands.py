@@ -1,7 +1,5 @@
 """WAITAOF, database rules and the command logs on three nodes with a log, and on a proxy with a near cache."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

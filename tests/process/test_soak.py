@@ -1,7 +1,5 @@
 """Three nodes keep a flat RSS while a data set of constant size changes: all data types, at every consistency level."""
 
-from __future__ import annotations
-
 import sys
 from typing import TYPE_CHECKING, Any
 

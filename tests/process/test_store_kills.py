@@ -1,7 +1,5 @@
 """Persistent nodes killed under load recover the data that their fsync policy guarantees."""
 
-from __future__ import annotations
-
 import signal
 import threading
 import time

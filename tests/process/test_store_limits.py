@@ -1,7 +1,5 @@
 """Changed limits of stores, through a proxy and across restarts."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

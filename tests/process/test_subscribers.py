@@ -1,7 +1,5 @@
 """Pub/Sub on a real node: message order and stalled subscribers."""
 
-from __future__ import annotations
-
 import socket
 from typing import TYPE_CHECKING, Self
 

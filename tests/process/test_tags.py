@@ -1,7 +1,5 @@
 """Tags on three nodes with TLS and persistence, behind a proxy with a near cache."""
 
-from __future__ import annotations
-
 import contextlib
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Unsharded stores on three real nodes and a proxy, in every persistence mode."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from threading import Event

@@ -1,7 +1,5 @@
 """ACL users on real nodes and a proxy: the same at every endpoint, and after restarts."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING
 

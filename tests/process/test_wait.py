@@ -1,7 +1,5 @@
 """WAIT and WAITAOF of real clients, at a node and through a proxy."""
 
-from __future__ import annotations
-
 import socket
 from concurrent.futures import ThreadPoolExecutor
 

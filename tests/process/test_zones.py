@@ -1,7 +1,5 @@
 """Real nodes in zones."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import pytest

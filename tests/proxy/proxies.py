@@ -1,7 +1,5 @@
 """In-memory proxy in front of nodes. Tests can lose, delay or reorder pushed invalidations."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Commands that any cache node can run are sent to one node, and writes never run twice."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Per-node circuit breakers: opening, backoff and half-open probes."""
 
-from __future__ import annotations
-
 from twisted.internet.task import Clock
 
 from hypercache.proxy._limits import BREAKER_GRACE_SECONDS

@@ -1,7 +1,5 @@
 """A proxy learns the mapping of database numbers only when it has joined the cluster."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.harness.simulated import SimulatedCluster

@@ -1,7 +1,5 @@
 """Proxy near cache: staleness limit and invalidation by nodes (consistency.md, rule 18)."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Near cache entries: an invalidated value is never served, whatever the order or loss of messages (rule 18)."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Replica reads and hedged reads in the proxy: only for async stores, and within the hedge budget."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Proxy routing of commands by key, and coalescing of concurrent reads."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

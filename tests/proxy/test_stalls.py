@@ -1,7 +1,5 @@
 """A proxy that resumes after a freeze confirms SUBSCRIBE only when it gets the messages of the nodes."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.limits import REJOIN_MAX_SECONDS

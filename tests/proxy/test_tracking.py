@@ -1,7 +1,5 @@
 """Client-side caching (CLIENT TRACKING) through a proxy."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.resp.replies import OK, bulk

@@ -1,7 +1,5 @@
 """The comparison reports incompatible changes and no others, and recording cannot drop one."""
 
-from __future__ import annotations
-
 import sys
 import types
 

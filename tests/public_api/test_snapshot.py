@@ -1,7 +1,5 @@
 """The declared API is compatible with its snapshot, and the examples use nothing else."""
 
-from __future__ import annotations
-
 import ast
 import re
 

@@ -1,7 +1,5 @@
 """A few Raft cores in one process, whose messages the test delivers by hand."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING
 

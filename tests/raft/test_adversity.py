@@ -1,7 +1,5 @@
 """Raft edge cases: late responses, restarts, torn writes, dropped links and lost windows."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING
 

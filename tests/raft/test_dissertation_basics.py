@@ -1,7 +1,5 @@
 """Ongaro, Consensus: Bridging Theory and Practice, beyond its figures: chapter 3, the basic algorithm."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.errors import BusyError, NotLeaderError, RaftError

@@ -1,7 +1,5 @@
 """Ongaro, Consensus: Bridging Theory and Practice, beyond its figures: sections 6.2 and 9.6, check-quorum and pre-vote."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.raft import Configuration, Options, State

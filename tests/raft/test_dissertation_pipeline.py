@@ -1,7 +1,5 @@
 """Ongaro, Consensus: Bridging Theory and Practice, beyond its figures: section 10.2.1, pipelining and its limits."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Ongaro, Consensus: Bridging Theory and Practice, beyond its figures: section 6.4, linearizable reads."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.errors import BusyError, NotLeaderError

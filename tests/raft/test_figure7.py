@@ -1,7 +1,5 @@
 """Figure 7 of the Raft paper: a leader of term 8 meets every kind of diverging follower."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.raft import Configuration

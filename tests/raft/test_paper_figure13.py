@@ -1,7 +1,5 @@
 """Figure 13 of the Raft paper (InstallSnapshot), and log compaction (section 7; dissertation, chapter 5)."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.errors import MalformedMessageError, RaftError

@@ -1,7 +1,5 @@
 """Figure 2 of the Raft paper, rule by rule (Ongaro and Ousterhout, In Search of an Understandable Consensus Algorithm)."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """`has_ready` stays false after quiet events, which change nothing, and is true after all others."""
 
-from __future__ import annotations
-
 from hypercache.raft import Configuration, Options, Raft
 from hypercache.wire.messages import AppendEntries, AppendResponse, TimeoutNow
 from tests.raft.group import PLAIN, Group, Node

@@ -1,7 +1,5 @@
 """Quorum calculations, checked against the definition of a majority."""
 
-from __future__ import annotations
-
 from itertools import combinations
 
 import pytest

@@ -1,7 +1,5 @@
 """Figure 3's safety properties under random loss, reordering, duplication, slow disks and crashes with torn writes."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 from itertools import combinations

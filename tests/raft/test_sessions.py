@@ -1,7 +1,5 @@
 """Exactly-once application (dissertation, section 6.3; consistency.md, rule 16)."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.errors import MalformedMessageError, RaftError

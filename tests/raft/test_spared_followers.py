@@ -1,7 +1,5 @@
 """Followers that the quorum does not need get entries later, in batches (`Options.spared_max_bytes`)."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.raft import Options, Raft

@@ -1,7 +1,5 @@
 """Golden transcripts (`tests.raft.transcripts`): published scenarios, replayed and compared with reviewed output."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

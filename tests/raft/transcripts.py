@@ -24,8 +24,6 @@ compares the output. ``python -m tests.raft.transcripts [FILE...]`` regenerates 
 Timeouts are not random: node n waits for ``election_ticks + n - 1`` ticks.
 """
 
-from __future__ import annotations
-
 import random
 import sys
 from pathlib import Path

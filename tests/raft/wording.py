@@ -1,7 +1,5 @@
 """Formatting of messages, entries and states in transcripts."""
 
-from __future__ import annotations
-
 from itertools import groupby
 from typing import TYPE_CHECKING
 

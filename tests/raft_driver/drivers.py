@@ -1,7 +1,5 @@
 """A group of Raft drivers on a fake clock, with disks whose fsync the test controls."""
 
-from __future__ import annotations
-
 import random
 from functools import partial
 from typing import TYPE_CHECKING, Any

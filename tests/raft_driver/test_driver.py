@@ -1,7 +1,5 @@
 """The Raft driver: durability ordering, retries and fatal errors."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.errors import BusyError, DiskFullError, MalformedMessageError, NotLeaderError, OutcomeUnknownError, StorageError

@@ -1,7 +1,5 @@
 """Raft on idle nodes: fewer heartbeats, unchanged timeouts."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.limits import REST_TICK_SECONDS

@@ -1,7 +1,5 @@
 """Raft messages between a link and the driver, on the compiled and the Python path."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Nodes on a fake Raft log, which applies proposals to all of them in order when the test delivers them."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Batching of writes into proposals, and its delays."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

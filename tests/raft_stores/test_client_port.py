@@ -1,7 +1,5 @@
 """Client connections with commands in the Raft log: no polling, back-pressure and disconnects."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

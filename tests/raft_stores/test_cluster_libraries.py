@@ -1,7 +1,5 @@
 """Function library changes that a cluster client sends to every node, although each is cluster-wide."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import succeed

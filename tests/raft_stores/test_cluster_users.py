@@ -1,7 +1,5 @@
 """ACL users in the cluster state."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

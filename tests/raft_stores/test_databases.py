@@ -1,7 +1,5 @@
 """Database numbers that select named stores."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The gateway between clients and the Raft log: batching, errors, expiry and eviction."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Raft stores on three real drivers: clients of different nodes see the same data."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

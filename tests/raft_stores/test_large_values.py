@@ -1,7 +1,5 @@
 """Scripts and transactions on large values in raft stores: same results as on copies, at a cost that the size does not affect."""
 
-from __future__ import annotations
-
 import random
 import tracemalloc
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """The limits of local stores while a node replays its log."""
 
-from __future__ import annotations
-
 import random
 
 from hypercache.cluster_state.state import ControlState, StoreLimits

@@ -1,7 +1,5 @@
 """HYPERCACHE.STORE and SELECT: creating, selecting and dropping stores on every member."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.task import Clock
 

@@ -1,7 +1,5 @@
 """Plug-in commands on raft stores: the log gets their effects, so no member runs a plug-in's command."""
 
-from __future__ import annotations
-
 import itertools
 import tracemalloc
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """Determinism of raft stores: the same entries give the same records, regardless of local activity."""
 
-from __future__ import annotations
-
 import os
 import random
 import subprocess

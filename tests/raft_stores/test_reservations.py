@@ -1,7 +1,5 @@
 """Scripts on a Raft store commit although clients of all members keep writing their keys."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import pytest

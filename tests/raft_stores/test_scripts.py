@@ -1,7 +1,5 @@
 """Scripts on raft stores: effects replication and optimistic retries."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

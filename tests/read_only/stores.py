@@ -1,7 +1,5 @@
 """Helpers that make stores read-only and record their content."""
 
-from __future__ import annotations
-
 from hypercache.values import encoded
 
 REFUSAL = "READONLY the store is a standby"

@@ -1,7 +1,5 @@
 """Read-only stores in a cluster of three nodes with a proxy, and writes that are under way when a store becomes read-only."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.resp.execution._limits import BLOCKED_SLICE_SECONDS

@@ -1,7 +1,5 @@
 """No command changes a read-only store, and reads answer as before."""
 
-from __future__ import annotations
-
 import shlex
 
 import pytest

@@ -1,7 +1,5 @@
 """A read-only store issues no stamps, and still accepts the changes of other nodes."""
 
-from __future__ import annotations
-
 from hypercache.changes.apply import NOT_A_MEMBER
 from hypercache.slots import SLOTS
 from hypercache.store.eviction import NO_EVICTION

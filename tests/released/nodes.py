@@ -1,7 +1,5 @@
 """Real nodes of every role on data and with settings of a release, and a client that returns errors as they come."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket

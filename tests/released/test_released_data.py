@@ -1,7 +1,5 @@
 """Data, keys, certificates and a configuration that a released version wrote: this one opens them whole, and goes on from there."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import ssl

@@ -1,7 +1,5 @@
 """What the pages of the first release show of the library, used as they show it."""
 
-from __future__ import annotations
-
 import importlib
 import random
 from typing import Any

@@ -4,8 +4,6 @@
 settings, messages, options, metrics and figures that it had.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

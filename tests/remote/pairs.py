@@ -1,7 +1,5 @@
 """A simulated source and its standby."""
 
-from __future__ import annotations
-
 from tests.harness.regions import LISTEN, regions
 
 LIBRARY = "#!lua name=lib\nredis.register_function{function_name='one', callback=function() return 1 end, flags={'no-writes'}}"

@@ -1,7 +1,5 @@
 """Requests in pieces, between a channel and a responder on a link that the test drives."""
 
-from __future__ import annotations
-
 from collections import deque
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """The clients of a cluster that becomes a standby: writers must find the source, and readers may stay."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.remote._source_access import SourceAccess

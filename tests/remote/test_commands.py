@@ -1,7 +1,5 @@
 """HYPERCACHE.REMOTE between two small simulated clusters."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

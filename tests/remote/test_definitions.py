@@ -1,7 +1,5 @@
 """The definitions that a standby copies change only at the source, and a source changes no others."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.cluster_state.commands import CopyFromRemote

@@ -1,7 +1,5 @@
 """A source that is empty, outdated or without a majority does not erase its standby, and STATUS names the cause."""
 
-from __future__ import annotations
-
 from copy import deepcopy
 
 import pytest

@@ -1,7 +1,5 @@
 """A standby of a full cache, and one that is out of memory."""
 
-from __future__ import annotations
-
 from itertools import count
 
 import pytest

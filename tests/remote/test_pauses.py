@@ -1,7 +1,5 @@
 """A source pauses between the steps of a copy or a comparison, so that it can serve its clients."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import pytest

@@ -1,7 +1,5 @@
 """A planned promotion loses no acknowledged write, and leaves exactly one cluster writable."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.cluster_state.state import Role

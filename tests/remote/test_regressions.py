@@ -1,7 +1,5 @@
 """Sequences of events in which the simulator or the trials have found faults, each in its shortest form."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

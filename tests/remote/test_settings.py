@@ -1,7 +1,5 @@
 """The remote port needs credentials, and they must not open the cluster port."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

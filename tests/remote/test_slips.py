@@ -1,7 +1,5 @@
 """No slip of an operator erases the only copy, and the reports of a remote tell the truth."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.defer import fail
 from twisted.internet.error import ConnectionRefusedError as RefusedError

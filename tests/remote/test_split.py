@@ -1,7 +1,5 @@
 """Splitting a unit by the standby's ring."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

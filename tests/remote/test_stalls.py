@@ -1,7 +1,5 @@
 """A standby that stalls, as it does when a large value arrives, does not make the source send that value again."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.limits import STALL_SECONDS

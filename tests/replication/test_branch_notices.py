@@ -1,7 +1,5 @@
 """Which BranchEnded messages a member passes on to WAIT."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Change dispatcher: notifies sinks of store changes at the end of each event loop iteration."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING, Any
 

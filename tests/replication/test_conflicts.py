@@ -1,7 +1,5 @@
 """Conflict resolution after a partition in stores with version vectors."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Each sender encodes a large value in steps, as it was when its message was due. Commands run between the steps."""
 
-from __future__ import annotations
-
 import random
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any

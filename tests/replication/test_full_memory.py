@@ -1,7 +1,5 @@
 """Replicas take what a primary has accepted, and the primaries keep them within their limits (consistency.md, rule 10)."""
 
-from __future__ import annotations
-
 from unittest.mock import patch
 
 import pytest

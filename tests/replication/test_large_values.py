@@ -1,7 +1,5 @@
 """Values larger than a frame are replicated atomically to every replica of their slot."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

@@ -1,7 +1,5 @@
 """A node decodes a large value from another node in steps."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.store import replica

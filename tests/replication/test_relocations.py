@@ -1,7 +1,5 @@
 """Replicas repeat RENAME, MOVE and SWAPDB on their own copies, and get the whole values if they cannot."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

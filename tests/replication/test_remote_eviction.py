@@ -1,7 +1,5 @@
 """Primaries evict on behalf of replicas with less memory (consistency.md, rule 10)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

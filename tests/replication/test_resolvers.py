@@ -1,7 +1,5 @@
 """Rate-limited logging of conflicts and resolver failures."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Restarts in the cluster simulator: readiness, the last complete copy, and empty replicas (consistency.md, rule 6)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 from unittest.mock import patch
 

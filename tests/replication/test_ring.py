@@ -1,7 +1,5 @@
 """Replication across a ring: placement, hinted handoff, anti-entropy and rebalancing."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 

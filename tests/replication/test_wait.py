@@ -1,7 +1,5 @@
 """WAIT and WAITAOF in a cluster: they never report more copies than there are of the writes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """WAIT on slow links, after failovers and after clock steps."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.errors import BusyError

@@ -1,7 +1,5 @@
 """A pipelined WAIT asks only the nodes that have run its writes. Any WAIT misses none, and is woken by the replicas' acks."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.limits import ANSWERS_DELAY_SECONDS, WAIT_RESPONSE_SECONDS

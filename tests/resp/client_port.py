@@ -1,7 +1,5 @@
 """In-memory client port with several clients."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.resp import RequestParser, Session, engine_for

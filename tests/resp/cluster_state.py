@@ -1,7 +1,5 @@
 """Cluster state stubs for engines without a cluster."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from hypercache.cluster_state.commands import ChangeLibraries

@@ -1,7 +1,5 @@
 """Test inputs for key and string commands: key states, a command table and a Hypothesis strategy."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Test clients that send raw RESP to an engine or a socket and read complete replies."""
 
-from __future__ import annotations
-
 import random
 import socket
 from typing import TYPE_CHECKING

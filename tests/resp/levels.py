@@ -1,7 +1,5 @@
 """Every command on data, run alone, in MULTI and in a script, for comparisons between kinds of stores."""
 
-from __future__ import annotations
-
 import random
 from collections import defaultdict
 from functools import cache

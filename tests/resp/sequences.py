@@ -1,7 +1,5 @@
 """Random pipelines of commands from all families, with errors, transactions and scripts, on one hash tag."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """Command sequences and protocol errors, compared byte for byte with redis-server."""
 
-from __future__ import annotations
-
 import random
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Redis-compatible parsing of integers, long doubles, options and ranges."""
 
-from __future__ import annotations
-
 from fractions import Fraction
 
 import pytest

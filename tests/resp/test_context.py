@@ -1,7 +1,5 @@
 """The server context is complete after construction."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

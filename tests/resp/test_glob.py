@@ -1,7 +1,5 @@
 """Glob matching: same results as Redis, without exponential backtracking."""
 
-from __future__ import annotations
-
 import random
 import time
 

@@ -3,8 +3,6 @@
 Time is simulated, so deadlines and stream ids are compared exactly. Quorum stores are in `tests/process/test_levels.py`.
 """
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING
 

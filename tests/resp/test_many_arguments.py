@@ -1,7 +1,5 @@
 """A request is limited by its bytes, not by its number of arguments."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.core._limits import OPERATION_LOG_KEY_MAX_BYTES

@@ -1,7 +1,5 @@
 """Malformed and unusual requests, compared byte for byte with redis-server."""
 
-from __future__ import annotations
-
 import random
 import socket
 

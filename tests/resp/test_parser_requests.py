@@ -1,7 +1,5 @@
 """The request parser: any chunking, any shape, all limits."""
 
-from __future__ import annotations
-
 import time
 from itertools import pairwise
 

@@ -1,7 +1,5 @@
 """Command placement in a cluster: key slots, and splitting and joining multi-key commands."""
 
-from __future__ import annotations
-
 from binascii import crc_hqx
 
 import msgspec

@@ -1,7 +1,5 @@
 """A reply that repeats more data than the output limit allows is refused before it is built."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 import pytest

@@ -1,7 +1,5 @@
 """Finding reply boundaries in a RESP byte stream."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

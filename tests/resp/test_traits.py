@@ -1,7 +1,5 @@
 """Which commands have each trait."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.resp import built_in_commands

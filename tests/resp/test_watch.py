@@ -1,7 +1,5 @@
 """WATCH sees every write of a key, even one that is undone before EXEC, and no write of another key."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

@@ -1,7 +1,5 @@
 """Fixed cluster topology for command tests."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.resp.topology import TopologyLink, TopologyNode

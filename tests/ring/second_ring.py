@@ -1,7 +1,5 @@
 """Naive reference implementation of the slot table: every slot searches all tokens."""
 
-from __future__ import annotations
-
 import struct
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Ring views: each slot's primary is its first live replica in the active table; write targets and slot sets."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from itertools import zip_longest

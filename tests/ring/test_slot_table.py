@@ -1,7 +1,5 @@
 """The consistent-hashing slot table: deterministic, proportional to weights, and with minimal movement."""
 
-from __future__ import annotations
-
 import json
 import random
 import tracemalloc

@@ -1,7 +1,5 @@
 """Forwarding, replication and Raft stay on the compiled path whatever is configured. The tests count what Python handles."""
 
-from __future__ import annotations
-
 from collections import Counter
 from itertools import count
 from types import SimpleNamespace

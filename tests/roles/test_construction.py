@@ -1,7 +1,5 @@
 """The proxy and storage roles provide everything that the shared peer port needs."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

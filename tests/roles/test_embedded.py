@@ -1,7 +1,5 @@
 """An embedded node: it starts, serves and stops without ending the host program."""
 
-from __future__ import annotations
-
 import gc
 import socket
 import time

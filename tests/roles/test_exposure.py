@@ -1,7 +1,5 @@
 """Ports that other machines can reach: which settings protect them, and which are refused."""
 
-from __future__ import annotations
-
 import time
 from typing import TYPE_CHECKING
 

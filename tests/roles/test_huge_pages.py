@@ -1,7 +1,5 @@
 """Huge pages are requested only for memory that is almost fully resident."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """The text log has no control characters."""
 
-from __future__ import annotations
-
 import io
 import os
 import sys

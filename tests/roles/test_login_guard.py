@@ -1,7 +1,5 @@
 """While clients must log in, the ports between nodes require proof, or stay closed."""
 
-from __future__ import annotations
-
 import signal
 import socket
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """The pace of the work that returns memory."""
 
-from __future__ import annotations
-
 from itertools import count
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """The data directory under ``twistd --uid``."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """CONFIG GET and CONFIG SET on the settings of a node."""
 
-from __future__ import annotations
-
 import random
 from types import SimpleNamespace
 from typing import Any

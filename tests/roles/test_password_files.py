@@ -1,7 +1,5 @@
 """The password files of a running member, and the comparison of passwords across members."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import pytest

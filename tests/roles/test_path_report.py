@@ -1,7 +1,5 @@
 """INFO, /metrics and the start-up log line say which paths are compiled, and why one is not."""
 
-from __future__ import annotations
-
 import pytest
 import pytest_twisted
 from twisted.internet.defer import succeed

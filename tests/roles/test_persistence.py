@@ -1,7 +1,5 @@
 """Starting on an existing data directory: data is never silently ignored or recreated."""
 
-from __future__ import annotations
-
 import os
 import random
 import shutil

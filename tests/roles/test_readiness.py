@@ -1,7 +1,5 @@
 """The wait before a process announces that it is ready."""
 
-from __future__ import annotations
-
 from twisted.internet.task import Clock
 
 from hypercache.roles.process.readiness import ReadinessWait

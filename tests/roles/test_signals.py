@@ -1,7 +1,5 @@
 """Signals during start-up."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

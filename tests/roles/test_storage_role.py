@@ -1,7 +1,5 @@
 """Start-up errors of ``twistd hypercache storage``."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Process tuning: monotonic time, signals, garbage collection and malloc."""
 
-from __future__ import annotations
-
 import gc
 import platform
 import signal

@@ -1,7 +1,5 @@
 """Settings validation: `hypercache config validate` and start-up report the same errors, all at once."""
 
-from __future__ import annotations
-
 import signal
 from pathlib import Path
 from typing import TYPE_CHECKING

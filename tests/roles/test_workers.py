@@ -1,7 +1,5 @@
 """The parts of a proxy with workers, without processes. tests/process/test_proxy_workers.py tests the whole."""
 
-from __future__ import annotations
-
 import signal
 import socket
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """Routers with stub rings and stub links, to test command forwarding. There is no membership, Raft or replication."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING, Any
 

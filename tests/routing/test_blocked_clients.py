@@ -1,7 +1,5 @@
 """Blocking commands on local and remote keys."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 

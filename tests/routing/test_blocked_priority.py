@@ -1,7 +1,5 @@
 """A push followed by a pop does not overtake a blocked client, whichever nodes the two clients and the key are at."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.resp import RequestParser, Session, engine_for

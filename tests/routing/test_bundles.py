@@ -1,7 +1,5 @@
 """Forwarding batches: commands from many clients go to a node in one message, and each client gets its own replies."""
 
-from __future__ import annotations
-
 import random
 import select
 import socket

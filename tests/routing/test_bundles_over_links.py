@@ -1,7 +1,5 @@
 """Batches that the compiled core sends directly on a link: metrics, limits and failures."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import pytest

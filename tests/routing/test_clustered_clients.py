@@ -1,7 +1,5 @@
 """Redis Cluster clients (`Session.clustered`): per-node results and MOVED redirects."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 

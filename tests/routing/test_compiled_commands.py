@@ -1,7 +1,5 @@
 """A plug-in or a setting takes only the commands that it acts on off the compiled path. The tests record what Python runs."""
 
-from __future__ import annotations
-
 import random
 from types import SimpleNamespace
 

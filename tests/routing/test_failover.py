@@ -1,7 +1,5 @@
 """A failover as clients of a single Redis server see it: a delay or a closed connection, but no unknown error."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

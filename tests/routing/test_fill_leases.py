@@ -1,7 +1,5 @@
 """HYPERCACHE.FETCH, HYPERCACHE.RELEASE and SET with IFLEASE: at the primary, forwarded, and through a proxy."""
 
-from __future__ import annotations
-
 import random
 import shlex
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """Forwarding of pipelined single-key commands in batches."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.errors import LinkLostError

@@ -1,7 +1,5 @@
 """Forwarding under invalid input and oversized requests: other clients are not affected."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

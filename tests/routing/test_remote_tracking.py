@@ -1,7 +1,5 @@
 """Client-side caching across nodes: invalidations for keys on other nodes."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import pytest

@@ -3,8 +3,6 @@
 These nodes do not replicate, and each has other values. So a reply shows which node has run the read.
 """
 
-from __future__ import annotations
-
 import random
 from itertools import product
 from types import SimpleNamespace

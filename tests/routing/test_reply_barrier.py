@@ -1,7 +1,5 @@
 """Compiled core with reply barriers and Raft logs: commands of all connections are submitted after each poll batch."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Commands that wait for a primary are retried in order, and leave time for other work."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

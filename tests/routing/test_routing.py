@@ -1,7 +1,5 @@
 """Command routing: a command runs at its keys' primary, whichever node receives it."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.limits import FORWARD_BATCH_BYTES, FORWARD_TIMEOUT_SECONDS

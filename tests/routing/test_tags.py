@@ -1,7 +1,5 @@
 """HYPERCACHE.TAG INVALIDATE reaches all primaries, from any node or proxy."""
 
-from __future__ import annotations
-
 import itertools
 
 import pytest

@@ -1,7 +1,5 @@
 """An unsharded store gives the same results at every node, because each data command runs whole at its primary."""
 
-from __future__ import annotations
-
 import shlex
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Forwarded writes under backpressure: the remote client waits too, and its command order is preserved."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import pytest

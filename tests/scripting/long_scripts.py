@@ -1,7 +1,5 @@
 """Test nodes with a clock that makes short scripts appear slow."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from tests.routing.routes import RouterNet

@@ -3,8 +3,6 @@
 The inputs leave out what C does not define, such as integers out of range, and the differences in docs/guide/scripting.md.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import struct

@@ -1,8 +1,6 @@
 # ruff: noqa: E501
 """Lua snippets that exercise libraries and globals, for comparison with redis-server."""
 
-from __future__ import annotations
-
 from typing import Final
 
 JSON: Final = r"""

@@ -1,7 +1,5 @@
 """Scripts run entirely in the compiled core, with the same behaviour as in Python."""
 
-from __future__ import annotations
-
 import hashlib
 
 import pytest

@@ -1,7 +1,5 @@
 """No script crashes the interpreter, and the same script gives the same result every time."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

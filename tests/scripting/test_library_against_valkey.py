@@ -1,7 +1,5 @@
 """Lua's library functions on random input, compared bit for bit with valkey-server."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Long-running scripts: the event loop keeps running, and other clients wait and eventually get BUSY."""
 
-from __future__ import annotations
-
 import re
 import time
 

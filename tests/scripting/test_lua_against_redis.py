@@ -1,7 +1,5 @@
 """The Lua environment and its errors, compared byte for byte with redis-server."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.resp.commands.types.test_strings_against_redis import Pair

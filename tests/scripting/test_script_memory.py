@@ -1,7 +1,5 @@
 """A script that exceeds its memory limit fails without affecting the node or later scripts."""
 
-from __future__ import annotations
-
 import gc
 
 import psutil

@@ -1,7 +1,5 @@
 """Scripts in a cluster: they run at their keys' primary, and a script cached on one node is available on all."""
 
-from __future__ import annotations
-
 import hashlib
 
 import pytest

@@ -1,7 +1,5 @@
 """Random aggregations, and their results by a plain scan. It shares no code with the plug-in."""
 
-from __future__ import annotations
-
 import json
 import math
 import statistics

@@ -1,7 +1,5 @@
 """Random documents and queries, and the results that a plain scan of the documents gives. It shares no code with the plug-in."""
 
-from __future__ import annotations
-
 import json
 import math
 import struct

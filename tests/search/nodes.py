@@ -1,7 +1,5 @@
 """Simulated nodes with the bundled plug-ins."""
 
-from __future__ import annotations
-
 from functools import cache
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Every kind of query gives what a plain scan of the documents gives."""
 
-from __future__ import annotations
-
 import gc
 import tracemalloc
 from itertools import islice

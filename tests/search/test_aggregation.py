@@ -1,7 +1,5 @@
 """FT.AGGREGATE: replies, errors, limits and costs."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import struct

@@ -1,7 +1,5 @@
 """Aggregations and cursors as deployed: three nodes, a proxy with two workers, and a Redis Cluster client."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """Aggregations give the result of a plain scan, on one node and on three, and with a cursor."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A bulk load into real nodes is paced by the index, so that a search after it needs no retry."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING
 

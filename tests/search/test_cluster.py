@@ -1,7 +1,5 @@
 """Indexes follow expiry, eviction and other changes that no client names, and stay right when nodes fail, join and leave."""
 
-from __future__ import annotations
-
 import sys
 from random import Random
 from typing import TYPE_CHECKING, Any

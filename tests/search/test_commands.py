@@ -1,7 +1,5 @@
 """The ``FT.*`` commands on one node: definitions, replies, errors and limits."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

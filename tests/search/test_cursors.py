@@ -1,7 +1,5 @@
 """Cursors of FT.AGGREGATE: any node continues them, and they expire, belong to their user and have limits."""
 
-from __future__ import annotations
-
 import shlex
 from typing import Any
 

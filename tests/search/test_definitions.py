@@ -1,7 +1,5 @@
 """The vector types that an index holds as FLOAT32, and the other options of FT.CREATE that release 0.4.0 does not have."""
 
-from __future__ import annotations
-
 import json
 import struct
 from typing import Any

@@ -1,7 +1,5 @@
 """The operators and functions of APPLY and FILTER."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

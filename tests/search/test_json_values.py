@@ -1,7 +1,5 @@
 """The values of JSON documents in the steps of an aggregation, and in the fields of a search."""
 
-from __future__ import annotations
-
 import json
 import shlex
 from typing import Any

@@ -1,7 +1,5 @@
 """A large document takes many small steps, gives the same results as a small one, and has limits."""
 
-from __future__ import annotations
-
 import json
 import sys
 from random import Random

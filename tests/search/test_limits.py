@@ -1,7 +1,5 @@
 """The limits of the ``FT.*`` commands hold in every dialect, and are checked before the work that they limit."""
 
-from __future__ import annotations
-
 import sys
 import tracemalloc
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """A user learns nothing about an index whose keys it may not read, and the commands have the ACL categories of Redis 8."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

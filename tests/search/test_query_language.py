@@ -1,7 +1,5 @@
 """Each production of the query language is answered as Redis answers it, or refused with the cause."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Scores equal those of a plain scan, on any number of nodes and while documents change. Words are stemmed as in Redis."""
 
-from __future__ import annotations
-
 import math
 import sys
 from collections import Counter

@@ -1,7 +1,5 @@
 """Fuzzy matching, wildcards and phrases with stop words agree with plain implementations."""
 
-from __future__ import annotations
-
 from fnmatch import fnmatchcase
 from random import Random
 

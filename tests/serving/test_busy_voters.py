@@ -1,7 +1,5 @@
 """The primary of an unsharded store pauses while the other voters are busy, and returns no errors."""
 
-from __future__ import annotations
-
 from itertools import product
 
 import pytest

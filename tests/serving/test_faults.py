@@ -1,7 +1,5 @@
 """What a node serves and confirms during partitions, freezes and long scripts."""
 
-from __future__ import annotations
-
 import re
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """The table of reasons, and the decisions that follow from it."""
 
-from __future__ import annotations
-
 import random
 from itertools import product
 from pathlib import Path

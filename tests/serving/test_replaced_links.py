@@ -1,7 +1,5 @@
 """Long work gets its reply although the link that it was forwarded on is replaced, as when a direct link follows a tunnel."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.limits import BUSY_RECENT_SECONDS

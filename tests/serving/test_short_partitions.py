@@ -1,7 +1,5 @@
 """Partitions that heal before the majority has marked the other side down (consistency.md, rule 21)."""
 
-from __future__ import annotations
-
 from itertools import count
 
 import pytest

@@ -1,7 +1,5 @@
 """Clients that write to whichever region accepts writes, and check what the other one serves."""
 
-from __future__ import annotations
-
 import itertools
 import random
 import threading

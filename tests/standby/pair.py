@@ -1,7 +1,5 @@
 """Two clusters of real processes with TLS, whose remote ports are behind relays with a round trip of 100 ms."""
 
-from __future__ import annotations
-
 import re
 import struct
 import sys

@@ -1,7 +1,5 @@
 """A cluster of three nodes and one of five, with TLS and a log, are each other's standby through all kinds of writes and faults."""
 
-from __future__ import annotations
-
 import time
 from contextlib import ExitStack, contextmanager
 

@@ -1,7 +1,5 @@
 """The resident memory of both clusters does not grow with what the standby lacks. Each test has new processes."""
 
-from __future__ import annotations
-
 import random
 import re
 from pathlib import Path

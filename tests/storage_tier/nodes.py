@@ -1,7 +1,5 @@
 """Socketless cache node and storage nodes. Messages are delivered in the next reactor iteration."""
 
-from __future__ import annotations
-
 import random
 from functools import partial
 from queue import SimpleQueue

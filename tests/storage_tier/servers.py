@@ -1,7 +1,5 @@
 """Real servers for storage tier tests: Redis or Valkey (standalone and cluster) and PostgreSQL."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import pwd

@@ -1,7 +1,5 @@
 """A simulated cluster with a storage tier."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.testing.cluster._storage import add_storage_node

@@ -1,7 +1,5 @@
 """The storage tier gets no write that a failover can discard."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 from unittest.mock import patch

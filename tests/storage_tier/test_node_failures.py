@@ -1,7 +1,5 @@
 """No acknowledged write is lost when cache nodes, storage nodes or backend servers die."""
 
-from __future__ import annotations
-
 import random
 import resource
 import threading

@@ -1,7 +1,5 @@
 """Cache nodes and storage nodes as real processes, over each backend."""
 
-from __future__ import annotations
-
 import contextlib
 from http.client import HTTPConnection
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """A quorum store serves a slot only after its refill from the storage tier."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

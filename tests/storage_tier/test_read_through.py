@@ -1,7 +1,5 @@
 """Read-through from storage nodes: coalescing, races with local writes, and errors."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Write handler of a storage node: accepted and rejected changes, and when it acks."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The storage tier in the cluster simulator, and `Backing.load`."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.storage_tier.simulated import TierCluster

@@ -1,7 +1,5 @@
 """The start-up check of which values a storage backend plug-in can hold."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import pytest

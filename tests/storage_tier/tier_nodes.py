@@ -1,7 +1,5 @@
 """Cache node with its full storage tier wiring, connected to socketless storage nodes."""
 
-from __future__ import annotations
-
 import random
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """Helpers for cache nodes and storage nodes as real processes."""
 
-from __future__ import annotations
-
 import shutil
 from typing import TYPE_CHECKING
 

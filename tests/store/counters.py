@@ -1,7 +1,5 @@
 """Custom value type for tests: a counter with a maximum."""
 
-from __future__ import annotations
-
 import msgspec
 
 from hypercache.values import ValueType, register

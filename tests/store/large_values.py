@@ -1,7 +1,5 @@
 """Large values of every type, and small changes to them."""
 
-from __future__ import annotations
-
 COUNT = 3000
 NUMBERS = [str(number) for number in range(COUNT)]
 

@@ -1,7 +1,5 @@
 """Store factories and helpers for tests."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING
 

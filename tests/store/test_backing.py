@@ -1,7 +1,5 @@
 """Eviction of records backed by the storage tier: it is not a deletion, replicas agree, and the record can be reloaded."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING
 

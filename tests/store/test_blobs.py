@@ -1,7 +1,5 @@
 """Blobs behave like a bytearray, and their patches reproduce every change."""
 
-from __future__ import annotations
-
 import random
 import struct
 

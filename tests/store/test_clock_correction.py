@@ -1,7 +1,5 @@
 """Correction of stamps issued while the node's clock was ahead."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.slots import SLOTS, slot_of

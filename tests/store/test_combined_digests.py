@@ -1,7 +1,5 @@
 """Combined digest of several slots, cached until the store changes."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING
 

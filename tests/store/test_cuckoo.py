@@ -1,7 +1,5 @@
 """Cuckoo filter: no false negatives, and the expected false positive rate."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 

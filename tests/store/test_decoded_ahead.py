@@ -1,7 +1,5 @@
 """A large value from another node is decoded in steps, with the same result as in one."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """When the defragmenter acts, and that resident memory then follows the data."""
 
-from __future__ import annotations
-
 import os
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Pending entries list of a consumer group, ordered by entry ID."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

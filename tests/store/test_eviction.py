@@ -1,7 +1,5 @@
 """Eviction policies and memory limits."""
 
-from __future__ import annotations
-
 import bisect
 import itertools
 import random

@@ -1,7 +1,5 @@
 """Eviction across stores: the node's memory limit takes the keys that are worth least, whichever store has them."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.store import Keyspace, Store

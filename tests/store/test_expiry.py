@@ -1,7 +1,5 @@
 """Lazy and active key expiry."""
 
-from __future__ import annotations
-
 from tests.store.stores import NOW, after, make, make_keyspace, never, store_of
 
 

@@ -1,7 +1,5 @@
 """Hash field expiry and its replication."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.slots import SLOTS

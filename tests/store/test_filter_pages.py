@@ -1,7 +1,5 @@
 """Paged transfer of a cuckoo filter: consistency under concurrent changes, and rejection of malformed pages."""
 
-from __future__ import annotations
-
 import random
 import struct
 

@@ -1,7 +1,5 @@
 """Probabilistic early refresh of cached values."""
 
-from __future__ import annotations
-
 import math
 import random
 

@@ -1,7 +1,5 @@
 """A frozen record keeps its instant while writers change the key, and does not affect other keys."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

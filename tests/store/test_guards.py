@@ -1,7 +1,5 @@
 """Combined reply barriers: a reply is sent only after every barrier releases it."""
 
-from __future__ import annotations
-
 from itertools import permutations
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """In-place updates of non-string values, with copy-on-write for snapshots."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

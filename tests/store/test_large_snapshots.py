@@ -1,7 +1,5 @@
 """Snapshots read large values in pieces. They keep their instant while writers change those values, which are not copied."""
 
-from __future__ import annotations
-
 import random
 import struct
 import sys

@@ -1,7 +1,5 @@
 """In-place updates and lazy freeing of large strings."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.store.store import Store

@@ -1,7 +1,5 @@
 """Accuracy of a store's memory accounting."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Size-limited containers drop their oldest entry in constant time."""
 
-from __future__ import annotations
-
 import time
 import timeit
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Operation log: recent commands on large values, kept for delta replication."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Event loop pauses with many keys, measured in thread CPU time relative to writes in the same run."""
 
-from __future__ import annotations
-
 import gc
 import time
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Expiry in quorum stores: only a write by the primary removes a key (consistency.md, rule 9)."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.slots import SLOTS, slot_of

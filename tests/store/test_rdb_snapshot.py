@@ -1,7 +1,5 @@
 """A backup's snapshot keeps its instant, whatever happens to the store while it is read."""
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import count
 

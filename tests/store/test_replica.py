@@ -1,7 +1,5 @@
 """Applying remote changes to a store, and journaling local changes for replication."""
 
-from __future__ import annotations
-
 import itertools
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """The digests and comparisons of a large store equal their definitions after any change."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

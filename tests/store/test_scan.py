@@ -1,7 +1,5 @@
 """Key scans and random key selection."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

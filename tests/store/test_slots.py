@@ -1,7 +1,5 @@
 """Per-slot operations: count, list, digest and drop."""
 
-from __future__ import annotations
-
 import time
 from typing import TYPE_CHECKING
 from unittest.mock import patch

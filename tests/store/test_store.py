@@ -1,7 +1,5 @@
 """Basic store operations: put, get, update and delete."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 import pytest

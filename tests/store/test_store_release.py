@@ -1,7 +1,5 @@
 """Removed records are freed even if a store gets no background work, or gets it too slowly."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 import pytest

@@ -1,7 +1,5 @@
 """Tags travel with their record: in encodings, replication, snapshots and backups."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

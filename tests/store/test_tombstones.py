@@ -1,7 +1,5 @@
 """Tombstones of deleted keys and their limits."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import pytest

@@ -1,7 +1,5 @@
 """Value type registry."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """Stores loaded from disk before their definition is known."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypercache.slots import SLOTS

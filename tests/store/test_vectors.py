@@ -1,7 +1,5 @@
 """Per-record version vectors: when a store creates, prunes and frees them."""
 
-from __future__ import annotations
-
 from hypercache.limits import VECTOR_NODES_MAX_COUNT
 from hypercache.slots import slot_of
 from hypercache.store import Store

@@ -1,7 +1,5 @@
 """A store plug-in that keeps a copy of the keys that it follows, and an in-process node to run it on."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.task import Clock

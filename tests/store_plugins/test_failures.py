@@ -1,7 +1,5 @@
 """A store plug-in that raises harms only itself."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

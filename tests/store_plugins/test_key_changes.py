@@ -1,7 +1,5 @@
 """An observer sees every change of its keys, whatever causes it."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The memory of store plug-ins counts towards the limits."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

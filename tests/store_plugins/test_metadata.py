@@ -1,7 +1,5 @@
 """The cluster metadata of store plug-ins, on nodes with a real Raft log."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 

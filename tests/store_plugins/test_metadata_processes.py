@@ -1,7 +1,5 @@
 """The cluster metadata of store plug-ins through real ports: proxies, the compiled event loop, backups and exports."""
 
-from __future__ import annotations
-
 import os
 import textwrap
 from contextlib import closing

@@ -1,7 +1,5 @@
 """An observer whose `keys_changed` is a generator."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.logger import capturedLogs, formatEvent
 

@@ -1,7 +1,5 @@
 """Clients that write faster than an observer works are slowed down, and no others."""
 
-from __future__ import annotations
-
 from itertools import repeat
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Mutants of async replication and rebalancing, and of the rules for serving and confirming."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import patch
 

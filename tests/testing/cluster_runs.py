@@ -1,7 +1,5 @@
 """Script that runs cluster mutants with few slots, and prints the number of runs needed to find each."""
 
-from __future__ import annotations
-
 import json
 import sys
 from functools import partial

@@ -1,7 +1,5 @@
 """Planted faults from earlier releases. The general check must find each."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import patch
 

@@ -1,7 +1,5 @@
 """Script that runs the general check with a planted fault and few slots, and prints the number of runs needed to find it."""
 
-from __future__ import annotations
-
 import sys
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Hand-written and generated histories for testing the linearizability checker."""
 
-from __future__ import annotations
-
 import itertools
 from typing import TYPE_CHECKING, Any
 

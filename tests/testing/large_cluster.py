@@ -1,7 +1,5 @@
 """Script that takes a simulated cluster of a given size through joins, failures and a rolling restart, while a client writes."""
 
-from __future__ import annotations
-
 import gc
 import sys
 import time

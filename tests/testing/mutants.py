@@ -1,7 +1,5 @@
 """Raft mutants: deliberate bugs, patched in one at a time, that the simulator must find."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 

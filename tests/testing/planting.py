@@ -1,7 +1,5 @@
 """Registry of mutants: deliberate bugs that a simulator must find."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING, Any
 

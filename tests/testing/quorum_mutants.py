@@ -1,7 +1,5 @@
 """Mutants of quorum stores: deliberate bugs, patched in one at a time."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 

@@ -1,7 +1,5 @@
 """Script that runs fault scripts or quorum mutants with few slots, and prints the violation that each run finds."""
 
-from __future__ import annotations
-
 import json
 import sys
 from contextlib import nullcontext

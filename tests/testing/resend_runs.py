@@ -1,7 +1,5 @@
 """Random faults under clients that append unique ids to lists, and the check that no write is applied twice."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from itertools import count

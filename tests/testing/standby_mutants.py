@@ -1,7 +1,5 @@
 """Mutants of the rules by which a source feeds its standby, and of the promotions."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import patch
 

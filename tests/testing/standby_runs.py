@@ -1,7 +1,5 @@
 """Script that runs the standby's mutants with few slots, and prints the violations that each has caused."""
 
-from __future__ import annotations
-
 import json
 import sys
 from typing import Final, NamedTuple

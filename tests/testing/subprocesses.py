@@ -1,7 +1,5 @@
 """Runs simulations in a process of their own, which can have few slots."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

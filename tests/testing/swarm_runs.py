@@ -1,7 +1,5 @@
 """Script that runs small scenarios of the swarm simulation with few slots, and prints their results as JSON."""
 
-from __future__ import annotations
-
 import json
 import sys
 from dataclasses import replace

@@ -3,8 +3,6 @@
 The runs use subprocesses, whose nodes have few slots.
 """
 
-from __future__ import annotations
-
 import json
 
 import pytest

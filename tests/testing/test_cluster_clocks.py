@@ -1,7 +1,5 @@
 """Clock skew and its correction on simulated nodes: every acknowledged write gets replicated."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.slots import slot_of

@@ -1,7 +1,5 @@
 """Value references: a large value that a replica forwards to the primary is not replicated back to it in full."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 

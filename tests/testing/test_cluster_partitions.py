@@ -1,7 +1,5 @@
 """Simulated nodes that freeze or lose one link: every slot keeps exactly one primary."""
 
-from __future__ import annotations
-
 from itertools import count
 
 import pytest

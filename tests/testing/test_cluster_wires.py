@@ -1,7 +1,5 @@
 """Callbacks of a simulated node's earlier boot never reach a later one."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The Raft invariant checker: it reports each violation, and accepts the same steps without it."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Acknowledged writes survive joins, failures and a rolling restart in a large simulated cluster."""
 
-from __future__ import annotations
-
 import pytest
 
 from .subprocesses import run_module

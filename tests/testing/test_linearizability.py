@@ -1,7 +1,5 @@
 """The linearizability checker on known good and bad histories."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.errors import UndecidedError

@@ -1,7 +1,5 @@
 """The linearizability checker on random histories, compared with a brute-force check."""
 
-from __future__ import annotations
-
 import random
 import time
 from typing import TYPE_CHECKING

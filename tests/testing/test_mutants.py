@@ -1,7 +1,5 @@
 """The Raft simulator finds at least 95% of the mutants, each within a limited number of runs."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.testing.raft import simulation

@@ -1,7 +1,5 @@
 """Each simulator with seeds that follow from `--seed`. `make seeds` draws that at random, so each run tries new ones."""
 
-from __future__ import annotations
-
 import pytest
 
 from .subprocesses import run_module

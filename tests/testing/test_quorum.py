@@ -1,7 +1,5 @@
 """Quorum stores in the cluster simulator: invariants hold under scripts and random faults, and mutants are found."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

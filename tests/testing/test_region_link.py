@@ -1,7 +1,5 @@
 """Two simulated clusters, and the link between them."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet import error
 from twisted.internet.protocol import Factory

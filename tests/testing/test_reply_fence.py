@@ -1,7 +1,5 @@
 """Simulated nodes that block during a command: they reply only if no failover has discarded it."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import patch
 

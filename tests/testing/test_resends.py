@@ -1,7 +1,5 @@
 """No write is applied twice under random faults, and the run finds the planted bugs."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.testing.raft.invariants import InvariantError

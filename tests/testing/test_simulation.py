@@ -1,7 +1,5 @@
 """The Raft simulator: determinism, crashes at every named point, and invariants over many seeds."""
 
-from __future__ import annotations
-
 import os
 import random
 import subprocess

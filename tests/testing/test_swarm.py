@@ -1,7 +1,5 @@
 """The swarm simulation: what seeds draw, determinism, planted bugs and the shrinker."""
 
-from __future__ import annotations
-
 import json
 from itertools import product
 from typing import Any

@@ -1,7 +1,5 @@
 """The checks of the swarm simulation, on made-up faults and histories."""
 
-from __future__ import annotations
-
 import random
 from itertools import permutations
 from math import inf

@@ -1,7 +1,5 @@
 """Whole simulated nodes keep exactly what their real files have."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.errors import StorageError

@@ -1,7 +1,5 @@
 """Test data of every type and encoding, and a way to compare servers."""
 
-from __future__ import annotations
-
 import json
 import random
 from typing import Any

@@ -1,7 +1,5 @@
 """Real Redis and Valkey servers as sources of an import: replicas, clusters, a load, and an import in a thread."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random

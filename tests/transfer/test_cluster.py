@@ -1,7 +1,5 @@
 """Moving data between three nodes and current versions of Redis and Valkey, under load."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import random

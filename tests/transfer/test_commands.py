@@ -1,7 +1,5 @@
 """``hypercache import``, ``backup``, ``restore`` and ``export`` between one node and Redis."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import stat

@@ -1,7 +1,5 @@
 """From a running server, a document whose encoding cannot be read is copied with JSON.GET."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """``hypercache export --for`` keeps the TTLs of hash fields for the servers that have them."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.transfer.backups.export import version_for

@@ -1,7 +1,5 @@
 """``hypercache import --follow`` ends with exactly the source's data, whatever interrupts it."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """A backup or an export that is interrupted leaves the older file, and nothing else."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Documents move from and to Redis' formats: import, export and compare."""
 
-from __future__ import annotations
-
 import subprocess
 from typing import TYPE_CHECKING
 

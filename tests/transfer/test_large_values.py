@@ -1,7 +1,5 @@
 """Values that exceed the limit of a command or a reply pass through backup, restore, export and import."""
 
-from __future__ import annotations
-
 import pytest
 import redis
 

@@ -1,7 +1,5 @@
 """A collection of 100 MB passes through backup and restore on three nodes, at every level."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.process.conftest import cluster  # noqa: F401 - a fixture

@@ -1,7 +1,5 @@
 """Whatever an import leaves out is in its report."""
 
-from __future__ import annotations
-
 import io
 
 import pytest

@@ -1,7 +1,5 @@
 """A whole migration from Valkey under load and faults, followed by a backup and a restore."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import random

@@ -1,7 +1,5 @@
 """A backup of a cluster is one instant per primary."""
 
-from __future__ import annotations
-
 import random
 import threading
 from collections import Counter

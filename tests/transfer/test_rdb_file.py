@@ -1,7 +1,5 @@
 """The RDB file reader: chunking, limits, damage, and the compiled conversion of strings."""
 
-from __future__ import annotations
-
 import io
 import random
 

@@ -1,7 +1,5 @@
 """The number of round trips of an import does not grow with the number of commands."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

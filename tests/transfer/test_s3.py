@@ -1,7 +1,5 @@
 """Backups in a real S3 server: MinIO from conda-forge."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

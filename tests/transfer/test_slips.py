@@ -1,7 +1,5 @@
 """No slip during a migration erases the only copy: at the cluster by an import, or at the old server by REPLICAOF."""
 
-from __future__ import annotations
-
 import socket
 import time
 from types import SimpleNamespace

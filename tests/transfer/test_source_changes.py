@@ -1,7 +1,5 @@
 """An import follows its source through reshardings and failovers."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

@@ -1,7 +1,5 @@
 """A server that is being imported behaves as if the importer were not one of its replicas."""
 
-from __future__ import annotations
-
 import subprocess
 from contextlib import closing
 

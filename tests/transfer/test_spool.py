@@ -1,7 +1,5 @@
 """The buffer between a replication connection and the importer."""
 
-from __future__ import annotations
-
 import random
 import tempfile
 from contextlib import closing

@@ -1,7 +1,5 @@
 """However an import ends, import mode does not outlast its use."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

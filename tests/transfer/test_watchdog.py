@@ -1,7 +1,5 @@
 """The leader's time limits for an import without an importer."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import msgspec

@@ -1,7 +1,5 @@
 """Hypothesis strategies for frame extensions."""
 
-from __future__ import annotations
-
 from hypothesis import strategies as st
 
 from hypercache.wire import Extension, More

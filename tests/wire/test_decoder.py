@@ -1,7 +1,5 @@
 """Frame decoder (wire-protocol.md, section 2): independent of chunking, bounded work and no exceptions."""
 
-from __future__ import annotations
-
 import random
 import struct
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Version 0x02 frames (wire-protocol.md, section 3), varints, signatures, compression, captures."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import struct

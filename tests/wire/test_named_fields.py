@@ -1,7 +1,5 @@
 """Messages that are declared by their annotations, and fields that are added later."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass
 

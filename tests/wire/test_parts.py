@@ -1,7 +1,5 @@
 """Fragmentation and reassembly of messages larger than a frame."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 import pytest

@@ -1,7 +1,5 @@
 """Test vectors from an independent implementation, and the tools generated from the message schema."""
 
-from __future__ import annotations
-
 import json
 import random
 from pathlib import Path

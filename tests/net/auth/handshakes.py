@@ -1,7 +1,5 @@
 """Builders for keys, auth providers and both sides of a link handshake."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Peer certificate checks: `mtls` authenticates by certificate, other providers require it to match the Hello."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Shared-key authentication between nodes on an in-memory network with a fake clock."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.logger import capturedLogs, formatEvent
 

@@ -1,7 +1,5 @@
 """Parsing, loading and saving the ACL users file."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Pairs of frame layer stacks that exchange frames without a connection."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.task import Clock

@@ -1,7 +1,5 @@
 """Compression layer (wire-protocol.md, section 3): savings and rejection of invalid input."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import struct

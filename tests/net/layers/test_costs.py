@@ -1,7 +1,5 @@
 """Rate-limit token costs per frame type, and the `rate.costs` setting."""
 
-from __future__ import annotations
-
 from typing import ClassVar
 
 import pytest

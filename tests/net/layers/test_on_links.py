@@ -1,7 +1,5 @@
 """Built-in layers on real links: pausing the transport and responding to rejected frames."""
 
-from __future__ import annotations
-
 from math import inf
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Per-link rate limit: the pause and reject policies, and exempt frames."""
 
-from __future__ import annotations
-
 from fractions import Fraction
 from math import inf, nan
 from typing import Any

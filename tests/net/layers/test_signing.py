@@ -1,7 +1,5 @@
 """Signing layer (wire-protocol.md, section 3), including tampered frames."""
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import struct

@@ -1,7 +1,5 @@
 """Frame layer stack: ordering, configuration and independence of layers."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from typing import Any
 

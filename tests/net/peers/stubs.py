@@ -1,7 +1,5 @@
 """Stubs for testing peer links without a cluster: handlers, handshake terms and an in-memory transport."""
 
-from __future__ import annotations
-
 import random
 import time
 from typing import TYPE_CHECKING, Any

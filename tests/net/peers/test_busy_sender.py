@@ -1,7 +1,5 @@
 """The thread that sends prepared frames while the reactor is late."""
 
-from __future__ import annotations
-
 import ctypes
 import socket
 import threading

@@ -1,7 +1,5 @@
 """Compiled fast path for peer frames: same responses and metrics as Python, for any chunking."""
 
-from __future__ import annotations
-
 import random
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """Peer sockets read by the compiled event loop, and the fallback to Python."""
 
-from __future__ import annotations
-
 import random
 import socket
 import time

@@ -1,7 +1,5 @@
 """Subscriptions and barriers between members: the compiled path sends and handles the same messages as Python."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Dispatch of peer messages to handlers: access control, responses, errors and traces."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

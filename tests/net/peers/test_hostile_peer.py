@@ -1,7 +1,5 @@
 """Fuzzing a link with random peer input: no exceptions, and no leaked timers, requests or streams."""
 
-from __future__ import annotations
-
 import random
 from math import inf
 from typing import TYPE_CHECKING, Any

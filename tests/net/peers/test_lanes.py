@@ -1,7 +1,5 @@
 """On a link between members, a plug-in cannot hold up the cluster or another plug-in."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

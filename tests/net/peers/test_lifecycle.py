@@ -1,7 +1,5 @@
 """Link state machine: every input in every state."""
 
-from __future__ import annotations
-
 from collections import deque
 from pathlib import Path
 

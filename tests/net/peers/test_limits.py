@@ -1,7 +1,5 @@
 """Per-link timeouts, receive budget and output limits."""
 
-from __future__ import annotations
-
 from twisted.internet.task import Clock
 
 from hypercache.limits import PEER_OUTPUT_PAUSE_BYTES

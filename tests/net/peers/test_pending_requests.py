@@ -1,7 +1,5 @@
 """Pending request table: each request gets exactly one outcome, its own."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import pytest

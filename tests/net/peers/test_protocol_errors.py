@@ -1,7 +1,5 @@
 """Handling of garbage, malformed frames and unexpected messages on a link."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Outgoing requests on a link: response matching and connection loss."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import Deferred

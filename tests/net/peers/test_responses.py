@@ -1,7 +1,5 @@
 """Order and batching of a link's responses (wire-protocol.md, section 2)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import Deferred

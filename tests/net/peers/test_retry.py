@@ -1,7 +1,5 @@
 """Request retries: idempotency, attempt limits and back-off."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING, Any
 

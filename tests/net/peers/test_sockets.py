@@ -1,7 +1,5 @@
 """Links to peers over real sockets."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import pytest

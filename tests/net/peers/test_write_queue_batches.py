@@ -1,7 +1,5 @@
 """Write queue batching: sizes and flush timing."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

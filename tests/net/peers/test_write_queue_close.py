@@ -1,7 +1,5 @@
 """Closing a write queue: flush first, close once, in any order of events."""
 
-from __future__ import annotations
-
 from itertools import permutations
 from typing import Any
 

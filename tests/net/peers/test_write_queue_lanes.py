@@ -1,7 +1,5 @@
 """Write queue priorities: the urgent lane and fair shares for streams."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.net.peers._limits import STREAM_TURN_BYTES

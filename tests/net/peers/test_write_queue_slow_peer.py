@@ -1,7 +1,5 @@
 """Write queue backpressure and output limits for a peer that does not read."""
 
-from __future__ import annotations
-
 from collections import deque
 
 import pytest

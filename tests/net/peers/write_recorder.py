@@ -1,7 +1,5 @@
 """Test harness that records the output of a `WriteQueue` on a buffering transport."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.task import Clock

@@ -1,7 +1,5 @@
 """`EpollReactor`: Twisted-compatible behaviour with one reader for all sockets and direct sends."""
 
-from __future__ import annotations
-
 import select
 import socket
 from contextlib import ExitStack

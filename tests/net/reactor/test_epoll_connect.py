@@ -1,7 +1,5 @@
 """Outgoing connections of `EpollReactor` behave like Twisted's."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any

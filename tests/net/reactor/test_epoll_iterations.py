@@ -1,7 +1,5 @@
 """End of an `EpollReactor` iteration: zero-delay calls and calls from other threads."""
 
-from __future__ import annotations
-
 import os
 import threading
 from typing import TYPE_CHECKING, Any

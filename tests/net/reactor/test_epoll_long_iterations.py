@@ -1,7 +1,5 @@
 """Long iterations: a dedicated node process stays in the compiled loop under load without delaying other work."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import threading

@@ -1,7 +1,5 @@
 """Compiled event loop: client fairness, buffering within a poll batch, and iteration length."""
 
-from __future__ import annotations
-
 import select
 import socket
 import time

@@ -1,7 +1,5 @@
 """Idle mode: an idle process wakes up less often and resumes immediately on a request."""
 
-from __future__ import annotations
-
 from twisted.internet.task import Clock
 
 from hypercache.limits import REST_TICK_SECONDS

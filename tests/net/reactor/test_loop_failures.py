@@ -1,7 +1,5 @@
 """The event loop recovers from an exception, or reports that it has failed for good."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Periodic tasks."""
 
-from __future__ import annotations
-
 import errno
 from pathlib import Path
 from typing import TYPE_CHECKING, Any

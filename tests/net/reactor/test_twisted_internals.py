@@ -1,7 +1,5 @@
 """The fast paths refuse a Twisted whose private attributes have changed, and cover every kind of listening socket."""
 
-from __future__ import annotations
-
 import os
 import socket
 import sys

@@ -1,7 +1,5 @@
 """``maxmemory-clients``, and clients in a process with little free memory."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Server-initiated close of a client connection: pending replies first, then a clean EOF."""
 
-from __future__ import annotations
-
 import gc
 import socket
 import weakref

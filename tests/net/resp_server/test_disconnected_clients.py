@@ -1,7 +1,5 @@
 """Disconnects of blocked or paused clients are detected, and such clients pop no list elements."""
 
-from __future__ import annotations
-
 import socket
 from typing import TYPE_CHECKING, Any
 

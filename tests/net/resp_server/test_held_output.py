@@ -1,7 +1,5 @@
 """A client's output waits for the cluster barrier, in order."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.task import Clock

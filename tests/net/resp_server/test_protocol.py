@@ -1,7 +1,5 @@
 """RESP client port, on real sockets or on an in-memory transport with a fake clock."""
 
-from __future__ import annotations
-
 import socket
 import time
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """The connections beyond max_clients."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

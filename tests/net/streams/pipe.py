@@ -1,7 +1,5 @@
 """In-memory pipe between two stream multiplexers, without a link."""
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Stream flow control: credit windows, memory limits and fairness."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import TYPE_CHECKING
 from unittest import mock

@@ -1,7 +1,5 @@
 """Fragmentation of messages larger than a frame: they are delivered completely or not at all."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Streams under random schedules: ordered exactly-once delivery, bounded memory and eventual cleanup."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from unittest import mock
 

@@ -1,7 +1,5 @@
 """Stream IDs, half-close, reset, link loss and producers."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A TLS client that splits, delays and damages its records at random. A seeded test and the fuzzer both drive it."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 from contextlib import suppress

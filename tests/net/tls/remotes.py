@@ -1,7 +1,5 @@
 """TLS test endpoints, built with `PortTLS` or with a custom OpenSSL context."""
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 

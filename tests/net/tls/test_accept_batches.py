@@ -1,7 +1,5 @@
 """A storm of new TLS connections is accepted in small batches."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import ExitStack
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """TLS on the client and admin ports, including TLS/plaintext mismatches."""
 
-from __future__ import annotations
-
 import http.client
 from functools import partial
 from typing import TYPE_CHECKING, Any

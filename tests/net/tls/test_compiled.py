@@ -1,7 +1,5 @@
 """TLS in the compiled event loop: split, damaged and closing records, back pressure, and unsupported libraries."""
 
-from __future__ import annotations
-
 import gc
 import os
 import random

@@ -1,7 +1,5 @@
 """TLS error messages, protocol detection and certificate identities."""
 
-from __future__ import annotations
-
 import datetime
 
 import pytest

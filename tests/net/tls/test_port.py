@@ -1,7 +1,5 @@
 """TLS ports on real sockets: accepted and refused peers, and the log lines."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Certificate reload: new connections use the new files, open connections stay, and broken files are ignored."""
 
-from __future__ import annotations
-
 import os
 import time
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """Session resumption works, but never outlives a certificate, a reload or the session limit."""
 
-from __future__ import annotations
-
 import ssl
 import time
 from contextlib import suppress

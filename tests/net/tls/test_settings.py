@@ -1,7 +1,5 @@
 """Validation of TLS settings and files, and the resulting error messages."""
 
-from __future__ import annotations
-
 import time
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """TLS transport: batching of reads and writes, and limits on unfinished handshakes."""
 
-from __future__ import annotations
-
 import ctypes
 import gc
 import hashlib

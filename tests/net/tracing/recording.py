@@ -1,7 +1,5 @@
 """Tracer that records its spans, with a fake clock."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING
 

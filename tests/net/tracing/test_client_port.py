@@ -1,7 +1,5 @@
 """Tracing of client commands: sampling, HYPERCACHE.TRACE and span contents."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Trace contexts: roots, children, loop detection and W3C traceparent."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """OTLP export with the OpenTelemetry SDK, and the error if it is not installed."""
 
-from __future__ import annotations
-
 import random
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Trace propagation to replicas: a traced command's changes carry a child of its trace."""
 
-from __future__ import annotations
-
 import random
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """Spans for peer messages, request IDs in log lines, and the console exporter."""
 
-from __future__ import annotations
-
 import io
 import random
 import sys

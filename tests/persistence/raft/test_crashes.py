@@ -1,7 +1,5 @@
 """Raft storage recovers all acknowledged writes after a crash at any disk operation, whatever unsynced data survives."""
 
-from __future__ import annotations
-
 import random
 from contextlib import suppress
 from typing import TYPE_CHECKING

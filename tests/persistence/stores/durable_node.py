@@ -1,7 +1,5 @@
 """A node with `persistence.fsync = "always"` on a simulated disk, and its clients."""
 
-from __future__ import annotations
-
 from hypercache.resp import RequestParser, Session, engine_for
 from hypercache.resp.execution.blocking import WaitQueues
 from hypercache.testing.sim.disk import SimulatedDisk

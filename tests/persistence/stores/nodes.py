@@ -1,7 +1,5 @@
 """Helpers for local persistence tests: a node's stores on a simulated disk, with manually stepped I/O."""
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from functools import partial

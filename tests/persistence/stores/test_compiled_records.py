@@ -1,7 +1,5 @@
 """The compiled core writes and loads persisted records exactly as Python does."""
 
-from __future__ import annotations
-
 import random
 import re
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """After a crash at any disk operation, stores recover all durable writes and only a state that existed."""
 
-from __future__ import annotations
-
 import random
 from contextlib import suppress
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """`persistence.fsync = "always"` delays the replies to writes, and changes nothing else on a single node."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.resp.replies import OK, bulks

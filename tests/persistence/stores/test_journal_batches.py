@@ -1,7 +1,5 @@
 """The event loop's shortcut to the log: the core encodes a store's journals as one batch."""
 
-from __future__ import annotations
-
 import random
 from typing import Any, Final
 

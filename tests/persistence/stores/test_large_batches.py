@@ -1,7 +1,5 @@
 """A batch of any size takes little memory when it is written and read, and is still recovered whole or not at all."""
 
-from __future__ import annotations
-
 import random
 import tracemalloc
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Append-only log of a node's stores: contents, durability, delayed replies and disk failures."""
 
-from __future__ import annotations
-
 import errno
 import os
 from typing import TYPE_CHECKING

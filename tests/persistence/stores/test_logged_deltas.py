@@ -1,7 +1,5 @@
 """Whatever happens between the changes to a large value, each logged delta finds its base during recovery."""
 
-from __future__ import annotations
-
 import random
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """A large value from another node is logged as it has arrived, and without delaying the changes that follow it."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.changes._large_values import LargeValues

@@ -1,7 +1,5 @@
 """Persisted store records: they use the replication wire format and round-trip."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

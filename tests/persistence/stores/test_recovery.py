@@ -1,7 +1,5 @@
 """Recovery of a node's stores at startup, and rejection of corrupt files."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

@@ -1,7 +1,5 @@
 """The log has RENAME, MOVE and SWAPDB as operations, and recovery repeats them exactly."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """A restart brings back nothing that a replaced copy has dropped, and keeps the older records that it has got instead."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """The histories of the copies are saved with the data, and never get ahead of it (docs/internals/copies.md)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

@@ -1,7 +1,5 @@
 """Snapshots of a node's stores: point-in-time, incremental, and replacing the log."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from unittest.mock import patch
 

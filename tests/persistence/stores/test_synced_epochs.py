@@ -1,7 +1,5 @@
 """Persistence of synced epochs together with the records (consistency.md, rule 3)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

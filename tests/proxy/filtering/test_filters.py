@@ -1,7 +1,5 @@
 """Key filters pushed between nodes: no false negatives under changes or message loss, and misses are answered locally."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -4,8 +4,6 @@ A write is a number, which is also its stamp. It is *promised* once all replicas
 has ended without it or if it was made on a branch.
 """
 
-from __future__ import annotations
-
 from bisect import bisect
 from collections import deque
 from itertools import combinations

@@ -1,7 +1,5 @@
 """A primary fails while its replicas have served its slots on their own. One whole copy wins, and it has all confirmed writes."""
 
-from __future__ import annotations
-
 from unittest.mock import patch
 
 import pytest

@@ -1,7 +1,5 @@
 """Stale writes, merges and WAIT in simulated clusters."""
 
-from __future__ import annotations
-
 from itertools import count
 from unittest.mock import patch
 

@@ -1,7 +1,5 @@
 """A key that a full cache has removed stays removed, although it has no tombstone."""
 
-from __future__ import annotations
-
 from unittest.mock import patch
 
 import pytest

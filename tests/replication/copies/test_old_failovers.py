@@ -1,7 +1,5 @@
 """A failover record from below level 6 decides whether the failed node's old copy is replaced or merged."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A comparison that has passed a slot before a node writes to it in a partition must not attach that copy."""
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 from unittest.mock import patch
 

@@ -1,7 +1,5 @@
 """A node that has failed before the cluster began to keep histories, and returns with the files of that time."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """A node that returns takes its primaries' records, and gives them only the independent keys that its clients have written."""
 
-from __future__ import annotations
-
 from unittest.mock import patch
 
 import pytest

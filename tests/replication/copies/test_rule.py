@@ -1,7 +1,5 @@
 """The rule for which copy of a slot wins, and its sets of epochs (docs/internals/copies.md)."""
 
-from __future__ import annotations
-
 from unittest.mock import patch
 
 import pytest

@@ -1,7 +1,5 @@
 """Nodes with a quorum store on an in-memory network, and their clients."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from hypercache.cluster_state.commands import CreateStore

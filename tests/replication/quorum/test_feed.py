@@ -1,7 +1,5 @@
 """Replication feed from the primary of a quorum store to one replica."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The changes of one iteration are replicated as a group, and singly as soon as anything is unusual."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import pytest

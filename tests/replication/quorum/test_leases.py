@@ -1,7 +1,5 @@
 """Granting of leases (consistency.md, rule 4)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

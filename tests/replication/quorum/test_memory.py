@@ -1,7 +1,5 @@
 """Memory limits and loaders in quorum stores."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Delta replication of large values in quorum stores."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING, Any
 

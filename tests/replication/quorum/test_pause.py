@@ -1,7 +1,5 @@
 """Planned changes of primaries return no errors in stores of level quorum."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING
 

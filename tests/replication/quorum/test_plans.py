@@ -1,7 +1,5 @@
 """While nothing changes, the compiled core sends a quorum store's writes and counts their acks. Python handles everything else."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

@@ -1,7 +1,5 @@
 """Quorum primary with slow replicas."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING, Any
 

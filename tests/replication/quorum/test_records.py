@@ -1,7 +1,5 @@
 """Wire records and digests of quorum stores."""
 
-from __future__ import annotations
-
 import random
 
 from hypercache.changes.record_codec import NOTHING, RECORD, TOMBSTONE

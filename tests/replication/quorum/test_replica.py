@@ -1,7 +1,5 @@
 """Replica catch-up across a ring change."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING, Any
 from unittest.mock import patch

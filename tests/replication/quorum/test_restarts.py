@@ -1,7 +1,5 @@
 """Restarts of nodes with persistent quorum stores (consistency.md, rule 3; docs/internals/quorum.md)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

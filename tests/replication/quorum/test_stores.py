@@ -1,7 +1,5 @@
 """Quorum stores on full nodes with an in-memory network and clock (consistency.md, rules 1 to 4, 9, 12)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 

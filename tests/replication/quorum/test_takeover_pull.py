@@ -1,7 +1,5 @@
 """A lagging new primary pulls a slot from several replicas with a later synced epoch."""
 
-from __future__ import annotations
-
 import random
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """Ack requests (prompts): a replica may delay acks unless the sender requests one."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

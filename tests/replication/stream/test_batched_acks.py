@@ -1,7 +1,5 @@
 """Batched acks between peers that both support them."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The table of the forwarded requests that a node has begun."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

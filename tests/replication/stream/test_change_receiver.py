@@ -1,7 +1,5 @@
 """Receiving replicated records: the compiled fast path behaves like the Python path."""
 
-from __future__ import annotations
-
 import random
 import struct
 from typing import Any

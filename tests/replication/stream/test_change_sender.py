@@ -1,7 +1,5 @@
 """Compiled change sender: replicas get the same changes as from a feed, and other sinks miss none."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """Units with deltas and small objects: the compiled sender and receiver leave the same values as Python."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING, Any, Final
 

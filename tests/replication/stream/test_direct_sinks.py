@@ -1,7 +1,5 @@
 """The event loop passes changes to the replicas and to direct sinks, such as the log, without a dispatch."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from typing import TYPE_CHECKING, Any
 

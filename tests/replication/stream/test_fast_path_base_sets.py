@@ -1,7 +1,5 @@
 """SETs from base peers: the compiled fast path gives the same responses and records as the Python path."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Atomic replication: a replica applies all changes of a transaction, or none (consistency.md, rule 20)."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING, Any
 

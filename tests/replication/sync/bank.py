@@ -1,7 +1,5 @@
 """A simulated cluster with three accounts whose sum shows a torn transaction."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A store gets a new primary while a replica lacks writes of the old one, or while the old one still serves."""
 
-from __future__ import annotations
-
 from itertools import count
 from unittest.mock import patch
 

@@ -1,7 +1,5 @@
 """Slot comparison between two replicas, and transfer of the missing records."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Failover in the cluster simulator: the longest history wins, and stale writes are discarded (consistency.md, rules 20, 21)."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import patch
 

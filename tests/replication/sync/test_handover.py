@@ -1,7 +1,5 @@
 """Slot handover between live nodes: the new primary serves only after it has all writes of the old one."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import pytest

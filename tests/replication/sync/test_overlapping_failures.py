@@ -1,7 +1,5 @@
 """A second replica is silent or absent during a failover (consistency.md, rules 20 and 21)."""
 
-from __future__ import annotations
-
 from itertools import count
 from unittest.mock import patch
 

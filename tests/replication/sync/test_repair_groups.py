@@ -1,7 +1,5 @@
 """A round of repair groups a primary's slots by their current, pending and former replicas."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

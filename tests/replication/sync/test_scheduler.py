@@ -1,7 +1,5 @@
 """Anti-entropy runs in slices, so that each reactor iteration does limited work."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Tombstones stay while a member that is down, or its snapshot, may have their keys (consistency.md, rule 11)."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock, patch

@@ -3,8 +3,6 @@
 The comparison with Redis 7.0, which is always installed, leaves out what Redis 7.2 changed.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The ACL rules ``db=``, ``resetdbs`` and ``alldbs``."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

@@ -1,7 +1,5 @@
 """ACL user permissions, and the effect of changes on open connections."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

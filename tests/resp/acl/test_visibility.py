@@ -1,7 +1,5 @@
 """The command logs, ACL LOG, MONITOR and HOTKEYS show a user only the arguments within its key patterns and databases."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.harness.simulated import SimulatedCluster

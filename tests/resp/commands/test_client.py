@@ -1,7 +1,5 @@
 """CLIENT: names, lists, kills."""
 
-from __future__ import annotations
-
 from hashlib import sha1
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The filters of CLIENT LIST and CLIENT KILL."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """CLUSTER, READONLY, READWRITE, ASKING, WAIT."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any

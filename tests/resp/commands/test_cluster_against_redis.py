@@ -1,7 +1,5 @@
 """CLUSTER replies compared with a real Redis Cluster, and used by real cluster clients."""
 
-from __future__ import annotations
-
 import shutil
 import socketserver
 import subprocess

@@ -1,7 +1,5 @@
 """COMMAND output compared with redis-server, apart from the differences listed here."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import hiredis

@@ -1,7 +1,5 @@
 """HELLO, AUTH, RESET."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.resp.exchange import EngineClient

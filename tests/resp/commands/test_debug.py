@@ -1,7 +1,5 @@
 """The DEBUG command: enabled by a setting, and limited to harmless subcommands."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import pytest

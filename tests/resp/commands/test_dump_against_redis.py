@@ -1,7 +1,5 @@
 """DUMP and RESTORE between HyperCache and redis-server, in both directions."""
 
-from __future__ import annotations
-
 import struct
 from itertools import chain
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """MEMORY USAGE is within 25 % of what a key has allocated, for every type and encoding."""
 
-from __future__ import annotations
-
 import gc
 import tracemalloc
 from typing import TYPE_CHECKING, Any

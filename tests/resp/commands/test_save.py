@@ -1,7 +1,5 @@
 """SAVE, BGSAVE, BGREWRITEAOF, LASTSAVE, SHUTDOWN."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

@@ -1,7 +1,5 @@
 """What a node presents itself as: standalone mode, and Sentinel's authentication. tests/cluster/test_sentinel.py has the rest."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.config import RespSettings

@@ -1,7 +1,5 @@
 """CONFIG, INFO, COMMAND, TIME, MEMORY."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """SWAPDB: its effect on connected, watching and blocked clients, and after a restart."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.task import Clock
 

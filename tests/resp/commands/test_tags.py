@@ -1,7 +1,5 @@
 """Tags on one node: SET TAGS and HYPERCACHE.TAG."""
 
-from __future__ import annotations
-
 import itertools
 import random
 

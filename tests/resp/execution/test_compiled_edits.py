@@ -1,7 +1,5 @@
 """Parity of the engines for changes to part of a value, field TTLs, key commands on objects, and combinations of sorted sets."""
 
-from __future__ import annotations
-
 import random
 import struct
 

@@ -1,7 +1,5 @@
 """The compiled core answers the hits of HYPERCACHE.FETCH as Python does, and leaves everything else to it."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

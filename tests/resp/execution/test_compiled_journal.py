@@ -1,7 +1,5 @@
 """On a replicated store, the compiled core deletes keys and changes deadlines itself, and journals that as Python does."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.store import Store

@@ -1,7 +1,5 @@
 """Settings do not switch the core off: with each, it runs the commands itself, and does what the Python engine does."""
 
-from __future__ import annotations
-
 import random
 import sys
 from typing import TYPE_CHECKING, Final

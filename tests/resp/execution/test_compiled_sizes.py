@@ -1,7 +1,5 @@
 """The size of a value does not make everyday commands fall back to Python."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.resp.exchange import EngineClient

@@ -1,7 +1,5 @@
 """The engine: order, authentication, pauses, reply modes, bugs, memory."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Eviction policies under maxmemory, in both engines."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

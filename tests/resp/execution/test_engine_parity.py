@@ -1,7 +1,5 @@
 """Parity of the compiled and Python engines: identical replies and resulting state."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING, Any, Final
 

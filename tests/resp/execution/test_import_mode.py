@@ -1,7 +1,5 @@
 """Import mode keeps expired keys and fields for importers, and hides them from other clients."""
 
-from __future__ import annotations
-
 import random
 import shlex
 

@@ -1,7 +1,5 @@
 """Incremental execution of slow commands: other clients are served between steps, and the reply is unchanged."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Large arguments that span many reads: the result does not depend on chunking."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Keys of a batch are pinned against eviction while some of them are being loaded."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from hypercache.store import built_in_policies

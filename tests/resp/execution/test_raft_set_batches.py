@@ -1,7 +1,5 @@
 """Batched SET fast path for Raft stores: the same rules apply as on the normal path."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The engine on a Raft store: batching of commands into the log, and the order of replies."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import pytest

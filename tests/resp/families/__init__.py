@@ -1,7 +1,5 @@
 """Command test tables, one per data type."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from tests.resp.families.fields import FIELDS

@@ -4,8 +4,6 @@
 replies are sorted before comparison.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from tests.resp.data_commands import expanded, words

@@ -1,7 +1,5 @@
 """Hash field expiry commands, which the redis-server used by the tests does not support."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from tests.resp.families.family import Family

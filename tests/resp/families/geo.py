@@ -1,7 +1,5 @@
 """Geospatial commands."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from tests.resp.families.family import Family

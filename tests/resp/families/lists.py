@@ -1,7 +1,5 @@
 """Lists."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from tests.resp.data_commands import LIMITS

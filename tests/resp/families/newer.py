@@ -1,7 +1,5 @@
 """Commands and options of Redis 8 that Redis 7.0 lacks, or answers differently."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from tests.resp.families.family import Family

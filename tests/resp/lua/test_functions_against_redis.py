@@ -1,7 +1,5 @@
 """FUNCTION LOAD, LIST and DELETE, compared byte for byte with redis-server."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

@@ -1,7 +1,5 @@
 """EVAL, SCRIPT and FCALL: replies and resulting state compared with redis-server."""
 
-from __future__ import annotations
-
 import hashlib
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """The keyspace events of write commands, compared with Redis and Valkey. Where those differ, the events are those of Redis."""
 
-from __future__ import annotations
-
 import time
 from typing import TYPE_CHECKING, Any, Final
 

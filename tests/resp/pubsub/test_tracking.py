@@ -1,7 +1,5 @@
 """Client-side caching: CLIENT TRACKING invalidates a read key once, at no cost to other clients."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """Command latency histograms, in both engines and for delayed replies."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from hypercache.resp.stats.histogram import Durations

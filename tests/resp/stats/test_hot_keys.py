@@ -1,7 +1,5 @@
 """HOTKEYS."""
 
-from __future__ import annotations
-
 from itertools import count
 from typing import Any
 

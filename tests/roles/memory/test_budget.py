@@ -1,7 +1,5 @@
 """The decisions of `MemoryBudget`, on a model of a process."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

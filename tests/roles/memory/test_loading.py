@@ -1,7 +1,5 @@
 """Eviction while a node loads its stores."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Contract tests for every storage backend, run against real servers."""
 
-from __future__ import annotations
-
 import itertools
 import random
 import shutil

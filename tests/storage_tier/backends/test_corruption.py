@@ -1,7 +1,5 @@
 """Missing, truncated or corrupt LMDB files: no wrong data is read, and the error names the file and the remedy."""
 
-from __future__ import annotations
-
 import mmap
 import os
 import struct

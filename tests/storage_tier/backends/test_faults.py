@@ -1,7 +1,5 @@
 """Backends under server crashes, full disks and killed processes."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

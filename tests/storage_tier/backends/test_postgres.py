@@ -1,7 +1,5 @@
 """PostgreSQL backend with poolers, standbys, restarts, restricted roles and legacy encodings."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """Redis backend with a bulk length limit, eviction policies and lost connections."""
 
-from __future__ import annotations
-
 import contextlib
 from typing import TYPE_CHECKING
 

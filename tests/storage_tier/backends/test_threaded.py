@@ -1,7 +1,5 @@
 """Threaded wrapper for blocking storage engines: batching, limits, errors and shutdown."""
 
-from __future__ import annotations
-
 import threading
 from typing import TYPE_CHECKING, Any
 

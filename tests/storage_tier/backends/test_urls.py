@@ -1,7 +1,5 @@
 """Server URLs whose passwords contain reserved characters."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.errors import ConfigurationError

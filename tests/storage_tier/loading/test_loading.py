@@ -1,7 +1,5 @@
 """Read-through from an origin: request coalescing, TTLs, refresh and errors."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING, Any
 

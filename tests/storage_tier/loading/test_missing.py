@@ -1,7 +1,5 @@
 """Detection of the missing keys that a batch of commands needs."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.resp import built_in_commands

@@ -1,7 +1,5 @@
 """Chained sources of missing keys: the second is queried for keys that the first does not have."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from hypercache.storage_tier.loading.sources import SourceChain

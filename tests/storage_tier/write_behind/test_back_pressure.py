@@ -1,7 +1,5 @@
 """Back pressure: writes wait for a slow storage tier, and fail with a reason only if it makes no progress."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

@@ -1,7 +1,5 @@
 """Backfill of storage nodes after a slot takeover or when a storage node joins."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Write-behind of small changes to large values: little is written per change, and no acknowledged write is lost."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING
 

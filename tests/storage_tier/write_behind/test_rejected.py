@@ -1,7 +1,5 @@
 """Retry schedule for changes that a storage node rejected."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 from twisted.internet.task import Clock

@@ -1,7 +1,5 @@
 """Write-behind guarantees under node crashes, storage outages and rejected records."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING
 

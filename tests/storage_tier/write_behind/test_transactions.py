@@ -1,7 +1,5 @@
 """The storage tier has all of a transaction or script, or none of it, whenever a cache node is lost."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Sources that refuse PSYNC, and a way to run an import step by step."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import shlex

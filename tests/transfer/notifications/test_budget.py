@@ -1,7 +1,5 @@
 """Large keys that keep changing are read for a limited share of the time."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.limits import MIB

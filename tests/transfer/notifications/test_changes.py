@@ -1,7 +1,5 @@
 """``hypercache import --follow`` without PSYNC copies every kind of change, also those without a notification."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -1,7 +1,5 @@
 """How ``hypercache import --follow`` chooses between PSYNC and notifications, and what it prints."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import signal

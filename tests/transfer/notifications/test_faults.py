@@ -1,7 +1,5 @@
 """``hypercache import --follow`` without PSYNC ends with exactly the source's data, whatever interrupts it."""
 
-from __future__ import annotations
-
 import subprocess
 from contextlib import ExitStack
 

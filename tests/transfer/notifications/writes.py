@@ -1,7 +1,5 @@
 """Every write command of Redis 8.8 and Valkey 9.1, in random order."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import threading

@@ -1,7 +1,5 @@
 """Scripted peer that performs the handshake manually and can sign arbitrary frames."""
 
-from __future__ import annotations
-
 import random
 import time
 from typing import TYPE_CHECKING, Any

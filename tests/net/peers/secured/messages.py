@@ -1,7 +1,5 @@
 """Test plug-in with an echo request and its handler."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from twisted.internet.defer import Deferred

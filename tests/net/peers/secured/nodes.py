@@ -1,7 +1,5 @@
 """Test nodes with only a cluster port, wired as in `hypercache.roles.node`, on real sockets."""
 
-from __future__ import annotations
-
 import random
 import time
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """Both ends of an in-memory link; the test relays the frames and may alter them."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Frame-aware TCP relay that lets a test tamper with a link."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet import reactor

@@ -1,7 +1,5 @@
 """Man-in-the-middle tampering on real sockets: no altered message is handled, and the nodes reconnect."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING, Any
 

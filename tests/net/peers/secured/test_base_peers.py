@@ -1,7 +1,5 @@
 """Version 0x01 guarantees for base peers in a cluster of extended peers (wire-protocol.md, sections 1 and 2)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import pytest

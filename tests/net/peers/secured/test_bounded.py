@@ -1,7 +1,5 @@
 """Resource limits against abusive peers, in memory: CPU and memory stay bounded and other peers are served."""
 
-from __future__ import annotations
-
 import struct
 import tracemalloc
 from compression import zstd

@@ -1,7 +1,5 @@
 """Authenticated nodes on an in-memory network converge despite frame tampering."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING, Any
 

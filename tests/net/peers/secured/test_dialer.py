@@ -1,7 +1,5 @@
 """Logging of failed dial attempts."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

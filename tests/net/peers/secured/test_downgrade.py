@@ -1,7 +1,5 @@
 """Handshake tampering: altered, swapped, replayed or reflected messages never establish a link."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Duplicate link resolution between two nodes, and graceful close without lost requests."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import pytest

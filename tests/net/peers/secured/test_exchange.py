@@ -1,7 +1,5 @@
 """Three nodes exchange many messages, with all layers on and with each off."""
 
-from __future__ import annotations
-
 import random
 import time
 from collections import Counter

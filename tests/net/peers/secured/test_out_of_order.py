@@ -1,7 +1,5 @@
 """Handshake and link control messages in the wrong state are not handled and cause no crash."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Abusive peers on real sockets: bounded cost, clear errors, and continued service for other peers."""
 
-from __future__ import annotations
-
 import contextlib
 import resource
 import struct

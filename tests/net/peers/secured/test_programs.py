@@ -1,7 +1,5 @@
 """Only a member's credential may use the cluster's own messages. A program's reaches those of plug-ins."""
 
-from __future__ import annotations
-
 import random
 import time
 from typing import TYPE_CHECKING, Any

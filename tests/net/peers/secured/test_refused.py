@@ -1,7 +1,5 @@
 """Refused peers: the log gives the specific reason, and the port keeps serving."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 import time

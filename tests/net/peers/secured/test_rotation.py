@@ -1,7 +1,5 @@
 """Key and certificate rotation under load, without failed requests."""
 
-from __future__ import annotations
-
 import time
 from typing import TYPE_CHECKING, Any
 

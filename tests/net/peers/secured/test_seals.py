@@ -1,7 +1,5 @@
 """Sealed links, on which one Seal signs a whole write: no altered, replayed or forged frame is handled."""
 
-from __future__ import annotations
-
 import hmac
 import random
 from typing import TYPE_CHECKING, Any

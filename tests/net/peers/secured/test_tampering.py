@@ -1,7 +1,5 @@
 """Tampering on a signed link: no altered, replayed, reordered or forged frame is handled."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

@@ -1,7 +1,5 @@
 """When the leases for older ring versions have ended, as the leader computes it."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.replication.quorum.model.leases import Durations, Ledger

@@ -1,7 +1,5 @@
 """Replies that wait for a majority, and when they are released (consistency.md, rules 1 and 12)."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.replication.quorum.model.pending_writes import Overdue, PendingWrites, SlotQuorum, is_majority

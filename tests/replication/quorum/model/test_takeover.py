@@ -1,7 +1,5 @@
 """Slot takeover by a new primary, step by step (consistency.md, rules 1 to 4 and 12)."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.replication.quorum.model.takeover import (

@@ -1,7 +1,5 @@
 """Synced epochs of replicas (consistency.md, rule 3) and leases (rule 4)."""
 
-from __future__ import annotations
-
 from hypercache.replication.quorum._limits import LEASE_GRANTS_WAITING_MAX_COUNT
 from hypercache.replication.quorum.model.leases import MARGIN, Grants, Lease, successor_wait
 from hypercache.replication.quorum.model.views import Acting, SlotViews

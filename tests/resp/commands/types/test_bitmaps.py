@@ -1,7 +1,5 @@
 """Bit operations on values of any length, including multi-chunk values."""
 
-from __future__ import annotations
-
 import random
 import time
 

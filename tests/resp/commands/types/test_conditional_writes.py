@@ -1,7 +1,5 @@
 """Conditional writes, DIGEST and the compound BITOP operations. The expected replies are those of Redis 8.8 and Valkey 9.1."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.resp.execution.atomicity import spans_slots

@@ -1,7 +1,5 @@
 """Command deltas: replaying a write's logged commands on the old value always yields the new value."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.raft_stores.applier import Applier

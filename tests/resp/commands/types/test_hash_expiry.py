@@ -1,7 +1,5 @@
 """Hash field expiry, as specified by Redis' documentation and tests."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.store import field_expiry

@@ -1,7 +1,5 @@
 """Collections that grow large and shrink again: both engines match redis-server and each other."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """LCS: same result as Redis' dynamic programming table, with bounded work."""
 
-from __future__ import annotations
-
 import random
 import time
 

@@ -1,7 +1,5 @@
 """HSCAN, SSCAN and ZSCAN ignore COUNT only where Redis has a compact encoding."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

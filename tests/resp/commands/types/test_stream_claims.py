@@ -1,7 +1,5 @@
 """XREADGROUP with CLAIM. The expected replies are those of Redis 8.8."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.values.streams import Stream

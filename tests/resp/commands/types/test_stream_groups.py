@@ -1,7 +1,5 @@
 """Consumer times, lag and the reference policies of streams. The expected replies are those of Redis 8.8."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

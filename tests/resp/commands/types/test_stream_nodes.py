@@ -1,7 +1,5 @@
 """The nodes of a stream end where those of Valkey do, so that an approximate trim keeps the same entries."""
 
-from __future__ import annotations
-
 import random
 
 import msgspec

@@ -1,7 +1,5 @@
 """Key, expiry, string and bit commands: replies and resulting state compared with redis-server."""
 
-from __future__ import annotations
-
 import random
 import re
 import time

@@ -1,7 +1,5 @@
 """Commands of every data type: replies and resulting state compared with redis-server."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

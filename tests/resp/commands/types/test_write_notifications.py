@@ -1,7 +1,5 @@
 """Change journal: every write is recorded for replication, and nothing else is."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.resp.exchange import NOW_MS, EngineClient

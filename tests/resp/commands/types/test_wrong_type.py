@@ -1,7 +1,5 @@
 """Generic commands and WRONGTYPE errors on keys of a custom type."""
 
-from __future__ import annotations
-
 import pytest
 
 from hypercache.resp.commands.cluster.near_get import near_get
