@@ -58,3 +58,8 @@ def sources_among(state: ControlState, running: Iterable[tuple[int, int]] | None
         boots.intersection_update(running)
     stepped_down = {(each.node_id, each.boot) for each in state.absences.values()}
     return {node_id for node_id, boot in boots if state.members[node_id].may_be_primary or (node_id, boot) in stepped_down}
+
+
+def in_sync(state: ControlState) -> set[int]:
+    """Return the members that may be primaries."""
+    return {node_id for node_id, member in state.members.items() if member.may_be_primary}

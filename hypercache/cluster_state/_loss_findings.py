@@ -12,8 +12,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
 
-from hypercache.cluster_state._holders import async_stores, by_holders, sources_among, tables_of
-from hypercache.cluster_state.failovers import in_sync
+from hypercache.cluster_state._holders import async_stores, by_holders, in_sync, sources_among, tables_of
 from hypercache.cluster_state.state import Loss, LossKind
 from hypercache.slots import to_bitmap, without
 

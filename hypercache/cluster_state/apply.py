@@ -10,7 +10,6 @@ import msgspec
 from hypercache.cluster_state import (
     _imports,
     definitions,
-    failovers,
     feature_level,
     former_rings,
     libraries,
@@ -65,6 +64,7 @@ from hypercache.cluster_state.commands import (
     decode_command,
 )
 from hypercache.cluster_state.effects import Effect, refused
+from hypercache.cluster_state.old_logs import failovers
 from hypercache.cluster_state.state import ControlState, Level
 from hypercache.errors import MalformedMessageError
 from hypercache.releases import COPY_HISTORIES_LEVEL, FAST_FAILOVER_LEVEL

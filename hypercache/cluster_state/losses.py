@@ -13,11 +13,11 @@ import msgspec
 import xxhash
 from msgspec.structs import replace
 
-from hypercache.cluster_state import _estimated_losses
 from hypercache.cluster_state._holders import sources_among
 from hypercache.cluster_state._loss_findings import lost_by_plan
 from hypercache.cluster_state.commands import AcceptLoss, EndPlan, MemberLevel
 from hypercache.cluster_state.effects import Effect
+from hypercache.cluster_state.old_logs import estimated_losses
 from hypercache.cluster_state.remotes import covers
 from hypercache.cluster_state.sharding import is_async, is_numbered
 from hypercache.cluster_state.state import Absence, Loss, LossKind
@@ -50,7 +50,7 @@ def lineage_of(state: ControlState) -> bytes:
 
 def is_lineage_settled(state: ControlState) -> bool:
     """Return False while a member that is back from an outage has yet to report whether it still has its data, in any store."""
-    return _estimated_losses.is_settled(state) and not any(_is_back(state, each.holder) for each in state.awaited_copies)
+    return estimated_losses.is_settled(state) and not any(_is_back(state, each.holder) for each in state.awaited_copies)
 
 
 def are_losses_counted(state: ControlState, view: View, stores: Collection[str]) -> bool:
@@ -62,7 +62,7 @@ def are_losses_counted(state: ControlState, view: View, stores: Collection[str])
             return False
         if any(_is_back(state, each.holder) and any(name in stores for name in each.stores) for each in state.awaited_copies):
             return False
-    return _estimated_losses.is_settled(state)
+    return estimated_losses.is_settled(state)
 
 
 def are_losses_estimated(state: ControlState, node_id: int) -> bool:
@@ -121,10 +121,10 @@ def track(before: ControlState, after: ControlState, command: Command, when_ms: 
     if after.ring_version == before.ring_version:
         return after
     if after.feature_level < COPY_HISTORIES_LEVEL:
-        return _estimated_losses.track(before, after, command)
+        return estimated_losses.track(before, after, command)
     absences = _absences(before, after, index)
     if any(not each.index for each in before.absences.values()):
-        after = _estimated_losses.track(before, after, command)
+        after = estimated_losses.track(before, after, command)
         outage = {each.node_id for each in after.absences.values() if each.in_outage}
         absences = {node_id: replace(each, in_outage=node_id in outage) for node_id, each in absences.items()}
     return replace(_with_losses(before, after, command, when_ms, index), absences=absences)

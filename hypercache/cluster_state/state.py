@@ -219,7 +219,7 @@ class LogPosition(msgspec.Struct, frozen=True, array_like=True):
 
 
 class FailoverRecord(msgspec.Struct, frozen=True):
-    """A member that was in sync, and has not caught up since (`hypercache.cluster_state.failovers`)."""
+    """A member that was in sync, and has not caught up since (`hypercache.cluster_state.old_logs.failovers`)."""
 
     node_id: int
     boot: int  # the boot that failed

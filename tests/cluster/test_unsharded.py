@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 
 from hypercache.cluster._limits import STALL_CONFIRM_SECONDS
+from hypercache.cluster_state._holders import in_sync
 from hypercache.cluster_state.commands import SetAnchor, proposal
-from hypercache.cluster_state.failovers import in_sync
 from hypercache.slots import SLOTS, slot_of
 from tests.harness.simulated import KEYS, SimulatedCluster
 

@@ -10,9 +10,8 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from hypercache.cluster_state._holders import sources_among
+from hypercache.cluster_state._holders import in_sync, sources_among
 from hypercache.cluster_state.commands import AcceptLoss, BeginPlan, MemberLevel
-from hypercache.cluster_state.failovers import in_sync
 from hypercache.cluster_state.plans import target_of
 from hypercache.cluster_state.state import Absence, Level, MemberState
 

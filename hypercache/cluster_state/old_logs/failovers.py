@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from hypercache.cluster_state._holders import in_sync
 from hypercache.cluster_state.commands import Code, MemberLevel
 from hypercache.cluster_state.effects import Effect, refused
 from hypercache.cluster_state.state import FailoverRecord, LogPosition, PastFailover
@@ -101,11 +102,6 @@ def _past_failovers(state: ControlState, ended: Iterable[FailoverRecord], absent
         if each.node_id in state.members or each.node_id in state.removed
     )
     return {each.node_id: each for each in updated if each.holders and each.absent < state.longest_list()}
-
-
-def in_sync(state: ControlState) -> set[int]:
-    """Return the members that may be primaries."""
-    return {node_id for node_id, member in state.members.items() if member.may_be_primary}
 
 
 def may_serve(state: ControlState, node_id: int) -> bool:
