@@ -117,9 +117,6 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     items.sort(key=lambda item: "process" not in item.keywords and item.path.parent.name not in ("chaos", "testing"))
 
 
-"""Runs a test only with the mechanisms that the histories of copies replace."""
-
-
 def seeds(count: int, tried: int, *marks: pytest.MarkDecorator) -> list[Any]:
     """Return `tried` seeds: the first `count` have `marks`, and the rest run in `make deterministic`."""
     return [pytest.param(seed, marks=marks if seed < count else pytest.mark.deterministic) for seed in range(tried)]

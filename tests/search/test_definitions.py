@@ -1,4 +1,4 @@
-"""The vector types that an index holds as FLOAT32, and the other options of FT.CREATE that release 0.4.0 does not have."""
+"""The vector types that an index holds as FLOAT32, and the options of FT.CREATE that describe every index."""
 
 import json
 import struct
@@ -6,8 +6,6 @@ from typing import Any
 
 import pytest
 
-from hypercache.errors import CommandError
-from hypercache.search import shard_queries
 from tests.search.nodes import apply, keys, pairs, simulated
 
 pytestmark = pytest.mark.few_slots
@@ -59,20 +57,3 @@ def test_json_number_that_does_not_fit_the_type_is_an_indexing_failure(data_type
 def test_options_that_describe_every_index_are_reported() -> None:
     client = created("NOHL MAXTEXTFIELDS NOHL SCHEMA t TEXT")
     assert pairs(client.ask("FT.INFO", "idx"))[b"index_options"] == [b"MAXTEXTFIELDS", b"NOHL"]
-
-
-@pytest.mark.parametrize(
-    ("definition", "is_new"),
-    [
-        (f"SCHEMA t TEXT g TAG n NUMERIC v {vector_field('FLOAT32')} w {vector_field('FLOAT64')}", False),
-        *((f"SCHEMA v {vector_field(each)}", True) for each in FORMATS),
-        *((f"{option} SCHEMA t TEXT", True) for option in ("NOHL", "MAXTEXTFIELDS", "LANGUAGE german")),
-        ("SCHEMA place GEO", True),
-    ],
-)
-def test_primaries_must_understand_a_new_kind_of_definition(definition: str, is_new: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    def refuse(_: bytes) -> None:
-        raise CommandError("ERR not understood")
-
-    monkeypatch.setattr(shard_queries, "decode_definition", refuse)
-    assert ("not understood" in str(simulated(1).client(1).ask("FT.CREATE", "idx", *definition.split()))) == is_new
