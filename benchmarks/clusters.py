@@ -24,6 +24,7 @@ class Cluster:
     Args:
         directory: location of their data and logs.
         settings: ``section.key=value``, for all nodes. ``{id}`` in a value stands for the node's number, from 1.
+            ``cluster.sharding`` is ``on`` unless they set it.
         twistd: the program that starts a node.
 
     Attributes:
@@ -33,7 +34,7 @@ class Cluster:
     def __init__(self, directory: Path, *settings: str, twistd: str = TWISTD) -> None:
         self.nodes: list[Server] = []
         self._directory = directory
-        self._settings = settings
+        self._settings = ("cluster.sharding=on", *settings)
         self._twistd = twistd
         self._started: dict[str, subprocess.Popen[bytes]] = {}
         self._admin: dict[int, int] = {}

@@ -36,14 +36,14 @@ class Setup(msgspec.Struct, frozen=True):
         nodes: the number of nodes. The peers run a primary, and replicas on the others.
         tls: whether clients and links use TLS.
         production: whether there is an ACL user, a log on disk that is synced every second, and HMAC between our nodes.
-        sharding: our ``cluster.sharding``; empty for the default.
+        sharding: our ``cluster.sharding``.
         log: whether there is a log on disk, as in production.
     """
 
     nodes: int = 1
     tls: bool = False
     production: bool = False
-    sharding: str = ""
+    sharding: str = "on"
     log: bool = False
 
     def client(self, server: Server) -> Any:
@@ -119,7 +119,7 @@ def create_credentials(setup: Setup, directory: Path) -> None:
 
 def node_settings(setup: Setup, directory: Path) -> list[str]:
     """Return the settings of our nodes, for `benchmarks.clusters.cluster`. ``directory`` has the credentials."""
-    settings = [f"cluster.sharding={setup.sharding}"] if setup.sharding else []
+    settings = [f"cluster.sharding={setup.sharding}"]
     if setup.production or setup.log:
         settings.append("persistence.mode=log")
     if setup.production:

@@ -53,7 +53,12 @@ def cluster(tmp_path, monkeypatch):
     nodes = []
 
     async def start(count, *overrides):
-        given = {"admin.listen": "0", "resp.listen": "0", **dict(each.split("=", 1) for each in overrides)}
+        given = {
+            "admin.listen": "0",
+            "resp.listen": "0",
+            "cluster.sharding": "on",
+            **dict(each.split("=", 1) for each in overrides),
+        }
         for number in range(1, count + 1):
             join = {"cluster.join": [nodes[0].address]} if nodes else {}
             nodes.append(Member({"node.data_dir": tmp_path / str(number), "node.name": f"n{number}", **given, **join}))

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, Self
 
 import psutil
 
+from hypercache.testing.cluster.world import SHARDED
 from tests.chaos.wires import Wires, owner_of
 from tests.conftest import READY
 from tests.harness.processes import Member, has_workers
@@ -117,6 +118,7 @@ class ChaosCluster:
         rng: drives jitter and loss.
         settings: settings for every node, as ``section.key=value``.
         clocks: each node's clock offset in seconds, by number; 0 for the rest.
+        sharded: whether the nodes get ``cluster.sharding=on`` instead of the default.
 
     Attributes:
         nodes: the cache nodes, by number.
@@ -125,7 +127,16 @@ class ChaosCluster:
         own_settings: returns the extra settings of a node, given its number.
     """
 
-    def __init__(self, directory: Path, rng: random.Random, settings: tuple[str, ...] = (), clocks: tuple[float, ...] = ()) -> None:
+    def __init__(
+        self,
+        directory: Path,
+        rng: random.Random,
+        settings: tuple[str, ...] = (),
+        clocks: tuple[float, ...] = (),
+        *,
+        sharded: bool = True,
+    ) -> None:
+        settings = (SHARDED, *settings) if sharded else settings
         self.directory = directory
         self.nodes: list[ChaosNode] = []
         self.companions: list[ChaosNode] = []

@@ -17,6 +17,7 @@ from hypercache.replication.service import Replication
 from hypercache.ring import RingMember, SlotTable, View
 from hypercache.roles.assembly import assemble_node
 from hypercache.store import Keyspace
+from hypercache.testing.cluster.world import SHARDED
 from hypercache.wire import NodeType
 from tests.cluster.environment import AnnouncingPort, NetworkEnvironment
 
@@ -71,7 +72,7 @@ class Peer(ABC):
             "replication": {"outbox": outbox, "window": 200, "repair_interval": repair},
         }
         given = [f"{section}.{key}={value}" for section, values in sections.items() for key, value in values.items()]
-        settings = load_settings(overrides=[*given, *overrides])
+        settings = load_settings(overrides=[SHARDED, *given, *overrides])
         settings = replace(settings, replication=replace(settings.replication, **(replication or {})))
         env = NetworkEnvironment(self, settings, announces or {})
         self.env, self.clock, self.identity = env, env.reactor, env.identity

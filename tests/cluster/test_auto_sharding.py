@@ -71,7 +71,7 @@ def grow(cluster: SimulatedCluster, size: int) -> None:
 @pytest.mark.parametrize("at_primary", [pytest.param(True, marks=pytest.mark.deterministic), False])
 def test_the_first_cross_slot_command_waits_for_the_switch_and_succeeds(case: str, at_primary: bool) -> None:
     commands, expected = CROSS_SLOT[case]
-    cluster = SimulatedCluster(3)
+    cluster = SimulatedCluster(3, sharded=False)
     number = cluster.primary() if at_primary else cluster.primary() % 3 + 1
     assert run(cluster.client(number), commands) == expected
     assert cluster.state.layout.unsharded == ("default",)
@@ -80,13 +80,13 @@ def test_the_first_cross_slot_command_waits_for_the_switch_and_succeeds(case: st
 
 @pytest.mark.parametrize("size", [1, 3])
 def test_commands_that_work_on_a_sharded_store_leave_it_sharded(size: int) -> None:
-    cluster = SimulatedCluster(size)
+    cluster = SimulatedCluster(size, sharded=False)
     run(cluster.client(1), ONE_SLOT)
     assert (use_of(cluster), use_of(cluster, "db1"), cluster.state.layout.unsharded) == (Use.NONE, Use.NONE, ())
 
 
 def test_the_first_script_unshards_the_store_and_is_logged(log_lines: list[str]) -> None:
-    cluster = SimulatedCluster(3)
+    cluster = SimulatedCluster(3, sharded=False)
     clients = [cluster.client(2) for _ in range(3)]
     for client in clients:
         client.send(*ONE_KEY)
@@ -100,7 +100,7 @@ def test_the_first_script_unshards_the_store_and_is_logged(log_lines: list[str])
 
 @pytest.mark.medium
 def test_a_store_of_an_earlier_release_switches_only_at_a_command_that_would_fail() -> None:
-    cluster = SimulatedCluster(3)
+    cluster = SimulatedCluster(3, sharded=False)
     cluster.node(1).control.propose(proposal(CreateStore("old", "async")))
     cluster.run(0.3)
     client = cluster.client(1, "old")
@@ -111,7 +111,7 @@ def test_a_store_of_an_earlier_release_switches_only_at_a_command_that_would_fai
 
 
 def test_a_script_that_fails_on_a_store_of_an_earlier_release_causes_the_switch() -> None:
-    cluster = SimulatedCluster(3)
+    cluster = SimulatedCluster(3, sharded=False)
     cluster.node(1).control.propose(proposal(CreateStore("old", "async")))
     cluster.run(0.3)
     client = cluster.client(cluster.primary("old"), "old")
@@ -122,7 +122,7 @@ def test_a_script_that_fails_on_a_store_of_an_earlier_release_causes_the_switch(
 
 @pytest.mark.parametrize(("port", "unsharded"), [("9379", ()), ("OFF", ("default",))])
 def test_a_working_script_keeps_the_store_sharded_if_the_cluster_port_is_configured(port: str, unsharded: tuple[str, ...]) -> None:
-    cluster = SimulatedCluster(3, f"resp_cluster.listen={port}")
+    cluster = SimulatedCluster(3, f"resp_cluster.listen={port}", sharded=False)
     assert [cluster.ask(number, *ONE_KEY) for number in (1, 2, 3)] == [1, 2, 3]
     cluster.run(0.3)
     assert cluster.state.layout.unsharded == unsharded
@@ -130,7 +130,7 @@ def test_a_working_script_keeps_the_store_sharded_if_the_cluster_port_is_configu
 
 
 def test_a_node_that_has_not_applied_the_switch_does_not_refuse_a_forwarded_command() -> None:
-    cluster = SimulatedCluster(3)
+    cluster = SimulatedCluster(3, sharded=False)
     primary = cluster.primary()
     origin = next(number for number in (1, 2, 3) if number != primary)
     if primary == 1:
@@ -148,13 +148,13 @@ def test_a_node_that_has_not_applied_the_switch_does_not_refuse_a_forwarded_comm
 
 
 def test_the_switch_waits_for_an_election() -> None:
-    cluster = SimulatedCluster(3)
+    cluster = SimulatedCluster(3, sharded=False)
     cluster.world.log.depose()
     assert cluster.ask(2, "MSETNX", "a", 1, "b", 2) == 1
 
 
 def test_a_node_without_a_majority_decides_on_the_first_script_at_once() -> None:
-    cluster = SimulatedCluster(3)
+    cluster = SimulatedCluster(3, sharded=False)
     cluster.partition([3], [1, 2])
     cluster.run(4.0)
     client = cluster.client(3)
@@ -166,7 +166,7 @@ def test_a_node_without_a_majority_decides_on_the_first_script_at_once() -> None
 
 @pytest.mark.parametrize(("size", "setting"), [(4, "cluster.sharding=auto"), (3, "cluster.sharding=on")])
 def test_where_auto_may_not_act_the_error_names_the_command_to_type(size: int, setting: str) -> None:
-    cluster = SimulatedCluster(size, setting)
+    cluster = SimulatedCluster(size, setting, sharded=False)
     assert cluster.ask(2, *ONE_KEY) == 1
     assert str(cluster.ask(2, "MSETNX", "x", 1, "y", 2)) == HINT
     assert cluster.state.layout.unsharded == ()
@@ -175,7 +175,7 @@ def test_where_auto_may_not_act_the_error_names_the_command_to_type(size: int, s
 
 
 def test_redis_cluster_clients_never_cause_a_switch_and_keep_their_refusals() -> None:
-    cluster = SimulatedCluster(3)
+    cluster = SimulatedCluster(3, sharded=False)
     for unsharded in ((), ("default",)):
         replies = []
         for number in (1, 2, 3):
@@ -200,7 +200,7 @@ def lose_majority(cluster: SimulatedCluster, survivor: int) -> None:
 @pytest.mark.medium
 @pytest.mark.parametrize("is_primary", [True, False])
 def test_a_store_that_has_only_needed_single_slots_is_served_by_the_last_node(is_primary: bool) -> None:
-    cluster = SimulatedCluster(3)
+    cluster = SimulatedCluster(3, sharded=False)
     cluster.fill()
     assert cluster.ask(1, *ONE_KEY) == 1
     assert run(cluster.client(1, 1), CROSS_SLOT["undeclared keys"][0]) == 1
@@ -217,7 +217,7 @@ def test_a_store_that_has_only_needed_single_slots_is_served_by_the_last_node(is
 @pytest.mark.medium
 @pytest.mark.parametrize("is_primary", [True, False])
 def test_a_store_that_has_only_needed_single_slots_keeps_the_writes_of_both_sides_of_a_partition(is_primary: bool) -> None:
-    cluster = SimulatedCluster(3)
+    cluster = SimulatedCluster(3, sharded=False)
     assert cluster.ask(1, *ONE_KEY) == 1
     cluster.run(0.3)
     alone = cluster.primary() if is_primary else cluster.primary() % 3 + 1
@@ -232,7 +232,7 @@ def test_a_store_that_has_only_needed_single_slots_keeps_the_writes_of_both_side
 
 @pytest.mark.parametrize("need", [UNDECLARED, ("HYPERCACHE.STORE", "SET", 0, "SHARDING", "off")])
 def test_a_store_needs_the_majority_from_the_moment_that_it_needs_one_primary(need: tuple[object, ...]) -> None:
-    cluster = SimulatedCluster(3)
+    cluster = SimulatedCluster(3, sharded=False)
     assert run(cluster.client(1), [ONE_KEY, need]) in (1, b"OK")
     cluster.run(0.3)
     lose_majority(cluster, cluster.primary())
@@ -241,7 +241,7 @@ def test_a_store_needs_the_majority_from_the_moment_that_it_needs_one_primary(ne
 
 @pytest.mark.medium
 def test_the_first_script_stops_waiting_for_the_switch_when_the_majority_is_lost() -> None:
-    cluster = SimulatedCluster(3)
+    cluster = SimulatedCluster(3, sharded=False)
     client = cluster.client(1)
     client.send(*ONE_KEY)
     cluster.wait(lambda: cluster.state.plan and cluster.node(1).control.state.plan, step=0.001)
@@ -258,7 +258,7 @@ def test_the_first_script_stops_waiting_for_the_switch_when_the_majority_is_lost
 def test_a_key_moves_between_an_unsharded_and_a_sharded_database(
     command: tuple[str, ...], source: int, target: int, at_primary: bool
 ) -> None:
-    cluster = SimulatedCluster(3)
+    cluster = SimulatedCluster(3, sharded=False)
     cluster.set_sharding("off")
     client = cluster.client(cluster.primary() if at_primary else cluster.primary() % 3 + 1, source)
     for key in "abcdef":
@@ -269,7 +269,7 @@ def test_a_key_moves_between_an_unsharded_and_a_sharded_database(
 
 @pytest.mark.medium
 def test_move_never_writes_a_key_at_a_node_that_is_not_its_primary() -> None:
-    cluster = SimulatedCluster(3, "cluster.sharding=on")
+    cluster = SimulatedCluster(3, "cluster.sharding=on", sharded=False)
     cluster.set_sharding("off")
     replies = [run(cluster.client(1), [("SET", key, "v"), ("MOVE", key, 1)]) for key in "abcdefgh"]
     assert {str(reply) for reply in replies} == {
@@ -280,7 +280,7 @@ def test_move_never_writes_a_key_at_a_node_that_is_not_its_primary() -> None:
 
 
 def test_a_transaction_may_select_another_database() -> None:
-    cluster = SimulatedCluster(3)
+    cluster = SimulatedCluster(3, sharded=False)
     client = cluster.client(cluster.primary())
     assert run(client, [("MULTI",), ("INCR", "a"), ("SELECT", 1), ("INCR", "a"), ("EXEC",)]) == [1, b"OK", 1]
     assert cluster.state.layout.unsharded == ("db1", "default")
@@ -288,7 +288,7 @@ def test_a_transaction_may_select_another_database() -> None:
 
 @pytest.mark.medium
 def test_swapdb_reaches_the_replicas() -> None:
-    cluster = SimulatedCluster(3)
+    cluster = SimulatedCluster(3, sharded=False)
     primary = cluster.primary()
     assert run(cluster.client(primary), [("MSET", "a", 0, "b", 0), ("SELECT", 1), ("SET", "a", 1), ("SWAPDB", 0, 1)]) == b"OK"
     cluster.run(0.3)
@@ -304,7 +304,7 @@ def test_swapdb_reaches_the_replicas() -> None:
 @pytest.mark.parametrize("case", CROSS_SLOT)
 def test_a_single_node_records_cross_slot_use(case: str) -> None:
     commands, expected = CROSS_SLOT[case]
-    cluster = SimulatedCluster(1)
+    cluster = SimulatedCluster(1, sharded=False)
     client = cluster.client(1)
     # The compiled core runs only scripts that are already loaded, and a connection keeps what it knows of its store.
     for command in commands:
@@ -317,7 +317,7 @@ def test_a_single_node_records_cross_slot_use(case: str) -> None:
 
 @pytest.mark.medium
 def test_a_recorded_store_stays_unsharded_when_the_cluster_grows_and_status_says_so() -> None:
-    cluster = SimulatedCluster(1, "replication.replicas=2")
+    cluster = SimulatedCluster(1, "replication.replicas=2", sharded=False)
     cluster.fill()
     assert cluster.ask(1, "MSETNX", "a", 1, "b", 2) == 1
     grow(cluster, 3)
@@ -330,7 +330,7 @@ def test_a_recorded_store_stays_unsharded_when_the_cluster_grows_and_status_says
 
 
 def test_a_store_without_the_record_is_sharded_again_when_the_cluster_grows() -> None:
-    cluster = SimulatedCluster(2, "replication.replicas=2")
+    cluster = SimulatedCluster(2, "replication.replicas=2", sharded=False)
     cluster.fill()
     assert cluster.ask(1, *ONE_KEY) == 1
     assert cluster.state.layout.unsharded == ("default",)
@@ -342,7 +342,7 @@ def test_a_store_without_the_record_is_sharded_again_when_the_cluster_grows() ->
 
 
 def test_sharding_on_clears_the_record() -> None:
-    cluster = SimulatedCluster(3)
+    cluster = SimulatedCluster(3, sharded=False)
     assert cluster.ask(1, "MSETNX", "a", 1, "b", 2) == 1
     cluster.set_sharding("on")
     cluster.set_sharding("auto")
@@ -353,7 +353,7 @@ def test_sharding_on_clears_the_record() -> None:
 
 
 def test_stores_are_sharded_while_a_member_runs_an_earlier_release() -> None:
-    cluster = SimulatedCluster(3)
+    cluster = SimulatedCluster(3, sharded=False)
     assert cluster.ask(1, "MSETNX", "a", 1, "b", 2) == 1
     proxy = AddMember(9, "", NodeKind.PROXY, int(CAPABILITIES) & ~UNSHARDED_STORES, boot=1, vnodes=0)
     cluster.node(1).control.propose(proposal(proxy))

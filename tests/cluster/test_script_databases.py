@@ -67,7 +67,7 @@ def check(cluster: SimulatedCluster, number: int, commands: Commands) -> None:
     "way", ["replica", *(pytest.param(each, marks=pytest.mark.deterministic) for each in ("primary", "proxy"))]
 )
 def test_the_first_script_that_uses_another_database_succeeds(case: str, way: str) -> None:
-    cluster = SimulatedCluster(3, DATABASES)
+    cluster = SimulatedCluster(3, DATABASES, sharded=False)
     check(cluster, cluster.add_proxy() if way == "proxy" else (cluster.primary() - (way == "primary")) % 3 + 1, CASES[case])
     assert use_of(cluster, "db2") is Use.CROSS_SLOT
     if case == "computed number":
@@ -77,7 +77,7 @@ def test_the_first_script_that_uses_another_database_succeeds(case: str, way: st
 
 
 def test_a_script_that_its_primary_must_fetch_succeeds() -> None:
-    cluster = SimulatedCluster(3, DATABASES)
+    cluster = SimulatedCluster(3, DATABASES, sharded=False)
     cluster.ask(1, *ONE_KEY)
     cluster.node(cluster.primary() % 3 + 1).server.scripting.scripts.of(SELECT.encode())
     check(cluster, cluster.primary(), [("EVALSHA", DIGEST, 0)])
@@ -86,14 +86,14 @@ def test_a_script_that_its_primary_must_fetch_succeeds() -> None:
 @pytest.mark.parametrize("owner", [1, 2, 3])
 @pytest.mark.parametrize("by_digest", [False, True])
 def test_such_a_script_starts_the_switch_where_other_scripts_do_not(owner: int, by_digest: bool) -> None:
-    cluster = SimulatedCluster(3, DATABASES, "resp_cluster.listen=9379")
+    cluster = SimulatedCluster(3, DATABASES, "resp_cluster.listen=9379", sharded=False)
     cluster.node(owner).server.scripting.scripts.of(SELECT.encode())
     call = ("EVALSHA", DIGEST) if by_digest else ("EVAL", SELECT)
     check(cluster, 1, [(*call, 1, cluster.key_of(owner))])
 
 
 def test_a_script_in_a_store_that_stays_sharded_unshards_no_other() -> None:
-    cluster = SimulatedCluster(3, DATABASES)
+    cluster = SimulatedCluster(3, DATABASES, sharded=False)
     cluster.set_sharding("on")
     assert "SELECT is not allowed" in str(cluster.ask(1, "EVAL", "redis.call('select', 0 + 1)", 0))
     assert "db2" not in cluster.state.layout.unsharded
@@ -102,7 +102,7 @@ def test_a_script_in_a_store_that_stays_sharded_unshards_no_other() -> None:
 @pytest.mark.parametrize("is_sent", [True, False])
 def test_a_forwarded_transaction_may_call_an_unknown_digest_several_times(is_sent: bool) -> None:
     """ioredis sends a script's source once, and then its digest, also within one transaction."""
-    cluster = SimulatedCluster(3)
+    cluster = SimulatedCluster(3, sharded=False)
     digest = sha1(ONE_KEY[1].encode(), usedforsecurity=False).hexdigest()
     calls = [*[ONE_KEY] * is_sent, *[("EVALSHA", digest, 1, "a")] * 2]
     replies = run(cluster.client(cluster.primary() % 3 + 1), [("MULTI",), *calls, ("EXEC",)])

@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.ecosystem, needs_node_js]
 
 
 def test_get_workers_covers_all_members_with_the_cluster_scope(tmp_path):
-    with ProcessCluster(tmp_path) as cluster:
+    with ProcessCluster(tmp_path, sharded=False) as cluster:
         cluster.form()
         cluster.add(role="proxy")
         ports = [str(each.resp_at) for each in cluster.members]

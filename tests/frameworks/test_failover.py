@@ -109,7 +109,7 @@ class Applications:
 
 @contextlib.asynccontextmanager
 async def running(directory: Path) -> AsyncIterator[tuple[ChaosCluster, Applications]]:
-    async with ChaosCluster(directory, random.Random(1)) as cluster:
+    async with ChaosCluster(directory, random.Random(1), sharded=False) as cluster:
         await cluster.found(3)
         await recovered(cluster)
         with contextlib.closing(Applications(directory, cluster)) as applications:

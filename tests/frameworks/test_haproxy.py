@@ -31,7 +31,7 @@ def test_clients_of_haproxy_survive_the_loss_of_each_node(tmp_path):
 
     async def run() -> None:
         async with contextlib.AsyncExitStack() as stack:
-            cluster = await stack.enter_async_context(ChaosCluster(tmp_path, random.Random(1)))
+            cluster = await stack.enter_async_context(ChaosCluster(tmp_path, random.Random(1), sharded=False))
             await cluster.found(3)
             await recovered(cluster)
             port = stack.enter_context(haproxy(tmp_path, [node.resp_at for node in cluster.nodes]))

@@ -33,7 +33,7 @@ def test_node_redis_writes_again_after_the_loss_of_the_primary(tmp_path, fault, 
         await eventually(lambda: any(float(line) > moment for line in output.read_text().split()), SOON_SECONDS, "a write")
 
     async def run() -> None:
-        async with ChaosCluster(tmp_path, random.Random(1)) as cluster:
+        async with ChaosCluster(tmp_path, random.Random(1), sharded=False) as cluster:
             await cluster.found(3)
             await recovered(cluster)
             async with Redis(port=cluster.nodes[0].resp_at, protocol=3) as client:

@@ -65,14 +65,12 @@ async def primary_port(node: ChaosNode) -> int:
         return int((await client.execute_command("SENTINEL", "get-master-addr-by-name", "mymaster"))[1])
 
 
-@pytest.mark.parametrize(("size", "sharding"), [(3, "auto"), (4, "off")])
-def test_libraries_follow_a_failover_through_sentinel(tmp_path, size, sharding):
+@pytest.mark.parametrize("size", [3, 4])
+def test_libraries_follow_a_failover_through_sentinel(tmp_path, size):
     async def run() -> None:
-        async with ChaosCluster(tmp_path, random.Random(1)) as cluster:
+        async with ChaosCluster(tmp_path, random.Random(1), sharded=False) as cluster:
             await cluster.found(size)
             await recovered(cluster)
-            async with Redis(port=cluster.nodes[0].resp_at) as client:
-                await client.execute_command("HYPERCACHE.STORE", "SET", "default", "SHARDING", sharding)
             url = "sentinel://" + ",".join(f"127.0.0.1:{node.resp_at}" for node in cluster.nodes)
             async with between_writes_and_reads(url, SEARCH_WITHOUT_SENTINEL):
                 port = await primary_port(cluster.nodes[0])

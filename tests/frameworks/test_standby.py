@@ -27,7 +27,7 @@ def pair(request, tmp_path_factory):
     with started(tmp_path_factory.mktemp("pair"), (request.param,) * 2) as pair:
         for region in (pair.source, pair.standby):
             region.settle()
-        pair.source.run("HYPERCACHE.STORE", "SET", "default", "SHARDING", "auto")
+        pair.source.run("HYPERCACHE.STORE", "SET", "default", "SHARDING", "off")
         pair.connect()
         yield pair
 

@@ -16,6 +16,7 @@ from redis.retry import Retry
 
 from hypercache.cli.dev.cluster import new_key, write_keys
 from hypercache.resp.replies import bulks
+from hypercache.testing.cluster.world import SHARDED
 from tests.certificates import CLUSTER, TestAuthority
 from tests.chaos.wires import BLOCKED, Weather, owner_of
 from tests.conftest import PATIENCE_SECONDS, NodeProcess, free_port, free_port_block, wait_until
@@ -120,12 +121,16 @@ class ProcessCluster(Cluster):
         tls: members authenticate each other with certificates.
         relayed: members reach each other through relays, which `partition` requires.
         region: clusters with TLS have the same ids unless this number differs.
+        sharded: whether the nodes get ``cluster.sharding=on`` instead of the default.
 
     Attributes:
         has_key: whether new members get a shared key. They do anyway if the first one has a password or a users file.
     """
 
-    def __init__(self, directory: Path, *settings: str, tls: bool = False, relayed: bool = False, region: int = 0) -> None:
+    def __init__(
+        self, directory: Path, *settings: str, tls: bool = False, relayed: bool = False, region: int = 0, sharded: bool = True
+    ) -> None:
+        settings = (SHARDED, *settings) if sharded else settings
         self.has_key = False
         self.members: list[Member] = []
         self._directory = directory

@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING
 
-from hypercache.testing.cluster.world import World
+from hypercache.testing.cluster.world import SHARDED, World
 from tests.harness.simulated import SimulatedCluster
 
 if TYPE_CHECKING:
@@ -15,7 +15,9 @@ class Region(SimulatedCluster):
     """One of several clusters. ``first`` is the id of its first node: 1 without a ``neighbour``, then 1001, 2001 and so on."""
 
     def __init__(self, size: int, *settings: str, neighbour: Region | None = None) -> None:
-        self.world = World(1, [128] * size, [0.0] * size, ("resp.databases=2", *settings), None, neighbour and neighbour.world)
+        self.world = World(
+            1, [128] * size, [0.0] * size, (SHARDED, "resp.databases=2", *settings), None, neighbour and neighbour.world
+        )
         self.first = min(self.world.hosts)
         self.link = self.world.link
         self.world.start()

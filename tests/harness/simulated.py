@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Any
 
 from hypercache.slots import slot_of
 from hypercache.testing.cluster.process import SimulatedProxy
-from hypercache.testing.cluster.world import World
+from hypercache.testing.cluster.world import SHARDED, World
 from tests.harness.cluster import Cluster, encoded
 
 if TYPE_CHECKING:
@@ -55,12 +55,19 @@ class SimulatedCluster(Cluster):
     """Nodes with the ids 1 to ``size``, one second after their start. Node 1 leads.
 
     ``settings`` are ``section.key=value``, and ``ahead`` has each node's clock offset in seconds. A node that is stopped or killed
-    keeps its keys only with ``durable``.
+    keeps its keys only with ``durable``. ``sharded`` adds ``cluster.sharding=on``; without it the nodes have the default.
     """
 
     def __init__(
-        self, size: int, *settings: str, vnodes: int = 128, ahead: Sequence[float] = (), plugins: Plugins | None = None
+        self,
+        size: int,
+        *settings: str,
+        vnodes: int = 128,
+        ahead: Sequence[float] = (),
+        plugins: Plugins | None = None,
+        sharded: bool = True,
     ) -> None:
+        settings = (SHARDED, *settings) if sharded else settings
         self.world = World(1, [vnodes] * size, ahead or [0.0] * size, ("resp.databases=2", *settings), plugins)
         self.world.start()
         self.run(1.0)

@@ -51,7 +51,7 @@ def compare(cluster, proxy, connect, valkey, store, seed, *, steps, slow_seconds
 @pytest.mark.parametrize("seed", range(2))
 @pytest.mark.parametrize("store", STORES)
 def test_a_simulated_cluster_acts_like_one_valkey(valkey, store, seed):
-    cluster = SimulatedCluster(3)
+    cluster = SimulatedCluster(3, sharded=False)
     compare(
         cluster,
         cluster.add_proxy(),
@@ -67,7 +67,7 @@ def test_a_simulated_cluster_acts_like_one_valkey(valkey, store, seed):
 @pytest.mark.trial
 @pytest.mark.parametrize("store", STORES)
 def test_real_nodes_act_like_one_valkey(tmp_path, valkey, store, seed):
-    with ProcessCluster(tmp_path, tls=True, relayed=True) as cluster:
+    with ProcessCluster(tmp_path, tls=True, relayed=True, sharded=False) as cluster:
         cluster.form()
         proxy = cluster.add(role="proxy").number
         compare(

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from hypercache.limits import VNODES_COUNT
 from hypercache.slots import slot_of
-from hypercache.testing.cluster.world import World
+from hypercache.testing.cluster.world import SHARDED, World
 from hypercache.testing.sim.seeds import discard_logs
 from tests.harness.simulated import SimulatedCluster
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from hypercache.testing.cluster.machine import Machine
 
 # All pairs of nodes exchange heartbeats, and at the default interval these would take most of the run.
-SETTINGS = ("resp.databases=1", "cluster.heartbeat=2", "raft.out_after=4", "replication.repair_interval=20")
+SETTINGS = (SHARDED, "resp.databases=1", "cluster.heartbeat=2", "raft.out_after=4", "replication.repair_interval=20")
 JOINS_COUNT = 3
 STEP_SECONDS = 0.02
 WRITES_COUNT = 3

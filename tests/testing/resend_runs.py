@@ -14,7 +14,7 @@ from hypercache.replication.sync.failover import Failover
 from hypercache.slots import slot_of
 from hypercache.testing._runner import Preset, play_phases
 from hypercache.testing.cluster.faults import ClusterFaults, ClusterNemesis
-from hypercache.testing.cluster.world import World
+from hypercache.testing.cluster.world import SHARDED, World
 from hypercache.testing.raft.invariants import InvariantError
 from hypercache.testing.sim._reports import Outcome
 from hypercache.values.registry import encoded
@@ -84,7 +84,15 @@ class ResendRun(Preset[Outcome]):
     def __init__(self, seed: int, seconds: float = 15.0) -> None:
         size, is_sharded = (3, 3, 4, 5)[seed % 4], seed % 3 > 0
         partition = "refuse" if seed % 5 == 4 else "serve"
-        self.world = World(seed, [128] * size, [0.0] * size, (f"cluster.on_partition={partition}",))
+        self.world = World(
+            seed,
+            [128] * size,
+            [0.0] * size,
+            (
+                SHARDED,
+                f"cluster.on_partition={partition}",
+            ),
+        )
         self.kinds = ("plain", "transaction") if is_sharded else ("plain", "transaction", "script")
         self.numbers = count()
         self.is_writing = self._has_faults = True

@@ -6,12 +6,13 @@ from hypercache.errors import StorageError
 from hypercache.testing.cluster._device import DiskFault
 from hypercache.testing.cluster._whole.world import WholeWorld
 from hypercache.testing.cluster.standby.pair import Pair
+from hypercache.testing.cluster.world import SHARDED
 
 pytestmark = [pytest.mark.medium, pytest.mark.few_slots]
 
 
 def started(size: int, *settings: str) -> tuple[WholeWorld, Pair]:
-    world = WholeWorld(1, [16] * size, [0.0] * size, ("raft.segment=65536", "persistence.segment=65536", *settings))
+    world = WholeWorld(1, [16] * size, [0.0] * size, (SHARDED, "raft.segment=65536", "persistence.segment=65536", *settings))
     operator = Pair(world, world)
     world.start()
     operator.await_settled(world)

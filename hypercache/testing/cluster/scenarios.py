@@ -121,6 +121,7 @@ def transfers(seed: int) -> ClusterScenario:
             "resp.databases=1",
             f"replication.repair_interval={rng.choice((2, 8))}",
             f"replication.window={rng.choice((1, 200))}",
+            "cluster.sharding=off",
         ),
         clients=6,
         reads=0.4,

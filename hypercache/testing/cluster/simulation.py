@@ -22,7 +22,7 @@ from hypercache.testing.cluster.scenarios import ClusterScenario, cluster_scenar
 from hypercache.testing.cluster.serving.incidents import Incidents
 from hypercache.testing.cluster.serving.waits import WaitLoad
 from hypercache.testing.cluster.transfers import ACCOUNTS, TransferLoad
-from hypercache.testing.cluster.world import World
+from hypercache.testing.cluster.world import SHARDED, World
 from hypercache.testing.raft.invariants import InvariantError
 from hypercache.testing.sim._reports import Outcome, Trace
 
@@ -57,7 +57,7 @@ class _Run(Preset[Outcome]):
 
     def __init__(self, seed: int, scenario: ClusterScenario, seconds: float, traced: bool) -> None:
         weights = scenario.weights
-        world = self.world = World(seed, weights, [0.0] * len(weights), scenario.settings)
+        world = self.world = World(seed, weights, [0.0] * len(weights), (SHARDED, *scenario.settings))
         for host in world.hosts.values():
             host.ahead = 0.0 if scenario.script else world.random.uniform(-1, 1) * scenario.skew
             host.disk.sync_seconds = scenario.sync_seconds

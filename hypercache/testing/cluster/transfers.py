@@ -1,6 +1,6 @@
 """Workload of the cluster simulator: transfers between accounts in different slots, whose sum must stay 0.
 
-The first transfer unshards the store. A failover may lose transfers, but no client may ever see half of one: not at the primary,
+The store is unsharded. A failover may lose transfers, but no client may ever see half of one: not at the primary,
 not at a replica, and not after the replicas have converged. Only overlapping faults can leave no replica in sync. If the scenario
 has them, the check ends when a node logs that it serves or merges copies without an agreed history.
 """

@@ -29,6 +29,9 @@ from hypercache.wire import Capability
 FIRST_PROXY: Final = 101
 """The node id of the first proxy."""
 
+SHARDED: Final = "cluster.sharding=on"
+"""The setting that spreads the slots of each store over all nodes. A later setting overrides it."""
+
 
 class World:
     """A cluster in virtual time.

@@ -4,7 +4,6 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.slots import slot_of
-from hypercache.testing.cluster._copies.scenarios import Mode
 from hypercache.testing.cluster._copies.transactions import Command, Group, Key, Transaction
 from hypercache.testing.cluster.serving.client import PersistentClient
 from hypercache.testing.cluster.standby.pair import is_error
@@ -131,7 +130,7 @@ class CopiesLoad:
         rng, scenario, world = self._random, self._scenario, self._world
         transaction.sent_at, transaction.is_at_source = world.clock.seconds(), self.target is not world
         commands: list[Command] = [] if client.has_selected else [(b"SELECT", scenario.store.encode())]
-        commands += transaction.commands(rng, as_script=scenario.mode is not Mode.AUTO and rng.random() < 0.3)
+        commands += transaction.commands(rng, as_script=rng.random() < 0.3)
         last = len(commands) - 1
         if scenario.eviction and not transaction.is_at_source and rng.random() < 0.3:
             commands.append(self.filler())

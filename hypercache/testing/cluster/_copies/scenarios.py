@@ -21,19 +21,15 @@ _SICK_REMAINDERS: Final = (3, 6)
 
 
 class Mode(StrEnum):
-    """The sharding mode of the store, and how the clients use it."""
+    """The sharding mode of the store."""
 
     ON = "on"
     OFF = "off"
-    AUTO = "auto"
-    """No scripts, so the store stays sharded."""
-    SCRIPTS = "auto with scripts"
-    CROSS_SLOT = "auto with transactions across slots"
 
     @property
     def is_exclusive(self) -> bool:
         """Whether the store has one primary even in a partition."""
-        return self in (Mode.OFF, Mode.CROSS_SLOT)
+        return self is Mode.OFF
 
 
 class CopiesScenario(msgspec.Struct, frozen=True, kw_only=True):
@@ -49,7 +45,7 @@ class CopiesScenario(msgspec.Struct, frozen=True, kw_only=True):
     store: str = DEFAULT_STORE
     replicas: int = 3
     default_replicas: int = 3  # differs from `replicas` only for a named store
-    mode: Mode = Mode.AUTO
+    mode: Mode = Mode.ON
     on_partition: str = "serve"
     has_log: bool = False  # whether a node's records usually survive a restart
     has_tier: bool = False
@@ -92,7 +88,7 @@ def copies_scenario_of(seed: int) -> CopiesScenario:
     nodes = rng.choices(list(_SIZES), list(_SIZES.values()))[0]
     replicas = rng.choice((1, 2, 2, 2, 3, 3, 3, 3, 3, 3))
     is_named = with_probability(0.3)
-    mode = rng.choice([Mode.ON, Mode.OFF, Mode.AUTO, *([Mode.SCRIPTS, Mode.CROSS_SLOT] if nodes <= replicas else [])])
+    mode = rng.choice(list(Mode))
     backing = rng.choices(("none", "tier", "source"), (7, 1.5, 1.5))[0]
     kinds = _FAULTS | (_MOVES if with_probability(0.3) else {}) | ({} if singly else _WIDE_FAULTS)
     faults = {kind: weight for kind, weight in kinds.items() if with_probability(0.6)}
@@ -108,7 +104,7 @@ def copies_scenario_of(seed: int) -> CopiesScenario:
         node_ids=node_ids if with_probability(0.5) else (),
         zones=rng.choice((0, 0, 0, 2, 3)),
         skew=rng.choice((0.0, 0.0, 0.05, 2.0)),
-        source_nodes=min(rng.choice((1, 1, 3)), replicas if mode is Mode.CROSS_SLOT else 3) if backing == "source" else 0,
+        source_nodes=rng.choice((1, 1, 3)) if backing == "source" else 0,
         store="named" if is_named else DEFAULT_STORE,
         replicas=replicas,
         default_replicas=rng.choice((1, 2, 3)) if is_named else replicas,

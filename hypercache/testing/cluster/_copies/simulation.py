@@ -14,7 +14,7 @@ from hypercache.testing._runner import Preset, collecting_afterwards, run_preset
 from hypercache.testing.cluster._copies.load import MAXMEMORY_BYTES, CopiesLoad
 from hypercache.testing.cluster._copies.nemesis import CopiesNemesis
 from hypercache.testing.cluster._copies.outages import Outages
-from hypercache.testing.cluster._copies.scenarios import CopiesScenario, Mode, copies_scenario_of
+from hypercache.testing.cluster._copies.scenarios import CopiesScenario, copies_scenario_of
 from hypercache.testing.cluster._copies.transactions import TTL_MAX_MS, Key, ids_in
 from hypercache.testing.cluster._copies.verdict import Tally, Verdict
 from hypercache.testing.cluster._events import Events
@@ -138,11 +138,6 @@ class _Run(Preset[CopiesOutcome]):
             limit = ("MAXMEMORY", MAXMEMORY_BYTES, "EVICTION", scenario.eviction) if scenario.eviction else ()
             operator.require(source, "HYPERCACHE.STORE", "CREATE", scenario.store, "REPLICAS", scenario.replicas, *limit)
         operator.await_settled(*self._worlds)
-        # The first script or transaction across slots unshards the store.
-        if scenario.mode is Mode.SCRIPTS:
-            operator.require(source, "EVAL", "return redis.call('DEL', KEYS[1])", 1, "a", store=scenario.store)
-        elif scenario.mode is Mode.CROSS_SLOT:
-            operator.require(source, "MSETNX", "a", 1, "b", 1, store=scenario.store)
         if scenario.eviction:
             # A standby does not evict, so its copy must fit.
             count = _FILLERS_COUNT * 2 // 3 if scenario.source_nodes else _FILLERS_COUNT
@@ -258,7 +253,7 @@ def _settings(scenario: CopiesScenario) -> list[str]:
     settings = [
         "resp.databases=1",
         "cluster.forward_timeout=2",
-        f"cluster.sharding={scenario.mode.partition(' ')[0]}",
+        f"cluster.sharding={scenario.mode}",
         f"cluster.on_partition={scenario.on_partition}",
         f"replication.replicas={scenario.default_replicas}",
         f"replication.repair_interval={scenario.repair_interval}",

@@ -36,11 +36,7 @@ class Accounts(Workload):
         self.may_be_torn = False  # whether a forced promotion has reported slots that were `syncing`
         banks = ["bank"] if across_slots else [f"{{bank{number}}}" for number in range(_BANKS_COUNT)]
         self._banks = [[f"{bank}:{number}" for number in range(_ACCOUNTS_COUNT)] for bank in banks]
-        self._may_be_split = (
-            across_slots and len(pair.source.hosts) <= pair.source.log.state.replicas and self._random.random() < 0.5
-        )
-        if not self._may_be_split:
-            pair.require(pair.source, "HYPERCACHE.STORE", "SET", store, "SHARDING", "off" if across_slots else "on")
+        pair.require(pair.source, "HYPERCACHE.STORE", "SET", store, "SHARDING", "off" if across_slots else "on")
         self._repeat(self._transfer, _TRANSFER_SECONDS)
         self._repeat(self._audit, _AUDIT_SECONDS)
 
@@ -59,20 +55,13 @@ class Accounts(Workload):
     def _audit(self) -> None:
         pair, random = self._pair, self._random
         world = pair.source if pair.is_copying or random.random() < 0.2 else pair.standby
-        # Until the first transfer has unsharded the store, MGET is split across nodes, and so is not atomic.
-        self._may_be_split = self._may_be_split and not self._is_unsharded()
-        is_atomic = world is pair.standby or not self._may_be_split
 
         def on_reply(reply: Any) -> None:
-            if is_atomic and not is_error(reply) and not (pair.is_copying and world is pair.standby):
+            if not is_error(reply) and not (pair.is_copying and world is pair.standby):
                 self._check_sum(world, reply)
 
         setup: list[Command] = [("READONLY",)] if random.random() < 0.5 else []
         self._send(world, [("SELECT", self._store), *setup, ("MGET", *random.choice(self._banks))], on_reply)
-
-    def _is_unsharded(self) -> bool:
-        nodes = (host.node for host in self._pair.source.hosts.values() if host.node is not None)
-        return all(node.sharding.replication.replicator.ring.committed.of(self._store).unsharded for node in nodes)
 
     def _check_sum(self, world: World, values: list[bytes | None]) -> None:
         balances = [int(value[:_BALANCE_BYTES]) if value else 0 for value in values]

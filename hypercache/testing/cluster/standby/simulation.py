@@ -17,7 +17,7 @@ from hypercache.testing.cluster.faults import ClusterNemesis
 from hypercache.testing.cluster.standby.link_faults import LinkNemesis
 from hypercache.testing.cluster.standby.scenarios import StandbyScenario, standby_scenario_of
 from hypercache.testing.cluster.standby.stage import Stage
-from hypercache.testing.cluster.world import World
+from hypercache.testing.cluster.world import SHARDED, World
 from hypercache.testing.sim._reports import Outcome, Trace
 
 if TYPE_CHECKING:
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 STANDBY_SECONDS: Final = 15.0
 
-_SETTINGS: Final = ("resp.databases=6", "cluster.forward_timeout=3", "remote.listen=127.0.0.1:7381")
+_SETTINGS: Final = (SHARDED, "resp.databases=6", "cluster.forward_timeout=3", "remote.listen=127.0.0.1:7381")
 _VNODES_COUNT: Final = 128
 _START_SECONDS: Final = 1.0
 
