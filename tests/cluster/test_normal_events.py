@@ -38,6 +38,7 @@ def test_rolling_restart_logs_no_errors(errors: Errors, seconds: float) -> None:
 
 def test_sync_groups_that_catch_up_together_log_that_once() -> None:
     cluster = SimulatedCluster(3, "cluster.sharding=off")
+    cluster.set_sharding("on", "db1")
     groups = cluster.node(3).sharding.replication.groups
     assert groups.of("default") is not groups.of("db1")
     with capturedLogs() as events:

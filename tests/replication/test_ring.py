@@ -381,7 +381,9 @@ def test_slot_by_slot_comparisons_are_spread_over_the_round(net: Network, monkey
     # As under heavy writes: too many records have changed for a joint digest.
     monkeypatch.setattr("hypercache.store.Store.joint_digest", lambda *_: None)
     monkeypatch.setattr("hypercache.replication.sync.repair.REPAIR_JOINT_SLOTS_COUNT", SLOTS // 16)
-    node = ReplicaRing(net, 2, 2, repair=4.0).nodes[0]
+    cluster = ReplicaRing(net, 2, 2, repair=4.0)
+    cluster.write(KEYS[:1])
+    node = cluster.nodes[0]
     repair, requests = node.replication.repair, node.metrics.meter(DigestRequest.TYPE)
     rounds = repair.rounds
     net.until(lambda: repair.rounds > rounds, 8)

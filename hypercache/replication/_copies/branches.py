@@ -64,7 +64,7 @@ class BranchWatch(Sink):
 
     def _on_write(self, store: str, slots: Collection[int]) -> None:
         self._copies.on_cut_off_write(store, slots)
-        flags = self._unmarked.get(store if store in self._copies.stores else OTHER_STORES)
+        flags = self._unmarked.get(self._copies.entry_of(store))
         if flags is not None and any(flags[slot] for slot in slots):
             self._unmarked, self._has_branched = {}, has_majority_side(self._state())
             if self._has_branched:

@@ -23,6 +23,7 @@ from hypercache.replication._copies.store_copies import StoreCopies
 from hypercache.replication._copies.table import OTHER_STORES, SlotCopies, encode
 from hypercache.replication.sync._screening import merges_all_writes
 from hypercache.slots import ALL_SLOTS, flags_of, without
+from hypercache.store import DEFAULT_STORE
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -49,7 +50,8 @@ class Copies:
         level: the feature level that the data directory records.
 
     Attributes:
-        stores: the copies by store, or under `OTHER_STORES`. It is empty until the histories begin (`_begin`).
+        stores: the copies by store, or under `OTHER_STORES`. It is empty until the histories begin (`_begin`). The stores of a
+            separate sync group share one entry while their copies are equal.
         is_settled: whether this node is in sync, and all its copies are attached; also true until the histories begin.
         began_empty: whether this boot has started without any data or history.
         changed: called after the copies, the ring or the result of `must_step_down` or `must_hold` have changed.
@@ -70,6 +72,8 @@ class Copies:
         clock: IReactorTime,
     ) -> None:
         self.stores: dict[str, StoreCopies] = {}
+        self._sharing: dict[str, str] = {}  # by store, the other store whose entry it uses
+        self._sharing_checked: tuple[object, ...] = ()
         self.is_settled = True
         self.began_empty = False
         self.changed: Listeners[[]] = Listeners()
@@ -135,7 +139,16 @@ class Copies:
 
     def of(self, store: str) -> StoreCopies:
         """Return the copies of a store. `stores` must not be empty."""
-        return self.stores.get(store) or self.stores[OTHER_STORES]
+        return self.stores[self.entry_of(store)]
+
+    def entry_of(self, store: str) -> str:
+        """Return the entry of `stores` that stands for a store."""
+        return store if store in self.stores else self._sharing.get(store, OTHER_STORES)
+
+    @property
+    def listed(self) -> list[str]:
+        """`OTHER_STORES`, and the stores that it does not stand for."""
+        return [*self.stores, *self._sharing]
 
     def slots_with(self, store: str, version: int) -> int:
         """Return the slots of a store whose history here contains a ring version."""
@@ -235,13 +248,12 @@ class Copies:
 
     def names_of(self, entry: str) -> list[str]:
         """Return the stores that an entry of `stores` stands for."""
-        return [entry] if entry else [name for name in self._anti_entropy.store_names() if name not in self.stores]
+        if entry:
+            return [entry, *(name for name, shared in self._sharing.items() if shared == entry)]
+        return [name for name in self._anti_entropy.store_names() if not self.entry_of(name)]
 
     def _of_group(self, group: str) -> list[tuple[str, StoreCopies]]:
-        separate = self._groups.separate_stores
-        if group in separate:
-            return [(group, self.stores[group])] if group in self.stores else []
-        return [(name, each) for name, each in self.stores.items() if name not in separate]
+        return [(name, each) for name, each in self.stores.items() if self._groups.of(name) is self._groups.of(group)]
 
     # Events
 
@@ -264,6 +276,7 @@ class Copies:
 
     def update(self, store: str, slots: int, change: Callable[[Copy], Copy]) -> None:
         """Change the copies of some slots of a store."""
+        self._unshare(self.entry_of(store))
         self.of(store).update(slots, change)
         self.refresh(is_urgent=False)
 
@@ -279,6 +292,7 @@ class Copies:
         """Record that a program that is no member writes to a slot here. That write is in no epoch."""
         copy = self.of(store).table.at(slot) if self.stores else None
         if copy is not None and not copy.is_attached and UNKNOWN_EPOCH not in copy.open:
+            self._unshare(self.entry_of(store))
             self.of(store).add_unknown(flags_of((slot,)))
             self._invalidate(flags_of((slot,)))
             self.refresh()
@@ -398,7 +412,8 @@ class Copies:
 
     def _split_off(self, names: Iterable[str]) -> None:
         """Give those of some stores an entry that have none. A member has one if their history differs there."""
-        added = {name for name in names if name not in self.stores and is_async(self._state(), name)}
+        self._check_sharing()
+        added = {name for name in names if name and not self.entry_of(name) and is_async(self._state(), name)}
         for name in sorted(added) if self.stores else ():
             shared = self.stores[OTHER_STORES]
             each = self.stores[name] = StoreCopies(shared.table, self._placement(name))
@@ -406,8 +421,43 @@ class Copies:
             each.update(ALL_SLOTS ^ each.placement.held, Copy.detached)
             each.update(ALL_SLOTS ^ each.placement.owned, Copy.demoted)
 
+    def _inputs_of(self, name: str) -> tuple[object, ...]:
+        """Return what the events of a store's copies depend on. It is equal for the stores that may share an entry."""
+        view = self._ring.committed.stores.get(name)
+        if view is None or name not in self._groups.separate_stores:
+            return (name,)
+        reported = (each.copies.position_of(name) for each in self.reports.by_node.values())
+        return view, self._groups.of(name).ring, *reported
+
+    def _share_entries(self) -> None:
+        """Merge the equal entries that get the same events, so that the work of an event does not grow with the stores."""
+        found: dict[object, str] = {}
+        merged: dict[str, str] = {}
+        for name, each in self.stores.items():
+            key = self._inputs_of(name), each.placement.view, each.table.packed, *each.pending.items()
+            if (entry := found.setdefault(key, name)) != name:
+                merged[name] = entry
+        if merged:
+            self._sharing = {name: merged.get(entry, entry) for name, entry in self._sharing.items()} | merged
+            self.stores = {name: each for name, each in self.stores.items() if name not in merged}
+
+    def _check_sharing(self) -> None:
+        """End the sharing of the entries whose stores no longer get the same events."""
+        current = self._ring.committed, self._groups.is_current, *(each.copies for each in self.reports.by_node.values())
+        if current == self._sharing_checked:
+            return
+        self._sharing_checked, inputs = current, {name: self._inputs_of(name) for name in self.listed}
+        for entry in {entry for name, entry in self._sharing.items() if inputs[name] != inputs[entry]}:
+            self._unshare(entry)
+
+    def _unshare(self, entry: str) -> None:
+        """Give each store that uses another's entry one of its own, until `_share_entries` finds them equal."""
+        for name in [name for name, shared in self._sharing.items() if shared == entry]:
+            self.stores[name] = self.stores[self._sharing.pop(name)].clone()
+
     def _follow_ring(self) -> None:
         self._add_entries()
+        self._share_entries()
         self.step_downs.follow(self._ring.committed)
         self._failing |= self._failover.pending_views()
         if self._ring.committed is not self._committed:
@@ -473,9 +523,13 @@ class Copies:
             return
         if copies.placement.has_replicas and entry not in self._logged:
             self._logged.add(entry)
+            names = self.names_of(entry)
+            stores = f"store {DEFAULT_STORE if DEFAULT_STORE in names else entry}" if entry else "the sharded stores"
+            if entry and len(names) > 1:
+                stores += f" and {len(names) - 1} more"
             _log.warn(
                 "this node serves slots of {stores} of which no replica was in sync; any other copies are merged by stamp",
-                stores=f"store {entry}" if entry else "the sharded stores",
+                stores=stores,
             )
         for name in self.names_of(entry):
             self.unclean(name, slots)
@@ -496,7 +550,7 @@ class Copies:
         self.changed()
 
     def _encode(self) -> bytes:
-        self._encoded = self._encoded or encode({name: each.table for name, each in self.stores.items()})
+        self._encoded = self._encoded or encode({name: self.of(name).table for name in self.listed})
         return self._encoded
 
 

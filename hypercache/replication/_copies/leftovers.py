@@ -5,6 +5,7 @@ A follower has only what its primary has sent. So a key that the primary lacks i
 A node that has taken a non-member's write drops only evictable keys, because that write may have reached no other node.
 """
 
+from functools import cache
 from typing import TYPE_CHECKING
 
 from xxhash import xxh64_intdigest
@@ -17,6 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
     from hypercache.replication._copies.copies import Copies
+    from hypercache.replication._copies.store_copies import StoreCopies
     from hypercache.replication.stream.non_members import NonMemberGate
     from hypercache.replication.stream.replicator import RingReplicator
     from hypercache.store import Store
@@ -30,14 +32,15 @@ class Leftovers:
         self._changes = replicator.changes
         self._copies = copies
         self._non_members = non_members
-        self._served: dict[str, int] = {}  # by entry of `Copies.stores`, the slots that this node served when it last owned them
+        self._served: dict[str, int] = {}  # by `Copies.listed` store, the slots that this node served when it last owned them
         copies.changed.subscribe(self._copies_changed)
 
     def _copies_changed(self) -> None:
-        self._served = {
-            name: without(self._served.get(name, 0) | each.with_role(Role.PRIMARY), each.unserved | each.with_role(Role.BRANCH))
-            for name, each in self._copies.stores.items()
-        }
+        @cache
+        def updated(each: StoreCopies, served: int) -> int:
+            return without(served | each.with_role(Role.PRIMARY), each.unserved | each.with_role(Role.BRANCH))
+
+        self._served = {name: updated(self._copies.of(name), self._served.get(name, 0)) for name in self._copies.listed}
 
     def may_exist(self, store: Store) -> bool:
         """Return whether this node has removed keys of a store of which it can show no tombstones."""

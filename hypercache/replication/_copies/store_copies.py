@@ -26,6 +26,12 @@ class StoreCopies:
         self.placement = placement
         self.pending: dict[int, int] = {}
 
+    def clone(self) -> StoreCopies:
+        """Return equal copies that change independently of these."""
+        other = StoreCopies(self.table, self.placement)
+        other.pending = dict(self.pending)
+        return other
+
     def update(self, slots: int, change: Callable[[Copy], Copy]) -> None:
         """Change the copies of some slots."""
         self.table = self.table.updated(slots, change)

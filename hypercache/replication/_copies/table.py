@@ -92,14 +92,14 @@ class EncodedCopies:
 
     def of(self, store: str) -> SlotCopies:
         """Return the table of a store."""
-        position = self._position_of(store)
+        position = self.position_of(store)
         if position not in self._decoded:
             self._decoded[position] = SlotCopies(self.select(store, lambda _: True))
         return self._decoded[position]
 
     def select(self, store: str, condition: Callable[[Copy], object]) -> list[tuple[Copy, int]]:
         """Return the entries of a store's table that meet a condition, without decoding the others."""
-        position = self._position_of(store)
+        position = self.position_of(store)
         entries = [] if position is None else self._tables[position][1]
         return [(copy, _unpacked(packed)) for copy, packed in entries if condition(copy)]
 
@@ -107,7 +107,8 @@ class EncodedCopies:
         """Return True if any copy meets a condition."""
         return any(condition(copy) for _, entries in self._tables for copy, _ in entries)
 
-    def _position_of(self, store: str) -> int | None:
+    def position_of(self, store: str) -> int | None:
+        """Return a value that is equal for the stores that have the same table."""
         return self._positions.get(store, self._positions.get(OTHER_STORES))
 
 

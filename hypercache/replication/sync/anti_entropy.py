@@ -20,6 +20,7 @@ from hypercache.replication.sync._limits import (
     COMPILED_RECORDS_PER_COST,
     REPAIR_RECORDS_COUNT,
 )
+from hypercache.replication.sync._used_stores import USED_STORES_REQUEST, used_stores_response
 from hypercache.replication.sync.diff import (
     REMOVED_AT_PRIMARY,
     REMOVED_BEFORE_HANDOVER,
@@ -315,6 +316,11 @@ class AntiEntropy:
         store = self._store(name)
         return store.nonempty_slots() if store is not None else 0
 
+    def is_empty(self, name: str) -> bool:
+        """Return True if a store has no records and no tombstones here."""
+        store = self._store(name)
+        return store is None or not (store.count or store.tombstones or store.table.settles)
+
     def digest_of(self, name: str, slot: int) -> int:
         """Return a slot's digest. A missing store counts as empty."""
         store = self._store(name)
@@ -357,6 +363,8 @@ class AntiEntropy:
         """
         if self._has_older_ring(view):
             return GenericError(ErrorCode.STALE_RING, 0, "this node has not applied that ring version yet")
+        if request == USED_STORES_REQUEST:
+            return used_stores_response(name for name in self.keyspace.stores if not self.is_empty(name) or self.awaited(name))
         store = self._store(request.store)
         if not request.slots:
             # Include slots that are still being handed over: they may yet get data, so the requester must check them.

@@ -124,9 +124,17 @@ class CatchUp:
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
 
+    def absorb(self, other: CatchUp) -> None:
+        """Take over the stores of another catch-up on the same ring. A slot stays in sync only if it is in both."""
+        for source, slots in other._missing.items():
+            self._add_missing(source, slots)
+        self._in_sync = {node_id: slots & other._in_sync.get(node_id, 0) for node_id, slots in self._in_sync.items()}
+        # The running jobs do not compare those stores.
+        self._in_flight = dict.fromkeys(self._in_flight, 0)
+
     def recheck(self) -> None:
         """Apply a change in the results of ``unmet`` or ``unready``."""
-        if self._started and without(self._unmet(), self._all_missing()):
+        if self._started and without(self._unmet(), self.missing):
             self._refresh(self._ring.view)
         elif self._missing:
             self._request_missing()
@@ -137,9 +145,21 @@ class CatchUp:
         return self._started and (not self._syncing or not any(without(slots, self._gained) for slots in self._missing.values()))
 
     @property
+    def missing(self) -> int:
+        """The slots that are not yet in sync, as a bit set."""
+        return reduce(or_, self._missing.values(), 0)
+
+    @property
     def behind(self) -> int:
         """Number of slots not yet in sync."""
-        return self._all_missing().bit_count()
+        return self.missing.bit_count()
+
+    @property
+    def planned(self) -> int:
+        """The slots that this node must sync before a plan ends, as a bit set."""
+        # The end of a plan marks a node that returns to the ring as in sync.
+        former = self._inputs.former if self._inputs is not None else 0
+        return self._gained | former | self._moved_up(self._ring.view, self._unmet())
 
     def slots_synced_with(self, node_id: int) -> int:
         """Return the slots fully synced from a member while it was their primary. All later changes were replicated here."""
@@ -147,13 +167,10 @@ class CatchUp:
 
     def progress(self) -> tuple[int, int, int, int]:
         """Return the progress on a plan's slots: (slots in sync, total slots, records so far, bytes so far)."""
-        anti_entropy = self._anti_entropy
-        # The end of a plan marks a node that returns to the ring as in sync.
-        gained = self._gained | (self._inputs.former if self._inputs is not None else 0)
-        gained |= self._moved_up(self._ring.view, self._unmet())
+        anti_entropy, planned = self._anti_entropy, self.planned
         return (
-            gained.bit_count() - (self._all_missing() & gained).bit_count(),
-            gained.bit_count(),
+            without(planned, self.missing).bit_count(),
+            planned.bit_count(),
             anti_entropy.records - self._records_before,
             anti_entropy.pace.spent_bytes - self._bytes_before,
         )
@@ -164,9 +181,6 @@ class CatchUp:
         """Return the slots that a plan gives this node only in the stores with fewer replicas, by moving it up in their lists."""
         slots = reduce(or_, (without(view.slots_of(count), view.has(count)) for count in range(1, view.table.length)), 0)
         return slots & unmet
-
-    def _all_missing(self) -> int:
-        return reduce(or_, self._missing.values(), 0)
 
     def _ring_changed(self, old: View, new: View) -> None:
         if self._started:
@@ -183,7 +197,7 @@ class CatchUp:
         before, self._inputs = self._inputs, inputs
         has_failed_again = syncing and before is not None and inputs.ends_outage(before)
         unmet = self._unmet()
-        if before is not None and inputs.is_as(before) and not (has_failed_again or without(unmet, self._all_missing())):
+        if before is not None and inputs.is_as(before) and not (has_failed_again or without(unmet, self.missing)):
             self._request_missing()
             return
         for job in self._jobs.values():
@@ -197,7 +211,7 @@ class CatchUp:
         orphans = agreed.served_by(agreed.syncing | {NO_NODE})
         # A replica that got in sync meanwhile may have received more since this node compared with it. If it has restarted, its
         # disk may have writes that it never sent to the new replicas of a plan.
-        self._forget_moved(before, inputs, lost | without(self._orphans & (self._all_missing() | gained), orphans))
+        self._forget_moved(before, inputs, lost | without(self._orphans & (self.missing | gained), orphans))
         self._orphans = orphans
         in_sync = self._in_sync
         if has_failed_again:

@@ -1,10 +1,12 @@
 """Catch-up and handover for all stores of level ``async``, by group of stores that share their primaries.
 
-The sharded stores form one group. A store with a view of its own (`hypercache.ring.View.of`) forms another, from the start of the
-plan that unshards it until after the plan that shards it again.
+The sharded stores form one group. A store with a view of its own (`hypercache.ring.View.of`) is in a separate group, from the start
+of the plan that unshards it until after the plan that shards it again. Stores with the same view, such as the numbered databases,
+share that group. A group splits when the views of its stores differ, and joins another with the same view between handovers.
 """
 
-from functools import partial
+from functools import partial, reduce
+from operator import or_
 from typing import TYPE_CHECKING, NamedTuple
 
 from twisted.logger import Logger
@@ -13,6 +15,7 @@ from hypercache.cluster_state.sharding import is_numbered
 from hypercache.listeners import Listeners
 from hypercache.replication.sync.catch_up import CatchUp
 from hypercache.replication.sync.handover import Handover
+from hypercache.slots import without
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
@@ -28,7 +31,7 @@ _log = Logger()
 
 
 class StoreRing:
-    """The ring as one store sees it (`hypercache.replication.stream.replicator.Ring`).
+    """The ring as the store ``name`` sees it (`hypercache.replication.stream.replicator.Ring`).
 
     While this node is cut off, a store that it must not serve has no primary here. This ring shows the committed one instead, so
     that the store is still handed over. An empty name stands for the sharded stores.
@@ -38,24 +41,24 @@ class StoreRing:
         self.changed: Listeners[[View, View]] = Listeners()
         self.view = before
         self._ring = ring
-        self._name = name
+        self.name = name
 
     @property
     def committed(self) -> View:
         """The store's committed view."""
-        return self._ring.committed.of(self._name)
+        return self._ring.committed.of(self.name)
 
     def update(self) -> None:
         """Follow a change of the ring."""
-        old, new = self.view, self._ring.view.of(self._name)
+        old, new = self.view, self._ring.view.of(self.name)
         self.view = new if new.live or new.syncing else self.committed
         self.changed(old, self.view)
 
 
 class Group(NamedTuple):
-    """The synchronization of some stores."""
+    """The synchronization of some stores. The one that ``ring`` names stands for all of them, and never leaves the group."""
 
-    ring: Ring
+    ring: StoreRing
     catch_up: CatchUp
     handover: Handover
 
@@ -93,7 +96,7 @@ class SyncGroups:
         self._suspicion_seconds = suspicion_seconds
         self._unfenced = unfenced
         self._logged_version = -1  # the ring version with which this node has last logged that it has caught up
-        self._unfenced_primaries: dict[str, set[int]] = {}  # by unsharded store, the unfenced members that may be serving it
+        self._unfenced_primaries: dict[str, set[int]] = {}  # by separate group, the unfenced members that may be serving it
         self.changed: Listeners[[]] = Listeners()
         self.waiting = object()
         self.caught_up: Listeners[[]] = Listeners()
@@ -109,25 +112,25 @@ class SyncGroups:
         self._view = ring.view  # the last one that all groups have applied
         self._started = False
         self._holding_unsharded = False
-        self._rings: dict[str, StoreRing] = {}
-        self._separate: dict[str, Group] = {}
+        self._separate: dict[str, Group] = {}  # by the store that stands for the group
+        self._group_of: dict[str, Group] = {}  # by each of its stores
         # Handover counters of the groups that have ended, and of the handovers that a failover has replaced.
         self._taken = self._given_up = 0
         # This runs before the sharded group sees a change, so that the group no longer includes the stores that leave it.
         ring.changed.subscribe(self._ring_changed)
         shared = StoreRing(ring, "", ring.view)
         ring.changed.subscribe(lambda old, new: self._end_ring_change(shared))
-        self.sharded = self._new_group(shared, None)
+        self.sharded = self._new_group(shared)
         failover.finished.append(self._failed_over)
 
     def of(self, name: str) -> Group:
         """Return a store's group."""
-        return self._separate.get(name, self.sharded)
+        return self._group_of.get(name, self.sharded)
 
     @property
     def separate_stores(self) -> Collection[str]:
-        """The stores that have a group of their own."""
-        return self._separate.keys()
+        """The stores that are not in the sharded group."""
+        return self._group_of.keys()
 
     def start(self) -> None:
         """Start catching up."""
@@ -155,15 +158,16 @@ class SyncGroups:
 
     def waiting_of(self, name: str) -> bytearray | None:
         """Return the slots of a store that this node does not serve yet (`Handover.waiting`)."""
-        group = self._separate.get(name)
+        group = self._group_of.get(name)
         if group is None:
             return self.sharded.handover.waiting
         if group.handover.waiting is None and group.ring.view.unsharded and is_numbered(name):
             # MOVE, or SELECT in a transaction, may reach the other numbered stores of this primary.
-            others = (each for other, each in self._separate.items() if each.ring.view.unsharded and is_numbered(other))
-            # The wait for a majority has no end, and concerns only the exclusive ones.
-            waits = (each.handover.waiting for each in others if not self._must_hold(each))
-            return next((each for each in waits if each is not None), None)
+            for each in self._separate.values():
+                # The wait for a majority has no end, and concerns only the exclusive ones.
+                is_waiting = each.handover.waiting is not None and each.ring.view.unsharded and not self._must_hold(each)
+                if is_waiting and any(map(is_numbered, self._members(each))):
+                    return each.handover.waiting
         return group.handover.waiting
 
     def is_in_doubt(self, name: str) -> bool:
@@ -243,7 +247,7 @@ class SyncGroups:
 
     def _find_unfenced_primaries(self, name: str, old: View, new: View, unfenced: set[int]) -> set[int]:
         """Return the unfenced members that may be serving a store. Call it before the store's group follows a ring change."""
-        before = self._rings[name].view
+        before = self._separate[name].ring.view
         # Only the primary knows whether its predecessor has handed the store over.
         if not before.unsharded or before.primaries[0] != new.own_id or new.version > old.version + 1:
             return unfenced
@@ -251,7 +255,7 @@ class SyncGroups:
 
     def _must_hold(self, group: Group) -> bool:
         view = group.ring.view
-        has_unfenced = any(nodes and self._separate.get(name) is group for name, nodes in self._unfenced_primaries.items())
+        has_unfenced = bool(self._unfenced_primaries.get(group.ring.name))
         must_wait = (self._holding_unsharded and view.exclusive) or (has_unfenced and view.unsharded)
         return must_wait and view.primaries[0] == view.own_id
 
@@ -277,21 +281,24 @@ class SyncGroups:
 
     @property
     def behind(self) -> int:
-        """Number of slots not yet in sync, summed over the groups."""
-        return sum(group.catch_up.behind for group in self._all())
+        """Number of slots in which some store is not yet in sync."""
+        return reduce(or_, (group.catch_up.missing for group in self._all())).bit_count()
 
     def progress(self) -> tuple[int, int, int, int]:
-        """Return the progress on a plan (`CatchUp.progress`). Records and bytes are counted per node, not per group."""
-        found = [group.catch_up.progress() for group in self._all()]
-        done, total, records, size = zip(*([each for each in found if each[1]] or found[:1]), strict=True)
-        return sum(done), sum(total), max(records), max(size)
+        """Return the progress on a plan (`CatchUp.progress`). A slot counts once, and is in sync when it is in all stores."""
+        found = [group.catch_up for group in self._all() if group.catch_up.planned] or [self.sharded.catch_up]
+        planned = reduce(or_, (each.planned for each in found))
+        missing = reduce(or_, (each.planned & each.missing for each in found))
+        records, size = map(max, zip(*(each.progress()[2:] for each in found), strict=True))
+        return without(planned, missing).bit_count(), planned.bit_count(), records, size
 
     # Internals
 
     def _all(self) -> list[Group]:
         return [self.sharded, *self._separate.values()]
 
-    def _new_group(self, ring: Ring, name: str | None) -> Group:
+    def _new_group(self, ring: StoreRing) -> Group:
+        name = ring.name
         stores = partial(self._stores_of, name)
         catch_up = CatchUp(
             ring,
@@ -299,8 +306,8 @@ class SyncGroups:
             clock=self._clock,
             stores=stores,
             has_failed=self._has_failed,
-            unmet=partial(self._unmet, name or ""),
-            unready=partial(self._unready, name or ""),
+            unmet=partial(self._unmet, name),
+            unready=partial(self._unready, name),
         )
         catch_up.on_in_sync.subscribe(self._on_in_sync)
         catch_up.on_complete.subscribe(lambda: self.caught_up())
@@ -311,59 +318,86 @@ class SyncGroups:
             self._failover,
             clock=self._clock,
             stores=stores,
-            store=name or "",
+            store=name,
             suspicion_seconds=self._suspicion_seconds,
-            awaits_branch=partial(self._awaits_branch, name or ""),
+            awaits_branch=partial(self._awaits_branch, name),
         )
         handover.changed.subscribe(self.publish)
         handover.stuck.subscribe(self.stuck)
         handover.received.subscribe(partial(self.handed_over, handover))
         return Group(ring, catch_up, handover)
 
-    def _stores_of(self, name: str | None) -> list[str]:
-        """Return the stores of a store's own group, or of the sharded group if ``name`` is None."""
-        names = self._anti_entropy.store_names()
-        return [each for each in names if (each not in self._separate if name is None else each == name)]
+    def _stores_of(self, name: str) -> list[str]:
+        """Return the stores of the group that a store stands for, or of the sharded group if ``name`` is empty."""
+        group = self._separate.get(name) if name else self.sharded
+        return [each for each in self._anti_entropy.store_names() if self.of(each) is group]
+
+    def _members(self, group: Group) -> list[str]:
+        return [name for name, each in self._group_of.items() if each is group]
 
     def _ring_changed(self, old: View, new: View) -> None:
-        for name in [name for name in self._separate if self._may_rejoin(name, old, new)]:
-            group = self._separate.pop(name)
-            self._rings.pop(name).changed.clear()
-            group.catch_up.stop()
-            group.handover.received.clear()
-            self._taken += group.handover.taken
-            self._given_up += group.handover.given_up
-        added = sorted(new.stores.keys() - self._separate.keys())
-        for name in added:
-            ring = self._rings[name] = StoreRing(self._ring, name, old)
-            group = self._separate[name] = self._new_group(ring, name)
-            group.handover.inherit(self.sharded.handover)
+        if old.pending is None and not self._failover.pending:
+            self._merge_groups(old, new)
+        added = self._split_groups(old, new)
         unfenced = self._unfenced()
         self._unfenced_primaries = (
             {name: self._find_unfenced_primaries(name, old, new, unfenced) for name in self._separate} if unfenced else {}
         )
-        for ring in self._rings.values():
-            ring.update()
-        for name in added if self._started else ():
-            self._separate[name].catch_up.start()
+        for group in self._separate.values():
+            group.ring.update()
+        for group in added if self._started else ():
+            group.catch_up.start()
         self._update_holds()
 
     def _end_ring_change(self, shared: StoreRing) -> None:
         shared.update()
         self._view = self._ring.view
 
-    def _may_rejoin(self, name: str, old: View, new: View) -> bool:
-        """Return True if a store is sharded again and its group has nothing left to do."""
-        group = self._separate[name]
-        is_steady = old.pending is None and old.own_id in old.live and name not in old.stores and name not in new.stores
-        return is_steady and group.handover.is_idle and not group.catch_up.behind
+    def _merge_groups(self, old: View, new: View) -> None:
+        """End each group without a handover, if another such group has the same views, or if it is sharded again and in sync."""
+        by_views = {(old, new): self.sharded}
+        for name, group in list(self._separate.items()):
+            if not group.handover.is_idle:
+                continue
+            other = by_views.setdefault((old.of(name), new.of(name)), group)
+            if other is group or (other is self.sharded and (group.catch_up.behind or old.own_id not in old.live)):
+                continue
+            if other is not self.sharded:
+                other.catch_up.absorb(group.catch_up)
+            for member in self._members(group):
+                if other is self.sharded:
+                    del self._group_of[member]
+                else:
+                    self._group_of[member] = other
+            del self._separate[name]
+            group.ring.changed.clear()
+            group.catch_up.stop()
+            group.handover.received.clear()
+            self._taken += group.handover.taken
+            self._given_up += group.handover.given_up
+
+    def _split_groups(self, old: View, new: View) -> list[Group]:
+        """Move the stores whose view now differs from that of their group into new groups, and return those."""
+        added: dict[tuple[str, View], Group] = {}
+        for name in sorted(new.stores.keys() | self._group_of.keys()):
+            former = self.of(name)
+            if new.of(name) is new.of(former.ring.name):
+                continue
+            key = former.ring.name, new.of(name)
+            if key not in added:
+                ring = StoreRing(self._ring, name, old if former is self.sharded else former.ring.view)
+                added[key] = self._separate[name] = self._new_group(ring)
+                added[key].handover.inherit(former.handover)
+                self._unfenced_primaries[name] = self._unfenced_primaries.get(former.ring.name, set())
+            self._group_of[name] = added[key]
+        return list(added.values())
 
     def _failed_over(self, node_id: int, in_sync: bool) -> None:
         for group in self._all():
             group.handover.failed_over(node_id, in_sync=in_sync)
 
     def _on_in_sync(self) -> None:
-        # Each unsharded store has a group of its own, and they often finish together.
+        # The groups often finish together.
         if self.is_in_sync and self._logged_version != (version := self._ring.committed.version):
             self._logged_version = version
             _log.info("this node has caught up on all its slots")

@@ -68,7 +68,7 @@ class Handover:
 
     Args:
         stores: returns the stores that ``ring`` places.
-        store: the store whose own view ``ring`` shows; empty for the sharded stores.
+        store: one of the stores whose own view ``ring`` shows; empty for the sharded stores.
         suspicion_seconds: returns after how long a silence a member or this node is suspected.
         awaits_branch: returns whether an old primary has written the slots again in a partition. Only this node takes that branch.
 
@@ -175,6 +175,8 @@ class Handover:
     def inherit(self, other: Handover) -> None:
         """Wait for the same slots as the handover that was responsible for the stores until now."""
         self._by_source, self._suspended = dict(other._by_source), dict(other._suspended)
+        self._unfinished, self._named = dict(other._unfinished), dict(other._named)
+        self._reclaimed, self._followed = other._reclaimed, other._followed
         self._refresh()
         for source in self._by_source:
             self._schedule_retry(source)

@@ -1,4 +1,7 @@
-"""Anti-entropy job with one peer: compares slot digests, then pulls the slots that differ, a few at a time."""
+"""Anti-entropy job with one peer: compares slot digests, then pulls the slots that differ, a few at a time.
+
+The stores that are empty on both nodes cost one request together, and the slots that are empty on both one request per store.
+"""
 
 from collections import deque
 from functools import partial
@@ -16,11 +19,11 @@ from hypercache.replication.sync._limits import (
     ANTI_ENTROPY_PULL_RECORDS_COUNT,
     ANTI_ENTROPY_PULLS_COUNT,
     ANTI_ENTROPY_RETRY_MAX_SECONDS,
-    ANTI_ENTROPY_SLICE_COUNT,
     ANTI_ENTROPY_SLOTS_COUNT,
     ANTI_ENTROPY_SLOTS_FIRST_COUNT,
     HANDOVER_RETRY_SECONDS,
 )
+from hypercache.replication.sync._used_stores import USED_STORES_REQUEST, used_stores_in
 from hypercache.replication.sync.diff import REMOVED_AT_PRIMARY, REMOVED_BEFORE_HANDOVER, listed_records, slot_pull
 from hypercache.replication.sync.pulls import Pulls, batch
 from hypercache.replication.sync.transfer import RecordTransfer, send_in_unit
@@ -113,12 +116,14 @@ class SyncJob:
         self._floors = AwaitedFloors(anti_entropy, node_id)
         # (store, slots) to compare. Empty slots mean: first query which slots the member has.
         self._chunks: deque[tuple[str, tuple[int, ...]]] = deque()
+        self._empty_stores: list[str] = []  # those that are empty here, until the member is asked which of them it has
         self._pulls: Pulls[str] = Pulls(ANTI_ENTROPY_PULLS_COUNT)
         # The (store, slot) pairs of which the member has got what it wanted. A node that is behind pulls them once more: the member
         # may have discarded those versions, and the ones that have expired here were not sent.
         self._offered: set[tuple[str, int]] = set()
         self._retry_pulls: list[tuple[str, tuple[int, ...]]] = []
         self._retry_chunks: list[tuple[str, tuple[int, ...]]] = []
+        self._retry_empty_stores: list[str] = []
         self._digests_in_flight = 0
         # Slots per pull.
         self._slots_per_pull = ANTI_ENTROPY_SLOTS_FIRST_COUNT
@@ -140,7 +145,11 @@ class SyncJob:
         """Compare a slot set of these stores, and pull the slots that differ."""
         self.stores, self.slot_set = tuple(stores), slots
         # First query each store's nonempty slots, then compare digests of the slots that both nodes have.
-        self._chunks.extend((name, ()) for name in self.stores)
+        for name in self.stores:
+            if len(self.stores) > 1 and self._anti_entropy.is_empty(name):
+                self._empty_stores.append(name)
+            else:
+                self._chunks.append((name, ()))
         self._begin()
 
     def pull(self, pairs: Iterable[tuple[str, int]]) -> None:
@@ -208,7 +217,7 @@ class SyncJob:
             return
         elif not self._may_retry:
             self._finish(in_sync=False)
-        elif self._retry_pulls or self._retry_chunks or self._floors.delay_end(self.stores):
+        elif self._retry_pulls or self._retry_chunks or self._retry_empty_stores or self._floors.delay_end(self.stores):
             self._call_later(self._backoff.delay(self._retries), self._retry)
             self._retries += 1
         else:
@@ -217,7 +226,7 @@ class SyncJob:
     @property
     def _may_compare(self) -> bool:
         return (
-            bool(self._chunks)
+            bool(self._chunks or self._empty_stores)
             and self._digests_in_flight < _DIGEST_REQUESTS_MAX
             and len(self._pulls) < ANTI_ENTROPY_DIFFERING_MAX_COUNT
         )
@@ -234,9 +243,8 @@ class SyncJob:
             self._finish(in_sync=False)
             return 0
         self._advance()
-        # The end of a job updates the state of every store. Jobs for empty stores end with their first response, all in one read.
-        is_first, self._has_sent = not self._has_sent, True
-        return ANTI_ENTROPY_SLICE_COUNT if is_first and self.slot_set and not self._urgent else checked // READS_PER_WRITE
+        self._has_sent = True
+        return checked // READS_PER_WRITE
 
     def _retry(self) -> None:
         again, self._retry_pulls = self._retry_pulls, []
@@ -248,6 +256,7 @@ class SyncJob:
             self._pulls.add(name, slots_in(flags_of(slots) ^ excused) if excused else slots)
         chunks, self._retry_chunks = self._retry_chunks, []
         self._chunks.extend(chunks)
+        self._empty_stores, self._retry_empty_stores = self._retry_empty_stores, []
         self._advance()
 
     def _call_later(self, seconds: float, function: Callable[[], None]) -> None:
@@ -282,6 +291,11 @@ class SyncJob:
 
     def _request_digests(self) -> int:
         """Send the digests of the next slots. Returns the cost in records."""
+        if self._empty_stores:
+            names, self._empty_stores = self._empty_stores, []
+            self._digests_in_flight += 1
+            self._request(USED_STORES_REQUEST, partial(self._on_used_stores, names))
+            return 0
         name, due = self._chunks.popleft()
         store = self._anti_entropy.keyspace.stores.get(name)
         count_in = store.digest_cost if store is not None else None
@@ -294,6 +308,20 @@ class SyncJob:
         self._digests_in_flight += 1
         self._request(DigestRequest(True, name, digests), partial(self._on_digests, name, slots))
         return hashed + len(slots)
+
+    def _on_used_stores(self, names: list[str], number: int, response: Message | RequestError) -> None:
+        self._digests_in_flight -= 1
+        if self.over:
+            return
+        if isinstance(response, LinkLostError):
+            self._finish(in_sync=False)
+            return
+        if isinstance(response, GenericError) and response.error_code == ErrorCode.STALE_RING:
+            self._retry_empty_stores = names
+        else:
+            used, is_empty = used_stores_in(response), self._anti_entropy.is_empty
+            self._chunks.extend((name, ()) for name in names if used is None or name in used or not is_empty(name))
+        self._advance()
 
     def _on_digests(self, name: str, slots: tuple[int, ...], number: int, response: Message | RequestError) -> None:
         self._digests_in_flight -= 1

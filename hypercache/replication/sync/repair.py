@@ -2,7 +2,8 @@
 
 Each primary compares its slots with their other replicas once per `replication.repair_interval`: first many slots with one joint
 digest, then individually if that differs. Writes in flight make slots differ briefly, so a slot is repaired only if it differs
-twice without a write in between, or differs repeatedly, and not while large changes are in transit.
+twice without a write in between, or differs repeatedly, and not while large changes are in transit. The stores that are empty
+on all nodes cost one request per member together.
 """
 
 from collections import deque
@@ -34,6 +35,7 @@ from hypercache.replication.sync._limits import (
     REPAIR_SUSPECTS_MAX_COUNT,
     REPAIR_TICK_SECONDS,
 )
+from hypercache.replication.sync._used_stores import USED_STORES_REQUEST, used_stores_in
 from hypercache.replication.sync.anti_entropy import is_synced, settle
 from hypercache.replication.sync.deletion_horizon import DeletionHorizon
 from hypercache.ring import NO_NODE
@@ -240,10 +242,13 @@ class Repair:
     def _plan(self) -> Generator[None]:
         """Start a round: plan which slots to compare with which members, a few slots per step."""
         self.rounds += 1
+        unused = yield from self._find_unused_stores()
         planned_by = self._planned_by = self._replicator.ring.view
         horizon = self._deletions.now()
         for name, store in list(self._keyspace.stores.items()):
-            if store.log is not None:
+            if store.log is not None or name in unused:
+                for by_store in (self._stamps, self._unseen, self._settled):
+                    by_store.pop(name, None)
                 continue
             stored = self.stored_until(store)
             self._unseen[name] = {}
@@ -267,6 +272,25 @@ class Repair:
                 self._drop_slots(store, list(slots_in(moved)), view.primaries_by(count))
             yield from repeat(None, ceil(len(stamps) / _STAMPED_SLOTS_COUNT))
         self._total = self._queued
+
+    def _find_unused_stores(self) -> Generator[None, None, set[str]]:
+        """Return the stores that are empty here and at all members that can be compared now."""
+        is_empty = self._anti_entropy.is_empty
+        unused = {name for name, store in self._keyspace.stores.items() if is_synced(store) and is_empty(name)}
+
+        def on_response(number: int, response: Message | RequestError) -> None:
+            self._open -= 1
+            used = used_stores_in(response)
+            if used is None:
+                unused.clear()
+            else:
+                unused.difference_update(used)
+
+        if unused:
+            self._request(self._replicator.ring.view.other_nodes(), USED_STORES_REQUEST, (), lambda node_id: on_response)
+        while self._open:
+            yield
+        return unused
 
     def _split(self, store: Store, slots: Sequence[int]) -> Iterator[Sequence[int]]:
         """Split slots into chunks with a limited number of slots, and of records to hash."""

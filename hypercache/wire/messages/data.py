@@ -222,6 +222,7 @@ class DigestRequest(Message, frozen=True, gc=False):
     """Asks which of these slots of a store differ between sender and receiver; answered by DigestResponse.
 
     An attached stamp means that all replicas were in sync up to it: in matching slots, the receiver may drop older tombstones.
+    Without a store and slots, it asks which stores have data.
     """
 
     TYPE, ANSWER, IDEMPOTENT = 0x22, 0x23, True
@@ -250,7 +251,8 @@ class DigestResponse(Message, frozen=True, gc=False):
     TYPE = 0x23
     PARTS = (length("slots", 2), blob("slots"))
     # One byte per requested slot, in order: 1 if it differs, else 0. If the request had no slots, one byte for every slot: 1 if it
-    # is non-empty. Empty if the whole store is.
+    # is non-empty. Empty if the whole store is. If the request had no store either, a MessagePack array of the stores that are not
+    # empty, or no bytes if the node does not list them.
     slots: bytes
 
 

@@ -11,6 +11,7 @@ from tests.harness.simulated import KEYS, SimulatedCluster
 
 def test_comparison_settles_nothing_if_the_view_has_changed_and_changed_back(log_lines):
     cluster = SimulatedCluster(2, "replication.repair_interval=1")
+    cluster.fill()
     cluster.slow_down(0.2)
     sharding = cluster.node(1).sharding
     repair = sharding.replication.repair
@@ -60,10 +61,9 @@ def test_node_gets_no_records_of_a_former_slot_that_would_tear_its_other_slots()
 
 def repair_of_many_stores():
     """Return the repair of a primary of several stores, once it has planned a round."""
-    cluster = SimulatedCluster(2, "cluster.sharding=off", "replication.repair_interval=1")
-    for number in (1, 2):
-        for index in range(1, 9):
-            cluster.node(number).sharding.keyspace.by_name(f"db{index}", create=True)
+    cluster = SimulatedCluster(2, "cluster.sharding=off", "resp.databases=9", "replication.repair_interval=1")
+    for index in range(9):
+        assert cluster.client(1, index).ask("SET", "key", 1) == b"OK"
     repairs = [cluster.node(number).sharding.replication.repair for number in (1, 2)]
     cluster.wait(lambda: any(each._queued > 4 * SLOTS for each in repairs))
     repair = max(repairs, key=lambda each: each._queued)

@@ -15,12 +15,10 @@ from hypercache.replication.sync._limits import (
     ANTI_ENTROPY_SLICE_COUNT,
     COMPILED_RECORDS_PER_COST,
 )
-from hypercache.replication.sync.job import SyncJob
 from hypercache.replication.sync.rate_limit import RateLimit
 from hypercache.replication.sync.scheduler import SliceScheduler
 from hypercache.replication.sync.transfer import RecordTransfer
 from tests.cluster.nodes import GivenRing
-from tests.harness.simulated import SimulatedCluster
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -146,23 +144,3 @@ def test_records_per_iteration_are_limited_while_slots_move(net: Network, monkey
     net.until(lambda: new.store().count == KEYS, 60)
     assert sum(turns) >= 2 * KEYS
     assert max(turns) <= ANTI_ENTROPY_SLICE_COUNT * (1 + COMPILED_RECORDS_PER_COST)
-
-
-@pytest.mark.medium
-@pytest.mark.few_slots
-def test_comparisons_of_many_stores_begin_in_different_slices(monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster = SimulatedCluster(3, "resp.databases=8", "cluster.sharding=off")
-    began: dict[SyncJob, float] = {}
-    send = SyncJob._request
-
-    def request(job: SyncJob, *arguments: Any) -> None:
-        if job.slots and not job._urgent and job._anti_entropy.replicator.ring.view.own_id == 3:
-            began.setdefault(job, job._anti_entropy.clock.seconds())
-        send(job, *arguments)
-
-    monkeypatch.setattr(SyncJob, "_request", request)
-    cluster.kill(3)
-    cluster.run(5.0)
-    cluster.start(3)
-    cluster.wait(lambda: cluster.is_ready(3))
-    assert len(set(began.values())) == len(began) >= 8
