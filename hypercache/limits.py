@@ -252,7 +252,7 @@ BUSY_INTERVAL_SECONDS: Final = 0.25
 BUSY_TIMEOUT_SECONDS: Final = 10.0
 # For this long after such a report, the requests on its link do not time out, and commands are retried beyond their deadline.
 BUSY_RECENT_SECONDS: Final = 3.0
-# How long a command waits for a store to become sharded or unsharded. The switch itself continues.
+# How long an operator's command waits for a store to become sharded or unsharded. The switch itself continues.
 SHARDING_SWITCH_SECONDS: Final = 60.0
 
 # Scripts

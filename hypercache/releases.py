@@ -38,6 +38,9 @@ COPY_HISTORIES_LEVEL: Final = 6
 USER_SOURCES_LEVEL: Final = 8
 """From this level on, the cluster records each member's users file and passwords (docs/guide/users.md)."""
 
+EXPLICIT_SHARDING_LEVEL: Final = 8
+"""The level from which no store has the sharding mode ``auto``, and a new store is unsharded without a plan."""
+
 FAST_FAILOVER_LEVEL: Final = 6
 """From this level on, each member records its own timeouts, and a closed port starts a failover (docs/internals/failover.md)."""
 

@@ -77,7 +77,7 @@ DIFFERENCES = {
     "slowlog|get": "lists the commands that this node ran",
     "subscribe": "is confirmed when [all nodes know](../guide/clients.md#changes-that-concern-all-nodes) the subscription",
     "swapdb": "needs two `async` stores without a storage tier or loader. In a cluster both must be "
-    "[unsharded](../guide/stores.md#sharded-and-unsharded-stores), which `auto` does by itself; "
+    "[unsharded](../guide/stores.md#sharded-and-unsharded-stores), as it is by default; "
     "the Redis Cluster port refuses it",
     "wait": "covers [all earlier writes to the store](../guide/stores.md#level-async); "
     "in a pipeline behind its connection's writes, only those",

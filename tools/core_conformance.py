@@ -10,7 +10,6 @@ if TYPE_CHECKING:
     from hypercache.changes.outbox import Change
     from hypercache.changes.position import StreamPosition
     from hypercache.changes.traced_keys import TracedKeys
-    from hypercache.cluster.clients.auto_sharding import AutoSharding
     from hypercache.cluster.clients.pubsub import ClusterPubSub
     from hypercache.core import contracts
     from hypercache.net.layers.pipeline import LayerPipeline
@@ -150,7 +149,6 @@ if TYPE_CHECKING:
     script_cache: list[contracts.ScriptCacheLike] = [cast("ScriptCache", ...)]
     scripting: list[contracts.ScriptingLike] = [cast("Scripting", ...)]
     scheduler: list[contracts.SchedulerLike[Session]] = [cast("ScriptScheduler", ...)]
-    auto_sharding: list[contracts.AutoShardingLike[Store, Session, Command]] = [cast("AutoSharding", ...)]
     server: list[contracts.ServerLike[Store, Session, Command]] = [cast("ServerContext", ...)]
     client_protocol: list[contracts.ClientProtocolLike] = [cast("ClientProtocol", ...)]
     ring: list[contracts.RingLike] = [cast("RingView", ...)]

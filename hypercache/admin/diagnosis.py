@@ -91,7 +91,7 @@ def _placement(cluster: dict[str, Any], nodes: list[dict[str, Any]]) -> Iterator
             yield (
                 NOTICE,
                 f"store {store['name']} is unsharded, so it uses only {store['nodes']} of {len(holders)} nodes",
-                "keep data that needs no cross-slot commands in another store",
+                f"if its clients need no atomicity across slots, HYPERCACHE.STORE SET {store['name']} SHARDING on would use all",
             )
 
 

@@ -104,9 +104,8 @@ def feature_level_lines(report: dict[str, Any]) -> list[str]:
 
 
 def _unsharded(store: dict[str, Any], nodes: int) -> str:
-    """Say why a store is unsharded, and whether that leaves nodes unused."""
-    reason = "clients access several slots atomically" if store["cross_slot"] else "clients run scripts"
-    line = f"store {store['name']} is unsharded: {reason if store['sharding'] == 'auto' else 'SHARDING is ' + store['sharding']}"
+    """Say that a store is unsharded, and whether that leaves nodes unused."""
+    line = f"store {store['name']} is unsharded"
     return line if store["nodes"] >= nodes else f"{line}; it uses only {store['nodes']} of {nodes} nodes"
 
 

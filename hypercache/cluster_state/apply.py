@@ -64,7 +64,7 @@ from hypercache.cluster_state.commands import (
     decode_command,
 )
 from hypercache.cluster_state.effects import Effect, refused
-from hypercache.cluster_state.old_logs import failovers
+from hypercache.cluster_state.old_logs import auto_sharding, failovers
 from hypercache.cluster_state.state import ControlState, Level
 from hypercache.errors import MalformedMessageError
 from hypercache.releases import COPY_HISTORIES_LEVEL, FAST_FAILOVER_LEVEL
@@ -86,7 +86,8 @@ class Applied(msgspec.Struct, frozen=True):
 
 def apply(state: ControlState, command: Command, index: int, when_ms: int) -> Applied:
     """Apply a command. ``index`` is the entry's log index, and ``when_ms`` the leader's timestamp in Unix milliseconds."""
-    effect = remotes.standby_refusal(state, command) or _RULES[type(command)](state, command, index, when_ms)
+    refusal = remotes.standby_refusal(state, command) or auto_sharding.refusal(state, command)
+    effect = refusal or _RULES[type(command)](state, command, index, when_ms)
     applied = _versioned(state, effect, index)
     after = failovers.track(state, former_rings.track(state, rings.track_sync(state, applied.state), command), command)
     return msgspec.structs.replace(applied, state=losses.track(state, after, command, when_ms, index))
@@ -126,7 +127,7 @@ def _ring(state: ControlState, level: int) -> tuple[object, ...]:
     # A restart ends a primary's epoch, even if the node becomes the primary again.
     has_epochs = state.has_quorum or level >= COPY_HISTORIES_LEVEL
     boots = {node_id: member.boot for node_id, member in state.members.items()} if has_epochs else {}
-    return state.ring, state.plan, state.longest_list(), members, quorum, boots
+    return state.ring, state.layout, state.plan, state.longest_list(), members, quorum, boots
 
 
 def may_change_ring(command: Command) -> bool:
@@ -160,7 +161,7 @@ _RULES: Final[Mapping[type, Callable[[ControlState, Any, int, int], Effect]]] = 
     SetStoreLimits: lambda state, command, index, when_ms: definitions.set_limits(state, command),
     SetSharding: lambda state, command, index, when_ms: sharding.set_sharding(state, command),
     SetDefaultSharding: lambda state, command, index, when_ms: sharding.set_default_sharding(state, command),
-    RecordUse: lambda state, command, index, when_ms: sharding.record_use(state, command),
+    RecordUse: lambda state, command, index, when_ms: auto_sharding.record_use(state, command),
     SetAnchor: lambda state, command, index, when_ms: sharding.set_anchor(state, command),
     MapDatabase: lambda state, command, index, when_ms: definitions.map_database(state, command),
     SetUser: lambda state, command, index, when_ms: users.set_user(state, command),

@@ -7,7 +7,7 @@ import msgspec
 from hypercache.cluster_state.entries import EntryKind, with_blank_header
 from hypercache.cluster_state.state import Definitions, Import, LogPosition, Loss, MemberState, NodeKind, Remote, Sharding, Use
 from hypercache.errors import MalformedMessageError
-from hypercache.limits import MAX_NODES_COUNT, REPLICAS_COUNT, VNODES_COUNT
+from hypercache.limits import DATABASES_COUNT, MAX_NODES_COUNT, REPLICAS_COUNT, VNODES_COUNT
 from hypercache.scripting.libraries import Library
 from hypercache.slots import Placement
 
@@ -44,6 +44,9 @@ class FoundCluster(_Command, frozen=True):
     placement: int = Placement.SCATTERED  # how slots map to the ring (`hypercache.slots.Placement`)
     eager_sharding: bool = False  # see `hypercache.cluster_state.state.ControlState`
     feature_level: int = 0  # the initial level; 0 commits none
+    # The founder's `cluster.sharding` and `resp.databases`. Both are ignored below feature level 8.
+    sharding: Sharding = Sharding.OFF
+    databases: int = DATABASES_COUNT
 
 
 class RaiseFeatureLevel(_Command, frozen=True):
@@ -182,7 +185,7 @@ class SetDefaultSharding(_Command, frozen=True):
 
 
 class RecordUse(_Command, frozen=True):
-    """Record how clients use a store in mode ``auto``."""
+    """Record how clients use a store in mode ``auto`` (`hypercache.cluster_state.old_logs.auto_sharding`)."""
 
     name: str
     use: Use

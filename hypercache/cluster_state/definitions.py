@@ -8,7 +8,7 @@ import msgspec
 from hypercache.cluster_state.commands import Code
 from hypercache.cluster_state.effects import Effect, refused
 from hypercache.cluster_state.metadata import without_entries
-from hypercache.cluster_state.sharding import is_numbered
+from hypercache.cluster_state.sharding import is_numbered, with_new_store
 from hypercache.cluster_state.state import Level, StoreDefinition, StoreLimits, StoreSharding
 from hypercache.limits import (
     STORE_NAME_MAX_BYTES,
@@ -51,7 +51,7 @@ def create_store(state: ControlState, command: CreateStore, index: int) -> Effec
     if store.level is Level.ASYNC and (command.sharding or command.eager_sharding):
         sharding = StoreSharding(store.name, command.sharding, eager=command.eager_sharding)
         state = msgspec.structs.replace(state, sharding={**state.sharding, store.name: sharding})
-    return _with_store(state, store)
+    return Effect(with_new_store(_with_store(state, store).state, store.name))
 
 
 def set_limits(state: ControlState, command: SetStoreLimits) -> Effect:

@@ -15,9 +15,11 @@ from hypercache.cluster_state.commands import Code
 from hypercache.cluster_state.effects import Effect, refused
 from hypercache.cluster_state.feature_level import level_refusal
 from hypercache.cluster_state.rings import is_last_holder
+from hypercache.cluster_state.sharding import with_first_layout
 from hypercache.cluster_state.state import ORDERED_SLOTS, ZONES, Member, MemberState, NodeKind, RingMember
 from hypercache.cluster_state.zones import uses_zones
 from hypercache.limits import MAX_NODES_COUNT, MEMBER_TEXT_MAX_BYTES, STORE_REPLICAS_MAX_COUNT, VNODES_MAX_COUNT
+from hypercache.releases import EXPLICIT_SHARDING_LEVEL
 from hypercache.slots import Placement
 
 if TYPE_CHECKING:
@@ -68,6 +70,8 @@ def found(state: ControlState, command: FoundCluster, index: int, when_ms: int) 
         feature_level=command.feature_level,
         history=xxhash.xxh64_intdigest(f"{when_ms} {founder.node_id} {founder.address}".encode()) or 1,
     )
+    if command.feature_level >= EXPLICIT_SHARDING_LEVEL:
+        founded = with_first_layout(founded, synced, command.sharding, command.databases)
     return Effect(founded, forget=effect.forget)
 
 

@@ -21,6 +21,7 @@ from hypercache.cluster_state.effects import Effect, refused
 from hypercache.cluster_state.sharding import is_numbered, mode_of, sharding_of
 from hypercache.cluster_state.state import Definitions, Level, LossKind, Role, Sharding, StoreSharding, Use
 from hypercache.limits import REMOTES_MAX_COUNT, STORES_MAX_COUNT
+from hypercache.releases import EXPLICIT_SHARDING_LEVEL
 from hypercache.scripting.libraries import duplicate_function
 
 if TYPE_CHECKING:
@@ -326,10 +327,18 @@ def _foreign_store(state: ControlState, remote: Remote, wanted: Definitions, ear
 
 
 def _copied_sharding(state: ControlState, wanted: Definitions, stores: Container[str]) -> dict[str, StoreSharding]:
-    """Give each store the source's mode, and at least its use. Readers at the standby can add to that."""
+    """Give each store the source's mode and, below feature level 8, at least its use."""
     sharding = {name: each for name, each in state.sharding.items() if name in stores or is_numbered(name)}
     for each in wanted.sharding:
         own = sharding_of(state, each.name)
+        if state.feature_level >= EXPLICIT_SHARDING_LEVEL:
+            mode = each.mode
+            if mode is Sharding.AUTO:
+                # The source runs 0.7.0.
+                mode = Sharding.OFF if each.use is Use.CROSS_SLOT else mode_of(state, each.name)
+            if mode is not mode_of(state, each.name):
+                sharding[each.name] = replace(own, mode=mode)
+            continue
         use = Use.NONE if each.mode is Sharding.ON else max(own.use, each.use)
         if (mode_of(state, each.name), own.use) != (each.mode, use):
             sharding[each.name] = replace(own, mode=each.mode, use=use, eager=True)

@@ -8,8 +8,8 @@ import msgspec
 from hypercache.cluster_state.feature_level import Announcement, obstacles
 from hypercache.cluster_state.plans import target_of
 from hypercache.cluster_state.ring_actions import PlanProgress
-from hypercache.cluster_state.sharding import is_async, mode_of, sharding_of
-from hypercache.cluster_state.state import Level, MemberState, NodeKind, StoreDefinition, StoreLimits, Use
+from hypercache.cluster_state.sharding import mode_of, unsharded_in_use
+from hypercache.cluster_state.state import Level, MemberState, NodeKind, StoreDefinition, StoreLimits
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -84,7 +84,7 @@ def status_report(state: ControlState, status: GroupStatus) -> dict[str, Any]:
         "stores": [_store(state.stores[name]) for name in sorted(state.stores)],
         "database_limits": [_database(state.database_limits[name]) for name in sorted(state.database_limits)],
         "default_sharding": str(state.default_sharding),
-        "unsharded": [_unsharded(state, name) for name in state.layout.unsharded if is_async(state, name)],
+        "unsharded": [_unsharded(state, name) for name in unsharded_in_use(state)],
         "replicas": state.replicas,
         "ring": _ring(state.ring),
         "placement": state.placement,
@@ -96,7 +96,6 @@ def _unsharded(state: ControlState, name: str) -> dict[str, Any]:
     return {
         "name": name,
         "sharding": str(mode_of(state, name)),
-        "cross_slot": sharding_of(state, name).use is Use.CROSS_SLOT,
         "nodes": min(state.replicas_of(name), len(state.ring)),
     }
 

@@ -1,7 +1,7 @@
 """Which stores are unsharded: the choices that the cluster records, and the layout that follows from them.
 
-A choice takes effect through a rebalancing plan, which the leader starts when `desired_layout` differs from the active layout. Only
-plans change the ring version, so a member of an earlier release, which ignores these commands, still counts it correctly.
+A choice takes effect through a rebalancing plan, which the leader starts when `desired_layout` differs from the active layout. A
+new cluster and a new store have no data to move, so they get their layout at once.
 """
 
 import re
@@ -11,20 +11,21 @@ import msgspec
 
 from hypercache.cluster_state.commands import Code
 from hypercache.cluster_state.effects import Effect, refused
+from hypercache.cluster_state.plans import PlanData, decode_plan, encode_plan
 from hypercache.cluster_state.state import UNSHARDED_STORES, Layout, Level, NodeKind, Sharding, StoreSharding, Use
 from hypercache.levels import SHARDING_LEVEL_ERROR
 from hypercache.limits import STORE_NAME_MAX_BYTES, STORES_MAX_COUNT
+from hypercache.releases import EXPLICIT_SHARDING_LEVEL
 from hypercache.slots import SLOTS, slot_of
 
 if TYPE_CHECKING:
     from collections.abc import Sized
 
-    from hypercache.cluster_state.commands import RecordUse, SetAnchor, SetDefaultSharding, SetSharding
-    from hypercache.cluster_state.state import ControlState
+    from hypercache.cluster_state.commands import SetAnchor, SetDefaultSharding, SetSharding
+    from hypercache.cluster_state.state import ControlState, Member
 
 _DEFAULT_STORE: Final = "default"
 _PARTITIONS_LEVEL: Final = 4
-_RESTORED_USE_LEVEL: Final = 4
 _NUMBERED: Final = re.compile(r"default|db([1-9][0-9]{0,2})")
 
 
@@ -35,6 +36,11 @@ def is_numbered(name: str) -> bool:
     """Return True for the stores that SELECT selects by number. Those from `STORES_MAX_COUNT` up are always sharded."""
     found = _NUMBERED.fullmatch(name)
     return found is not None and int(found[1] or 0) < STORES_MAX_COUNT
+
+
+def numbered_stores(databases: int) -> list[str]:
+    """Return the names of the numbered stores among so many databases."""
+    return [_DEFAULT_STORE, *(f"db{index}" for index in range(1, min(databases, STORES_MAX_COUNT)))]
 
 
 def has_majority_side(state: ControlState) -> bool:
@@ -96,6 +102,7 @@ def should_be_unsharded(state: ControlState, name: str, ring: Sized) -> bool:
     mode = mode_of(state, name)
     if mode is not Sharding.AUTO:
         return mode is Sharding.OFF
+    # Below feature level 8, a member of 0.7.0 may still unshard a store.
     use = sharding_of(state, name).use
     return use is Use.CROSS_SLOT or (use is Use.SCRIPT and is_held_by_all(state, name, ring))
 
@@ -120,11 +127,29 @@ def desired_layout(state: ControlState, ring: Sized, databases: int) -> Layout:
         return Layout()
     names = set(state.sharding)
     if state.default_sharding is Sharding.OFF:
-        names.update(state.stores, [_DEFAULT_STORE], (f"db{index}" for index in range(1, min(databases, STORES_MAX_COUNT))))
+        # A leader with a lower `resp.databases` must not shard the databases that it lacks.
+        names.update(state.stores, numbered_stores(databases), state.layout.unsharded)
     return Layout(
         tuple(sorted(name for name in names if should_be_unsharded(state, name, ring))),
         tuple(sorted((name, each.anchor) for name, each in state.sharding.items() if each.anchor is not None)),
     )
+
+
+def is_default_outdated(state: ControlState, member: Member, configured: Sharding) -> bool:
+    """Return True if a member must report its `cluster.sharding`.
+
+    A first report of ``off`` would undo the choice of another member, and during an upgrade it would move the keys of stores in
+    mode ``auto``. Only a single node that is held below feature level 8 needs to make it.
+    """
+    if member.configured_sharding is Sharding.AUTO and configured is Sharding.OFF:
+        return state.default_sharding is Sharding.AUTO and len(state.members) == 1
+    return member.configured_sharding is not configured and is_supported(state)
+
+
+def unsharded_in_use(state: ControlState) -> list[str]:
+    """Return the unsharded stores, without the numbered ones above 0 that have never held a key."""
+    known = {_DEFAULT_STORE, *state.stores, *state.used_stores}
+    return [name for name in state.layout.unsharded if name in known and is_async(state, name)]
 
 
 def affects_sharding(before: ControlState, after: ControlState) -> bool:
@@ -143,13 +168,13 @@ def changed_stores(before: Layout, after: Layout) -> set[str]:
 
 
 def set_sharding(state: ControlState, command: SetSharding) -> Effect:
-    """Set a store's mode. ``on`` also clears the record of its use."""
-    refusal = _refusal(state, command.name)
+    """Set a store's mode. The other fields matter only to the mode ``auto``."""
+    refusal = store_refusal(state, command.name)
     if refusal is not None:
         return refusal
     known = sharding_of(state, command.name)
     use = Use.NONE if command.mode is Sharding.ON else known.use
-    return _with(state, msgspec.structs.replace(known, mode=command.mode, use=use, eager=True))
+    return with_sharding(state, msgspec.structs.replace(known, mode=command.mode, use=use, eager=True))
 
 
 def set_default_sharding(state: ControlState, command: SetDefaultSharding) -> Effect:
@@ -163,27 +188,26 @@ def set_default_sharding(state: ControlState, command: SetDefaultSharding) -> Ef
     return Effect(msgspec.structs.replace(state, members=members, default_sharding=command.mode))
 
 
-def record_use(state: ControlState, command: RecordUse) -> Effect:
-    """Record that a store in mode ``auto`` runs scripts or accesses several slots atomically."""
-    name = command.name
-    refusal = _refusal(state, name)
-    if refusal is not None:
-        return refusal
-    known = sharding_of(state, name)
-    if known.use >= command.use:
-        return Effect(state)
-    # A restore records the use in mode `off`, so that the store stays unsharded when it returns to `auto`.
-    is_restored = mode_of(state, name) is Sharding.OFF and state.feature_level >= _RESTORED_USE_LEVEL
-    if not (is_restored or may_record_use(state, name)):
-        return refused(state, Code.UNSUPPORTED, f"store '{name}' cannot be unsharded automatically")
-    return _with(state, msgspec.structs.replace(known, use=command.use))
+def with_first_layout(state: ControlState, founder: Member, mode: Sharding, databases: int) -> ControlState:
+    """Return the state of a new cluster with its founder's `cluster.sharding` in effect."""
+    members = {founder.node_id: msgspec.structs.replace(founder, configured_sharding=mode)}
+    state = msgspec.structs.replace(state, members={**state.members, **members}, default_sharding=mode)
+    return msgspec.structs.replace(state, layout=desired_layout(state, state.ring, databases))
 
 
-def may_record_use(state: ControlState, name: str) -> bool:
-    """Return True if a store is in mode ``auto``, and is unsharded or can be without moving data."""
-    if not is_async(state, name) or mode_of(state, name) is not Sharding.AUTO or not is_supported(state):
-        return False
-    return name in state.layout.unsharded or is_held_by_all(state, name, state.ring)
+def with_new_store(state: ControlState, name: str) -> ControlState:
+    """Return the state in which a store that was just created is unsharded if it is to be, also after the plan in progress."""
+    if state.feature_level < EXPLICIT_SHARDING_LEVEL or not should_be_unsharded(state, name, state.ring):
+        return state
+    plan = state.plan
+    if plan is not None:
+        data = decode_plan(plan.data)
+        plan = msgspec.structs.replace(plan, data=encode_plan(PlanData(data.target, _with_unsharded(data.layout, name))))
+    return msgspec.structs.replace(state, layout=_with_unsharded(state.layout, name), plan=plan)
+
+
+def _with_unsharded(layout: Layout, name: str) -> Layout:
+    return Layout(tuple(sorted({*layout.unsharded, name})), layout.anchors)
 
 
 def set_anchor(state: ControlState, command: SetAnchor) -> Effect:
@@ -191,21 +215,23 @@ def set_anchor(state: ControlState, command: SetAnchor) -> Effect:
     owner = _anchor_owner(command.name)
     if not 0 <= command.slot < SLOTS:
         return refused(state, Code.INVALID, f"{command.slot} is not a slot")
-    refusal = _refusal(state, command.name)
-    return refusal or _with(state, msgspec.structs.replace(sharding_of(state, owner), anchor=command.slot))
+    refusal = store_refusal(state, command.name)
+    return refusal or with_sharding(state, msgspec.structs.replace(sharding_of(state, owner), anchor=command.slot))
 
 
 def _anchor_owner(name: str) -> str:
     return _DEFAULT_STORE if is_numbered(name) else name
 
 
-def _refusal(state: ControlState, name: str) -> Effect | None:
+def store_refusal(state: ControlState, name: str) -> Effect | None:
+    """Refuse a store that does not exist or whose sharding is fixed; None for any other."""
     if name not in state.stores and not is_numbered(name):
         return refused(state, Code.UNKNOWN, f"no such store: {name[:STORE_NAME_MAX_BYTES]!r}")
     return None if is_async(state, name) else refused(state, Code.UNSUPPORTED, SHARDING_LEVEL_ERROR)
 
 
-def _with(state: ControlState, sharding: StoreSharding) -> Effect:
+def with_sharding(state: ControlState, sharding: StoreSharding) -> Effect:
+    """Record the choices for a store."""
     if sharding == sharding_of(state, sharding.name):
         return Effect(state)
     return Effect(msgspec.structs.replace(state, sharding={**state.sharding, sharding.name: sharding}))

@@ -65,12 +65,13 @@ class Sharding(StrEnum):
     """Whether a store's slots are spread over the nodes (docs/guide/stores.md)."""
 
     AUTO = "auto"
+    """Only below feature level 8 (`hypercache.cluster_state.old_logs.auto_sharding`)."""
     ON = "on"
     OFF = "off"
 
 
 class Use(IntEnum):
-    """The most demanding use of a store that the cluster has recorded."""
+    """The most demanding use of a store that the cluster has recorded for the mode ``auto``."""
 
     NONE = 0
     SCRIPT = 1
@@ -100,7 +101,7 @@ class Member(msgspec.Struct, frozen=True):
     synced_boot: int = msgspec.field(default=0, name="level_boot")  # the boot whose data is known to be in sync; 0 for none
     gone: bool = False  # it is leaving and dead, so no node waits for its data
     cluster_client_address: str = ""  # address for Redis Cluster clients; empty to use `client_address`
-    configured_sharding: Sharding = Sharding.AUTO  # the last `cluster.sharding` that it reported
+    configured_sharding: Sharding = Sharding.AUTO  # the last `cluster.sharding` that it reported; ``auto`` for none
     zone: str = ""  # its failure domain; empty until it has reported one
     unsaved_since_ms: int = 0  # its disk may have keys that were deleted after this Unix time; 0 if it has none
     plugins: tuple[str, ...] = ()  # the names of the store plug-ins that it last reported, sorted
@@ -383,7 +384,7 @@ class ControlState(msgspec.Struct, frozen=True):
     placement: int = Placement.SCATTERED  # how slots map to the ring (`hypercache.slots.Placement`); fixed likewise
     # Identifies the founding, which a configured cluster id does not; 0 if the state comes from a snapshot of an earlier release.
     history: int = 0
-    layout: Layout = Layout()  # like the ring, it changes only at the end of a plan
+    layout: Layout = Layout()  # for existing stores, it changes only at the end of a plan
     sharding: Mapping[str, StoreSharding] = {}  # by name; see `hypercache.cluster_state.sharding.sharding_of`
     default_sharding: Sharding = Sharding.AUTO
     eager_sharding: bool = False  # `StoreSharding.eager` of the numbered stores; fixed when the cluster is founded

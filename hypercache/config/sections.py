@@ -119,7 +119,7 @@ class ClusterSettings(_Section, frozen=True):
     vnodes: Annotated[int, Spec(min=1, max=limits.VNODES_MAX_COUNT)] = limits.VNODES_COUNT
     routing: Annotated[str, Spec(choices=("forward", "redirect"))] = "forward"
     on_partition: Annotated[str, Spec(choices=("serve", "refuse"))] = "serve"
-    sharding: Annotated[str, Spec(choices=("auto", "on", "off"))] = "auto"
+    sharding: Annotated[str, Spec(choices=("on", "off"))] = "off"
     relay: bool = True
     forward_timeout: Annotated[float, Spec(unit="seconds", min=0.1)] = limits.FORWARD_TIMEOUT_SECONDS
     max_feature_level: Annotated[int, Spec(max=FEATURE_LEVEL_MAX)] = 0

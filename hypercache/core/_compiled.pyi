@@ -502,7 +502,6 @@ class Engine:
 
 class CachedScript:
     used: bool
-    names_databases: bool
     def __init__(self, runtime: LuaRuntime, place: int, named: bool, is_plain: bool, reads_only: bool) -> None: ...
     @property
     def place(self) -> int: ...

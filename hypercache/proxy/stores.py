@@ -6,7 +6,6 @@ import msgspec
 
 from hypercache.cluster.clients.member_commands import member_facts
 from hypercache.cluster_state.sharding import sharding_of
-from hypercache.cluster_state.state import Use
 from hypercache.raft_stores.named_stores import await_switch, database_limits, request_of, sharding_facts
 from hypercache.raft_stores.state_waiters import StateWaiters
 from hypercache.raft_stores.stores import dropped_log
@@ -141,12 +140,6 @@ class ProxyStores:
         """Choose whether a store is sharded, and call ``done`` with the reply once this proxy has seen the choice."""
         command = [b"hypercache.store", b"set", name.encode(), b"SHARDING", mode.encode()]
         self._change(command, lambda state: sharding_of(state, name).mode == mode, done)
-
-    def record_use(self, name: str, *, cross_slot: bool, done: Done) -> None:
-        """Record how clients use a store, and call ``done`` with the reply once this proxy has seen the record."""
-        use = Use.CROSS_SLOT if cross_slot else Use.SCRIPT
-        command = [b"hypercache.store", b"used", name.encode(), b"CROSS-SLOT" if cross_slot else b"SCRIPT"]
-        self._change(command, lambda state: sharding_of(state, name).use >= use, done)
 
     def sharding_of(self, name: str) -> ShardingFacts | None:
         """Return how a store is sharded; None unless it has level ``async``."""

@@ -42,7 +42,7 @@ class _Server:
     metadata = None  # the state machine deletes that of a flushed store
     packing = Packing()
     redis_version = ServerContext.redis_version
-    router = auto_sharding = None
+    router = None
     steps = None
     uses_legacy_rules = precedes_level_6 = estimates_stream_nodes = False
     unsupported: Mapping[str, str] = {}  # the proposer of an entry has checked the features

@@ -19,14 +19,13 @@ from hypercache.cluster_state.commands import (
     DropStore,
     EmptyStore,
     MapDatabase,
-    RecordUse,
     SetSharding,
     SetStoreLimits,
     decode_outcome,
     proposal,
 )
-from hypercache.cluster_state.sharding import is_async, is_numbered, is_switched, mode_of, sharding_of
-from hypercache.cluster_state.state import ControlState, Level, Sharding, StoreDefinition, Use
+from hypercache.cluster_state.sharding import is_async, is_numbered, is_switched, mode_of
+from hypercache.cluster_state.state import ControlState, Level, Sharding, StoreDefinition
 from hypercache.errors import CommandError, ConfigurationError, MalformedMessageError, NotLeaderError
 from hypercache.limits import JOIN_TIMEOUT_SECONDS, READY_POLL_SECONDS, SHARDING_SWITCH_SECONDS
 from hypercache.raft_stores.gateway import NO_LEADER, Log, refusal_line
@@ -57,7 +56,7 @@ if TYPE_CHECKING:
 
 _log = Logger()
 _UNKNOWN: Final = "UNKNOWN the change found no majority in time; it may or may not have happened"
-SWITCH_PENDING: Final = "TRYAGAIN store '{name}' is still being switched; hypercache status shows the progress"
+_SWITCH_PENDING: Final = "TRYAGAIN store '{name}' is still being switched; hypercache status shows the progress"
 _STAMP_OF_MS_BITS: Final = 80
 """The left shift that turns milliseconds into a stamp (`hypercache.store.replica`)."""
 
@@ -115,7 +114,6 @@ class ClusterStores:
             request.ttl_ms,
             resolver,
             Sharding(request.sharding) if request.sharding else None,
-            eager_sharding=True,
         )
         if request.level == Level.QUORUM:
             self._propose_for_quorum(command, done)
@@ -153,10 +151,6 @@ class ClusterStores:
     def set_sharding(self, name: str, mode: str, done: Callable[[bytes], None]) -> None:
         """Choose whether a store is sharded. ``done`` is called later with the reply."""
         self._clock.callLater(0, self._propose, SetSharding(name, Sharding(mode)), done)
-
-    def record_use(self, name: str, *, cross_slot: bool, done: Callable[[bytes], None]) -> None:
-        """Record how clients use a store. ``done`` is called later with the reply."""
-        self._clock.callLater(0, self._propose, RecordUse(name, Use.CROSS_SLOT if cross_slot else Use.SCRIPT), done)
 
     def sharding_of(self, name: str) -> ShardingFacts | None:
         """Return how a store is sharded; None unless it has level ``async``."""
@@ -263,7 +257,7 @@ def await_switch(waiters: StateWaiters, name: str, done: Callable[[bytes], None]
     def reply() -> None:
         state = waiters.state()
         if not is_switched(state, name):
-            done(error(SWITCH_PENDING.format(name=name)))
+            done(error(_SWITCH_PENDING.format(name=name)))
         elif barrier is not None and barrier.has_peers:
             barrier.wait(lambda: done(OK), version=state.version)
         else:
@@ -276,7 +270,7 @@ def sharding_facts(state: ControlState, name: str) -> ShardingFacts | None:
     """Return how a store is sharded; None unless it has level ``async``."""
     if not is_async(state, name):
         return None
-    return ShardingFacts(mode_of(state, name), name in state.layout.unsharded, sharding_of(state, name).use is Use.CROSS_SLOT)
+    return ShardingFacts(mode_of(state, name), name in state.layout.unsharded)
 
 
 def request_of(definition: StoreDefinition) -> StoreRequest:

@@ -37,7 +37,6 @@ if TYPE_CHECKING:
     from hypercache.resp.commands.keys.migrate import MigrationPool
     from hypercache.resp.commands.server.save import Persistence
     from hypercache.resp.contracts import (
-        AutoSharding,
         Barrier,
         Clients,
         ClusterMembers,
@@ -60,7 +59,6 @@ class Services(TypedDict, total=False):
     """The arguments of a `ServerContext` that depend on the role. The attributes that receive them describe them."""
 
     stores: NamedStores
-    auto_sharding: AutoSharding | None
     members: ClusterMembers
     libraries: Libraries
     metadata: Metadata
@@ -85,7 +83,7 @@ class ServerContext:
     """
 
     __slots__ = (
-        "admission", "auto_sharding", "channels", "clients", "cluster", "config", "core", "halts", "keyspace", "local", "monitor",
+        "admission", "channels", "clients", "cluster", "config", "core", "halts", "keyspace", "local", "monitor",
         "packing", "process", "rng", "router", "scheduler", "scripting", "sentinel", "stats", "table", "trackers", "unsupported",
         "users", "value_max_bytes", "waiting",
     )  # fmt: skip
@@ -130,7 +128,6 @@ class ServerContext:
         self.packing = Packing()  # size thresholds of Redis' compact encodings
         self.value_max_bytes = VALUE_MAX_BYTES  # maximum value size (``proto-max-bulk-len``)
         self.router = services.get("router")  # routes commands to nodes; None if all run locally
-        self.auto_sharding = services.get("auto_sharding")  # None if commands never unshard a store
 
         self.process = ServerProcess(version, run_id, started_ms, services.get("wall"), report_failure, tracer)
         self.stats = ServerStats(self, sections)

@@ -350,9 +350,6 @@ class NamedStores(Protocol):
     def set_sharding(self, name: str, mode: str, done: Callable[[bytes], None]) -> None:
         """Choose whether a store is sharded. ``done`` is called later with the reply, possibly before the switch has ended."""
 
-    def record_use(self, name: str, *, cross_slot: bool, done: Callable[[bytes], None]) -> None:
-        """Record that a store runs scripts, or accesses several slots atomically. ``done`` is called later with the reply."""
-
     def sharding_of(self, name: str) -> ShardingFacts | None:
         """Return how a store is sharded; None unless it has level ``async``."""
 
@@ -370,19 +367,6 @@ class NamedStores(Protocol):
 
     def all(self) -> Iterable[StoreFacts]:
         """Return all stores, ordered by name."""
-
-
-class AutoSharding(Protocol):
-    """Unshards stores on demand. `hypercache.cluster.clients.auto_sharding.AutoSharding` implements and documents it."""
-
-    def records(self, session: Session, store: StoreLike) -> bool: ...
-    def delays_scripts(self, session: Session, store: StoreLike) -> bool: ...
-    def slot_of(self, entry: Command, request: list[bytes]) -> int: ...
-    def delay(
-        self, session: Session, entry: Command, request: list[bytes]
-    ) -> Callable[[Callable[[str | None], None]], None] | None: ...
-    def observe(self, session: Session, entry: Command, request: list[bytes]) -> None: ...
-    def record(self, session: Session, store: StoreLike, command: str) -> None: ...
 
 
 class Libraries(Protocol):

@@ -9,7 +9,7 @@ from hypercache.levels import ASYNC
 LATER_STAMP: Final = "later-stamp"
 VERSION_VECTOR: Final = "version-vector"
 DEFAULT_EVICTION: Final = "default"  # a numbered store follows each node's `memory.policy`
-SHARDING_MODES: Final = ("auto", "on", "off")
+SHARDING_MODES: Final = ("on", "off")
 
 
 class StoreRequest(msgspec.Struct, frozen=True):
@@ -24,7 +24,7 @@ class StoreRequest(msgspec.Struct, frozen=True):
     # How concurrent writes are resolved: ``later-stamp``, or ``version-vector`` to use a resolver.
     conflict: str = LATER_STAMP
     resolver: str = ""  # the resolver's name; empty for the default one
-    sharding: str = ""  # ``auto``, ``on`` or ``off``; empty for the cluster's default
+    sharding: str = ""  # ``on`` or ``off``; empty for the cluster's default
 
 
 class LimitsRequest(msgspec.Struct, frozen=True):
@@ -53,7 +53,6 @@ class ShardingFacts(msgspec.Struct, frozen=True):
 
     mode: str  # its own mode or, if it has none, the cluster's default
     unsharded: bool
-    cross_slot: bool  # whether the cluster has recorded an atomic access to several slots
 
 
 class MemberFacts(msgspec.Struct, frozen=True):

@@ -37,7 +37,7 @@ def pattern_slot(pattern: bytes) -> int:
 def cross_slot_error(session: Session) -> str:
     """Return the CROSSSLOT error. It names the way out if the client could use an unsharded store."""
     store = session.store
-    if session.clustered or session.server.auto_sharding is None or store.level != ASYNC:
+    if session.clustered or store.level != ASYNC:
         return CROSS_SLOT
     return f"{CROSS_SLOT}; to allow that, run HYPERCACHE.STORE SET {store.name} SHARDING off"
 

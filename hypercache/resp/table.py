@@ -13,7 +13,7 @@ import msgspec
 from hypercache.errors import CommandError
 from hypercache.resp._limits import ASYNC_COMMAND_TIMEOUT_SECONDS
 from hypercache.resp.metadata.categories import categories_of
-from hypercache.resp.metadata.traits import IS_SHARE_QUERY, MAY_PUBLISH, RUNS_TRANSACTION, SEES_QUEUES, Trait
+from hypercache.resp.metadata.traits import IS_SHARE_QUERY, MAY_PUBLISH, SEES_QUEUES, Trait
 from hypercache.resp.replies import NIL2, NIL3, Pieces, help_lines, null_array
 from hypercache.resp.session import Session
 from hypercache.resp.stats.histogram import Durations
@@ -165,7 +165,6 @@ class Command(msgspec.Struct):
         reaches: if a request reads keys that it does not name, returns the error text for users who may not read all keys;
             otherwise "".
         databases: if it may access other numbered stores, returns a request's arguments that are their numbers.
-        may_span: whether it may need several slots or stores at one node (`hypercache.resp.execution.atomicity`).
         may_write: whether it is a write, or a script that may write.
         sees_queues: whether it may show or remove the elements that blocked clients wait for, so that it must run after them.
         between_nodes: whether it is an internal node-to-node command, which restricted users may not run.
@@ -238,7 +237,6 @@ class Command(msgspec.Struct):
     key_specs: str = ""
     direct: Literal["", "quiet", "reload"] = ""
     databases: Callable[[Sequence[bytes]], Sequence[bytes]] | None = None
-    may_span: bool = False
     sees_queues: bool = False
     complexity: str = ""
     is_indivisible: Callable[[Sequence[bytes]], bool] | None = None
@@ -283,11 +281,8 @@ class Command(msgspec.Struct):
     def _apply_traits(self) -> None:
         reads_queue = "readonly" in self.flags and self.group in ("list", "sorted-set")
         self.sees_queues = self.takes_data or reads_queue or self.runs_script or SEES_QUEUES in self.traits
-        has_atomic_keys = self.has_keys and not (self.only_key or (self.joiner and not self.is_indivisible) or self.channels)
-        reaches_further = self.runs_script or self.reaches is not None or (self.databases is not None and not self.touches_session)
         self.may_publish = self.runs_script or MAY_PUBLISH in self.traits
         self.may_write = "write" in self.flags or (self.runs_script and "readonly" not in self.flags)
-        self.may_span = has_atomic_keys or reaches_further or RUNS_TRANSACTION in self.traits
 
     def fresh(self) -> Command:
         """Return a copy with its own counters, set to zero."""

@@ -43,8 +43,6 @@ def test_two_nodes_serve_after_one_of_them_restarts_while_the_third_is_down(shar
     [
         ("SET default SHARDING on", True),
         ("SET default SHARDING off", False),
-        ("USED default SCRIPT", True),
-        ("USED default CROSS-SLOT", False),
         ("CREATE locks LEVEL quorum", False),
     ],
 )

@@ -124,11 +124,11 @@ def test_a_store_that_is_created_again_does_not_inherit_its_sharding() -> None:
 @pytest.mark.parametrize(
     ("command", "error"),
     [
-        ("SET default SHARDING maybe", "ERR SHARDING is auto, on or off"),
+        ("SET default SHARDING auto", "ERR SHARDING is on or off"),
         ("SET default REPLICAS 2", "ERR syntax error"),
         ("SET nothing SHARDING off", "ERR no such store"),
         ("SET db2 SHARDING off", "ERR DB index is out of range"),
-        ("CREATE s SHARDING maybe", "ERR SHARDING is auto, on or off"),
+        ("CREATE s SHARDING maybe", "ERR SHARDING is on or off"),
         ("CREATE s LEVEL quorum SHARDING off", "ERR only a store of level async"),
     ],
 )

@@ -90,7 +90,7 @@ SESSIONS: Final = {
         hypercache.script load 'return 1'; hypercache.script flush; hypercache.script kill script
         hypercache.as u '+@all ~*' 1 K get K; hypercache.batch x x; hypercache.marks K; hypercache.await list K
         hypercache.dryrun 1 K 0 2 del K
-        hypercache.enqueue list K 1; hypercache.store used s script; hypercache.continuity; hypercache.report; hypercache.copied 0
+        hypercache.enqueue list K 1; hypercache.continuity; hypercache.report; hypercache.copied 0
         hypercache.durable 0; hypercache.fsync; hypercache.received 1 1; hypercache.copied 0 1 10
     """,
     "JSON": f"""

@@ -122,8 +122,6 @@ def server(request):
     nodes, proxy = request.getfixturevalue("cluster")
     with redis.Redis(port=nodes[0].resp_port) as client:
         client.flushall()
-        for mode in ("on", "auto"):
-            client.execute_command("HYPERCACHE.STORE", "SET", "default", "SHARDING", mode)
         _, port = client.sentinel_get_master_addr_by_name("mymaster")
     if request.param == "sentinel":
         return Server("sentinel://" + ",".join(node.resp for node in nodes), {})

@@ -1,11 +1,8 @@
 """The primary of an unsharded store pauses while the other voters are busy, and returns no errors."""
 
-from itertools import product
-
 import pytest
 
 from hypercache.limits import BUSY_RECENT_SECONDS, BUSY_TIMEOUT_SECONDS
-from hypercache.serving import Event
 from tests.harness.simulated import SimulatedCluster
 
 pytestmark = [pytest.mark.medium, pytest.mark.few_slots]
@@ -51,9 +48,9 @@ def others_of(cluster):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("sharding", "entry"), [*product(["auto", "off"], ["primary", "proxy"]), ("off", "node")])
-def test_commands_wait_for_busy_voters(sharding, entry):
-    cluster = started(sharding, 5 if entry == "node" else 3)
+@pytest.mark.parametrize("entry", ["primary", "proxy", "node"])
+def test_commands_wait_for_busy_voters(entry):
+    cluster = started("off", 5 if entry == "node" else 3)
     primary, busy = cluster.primary(), others_of(cluster)
     number = primary if entry == "primary" else cluster.add_proxy() if entry == "proxy" else busy.pop()
     blocked = cluster.send(number, "BLPOP", "later", 0)
@@ -71,34 +68,10 @@ def test_commands_wait_for_busy_voters(sharding, entry):
     assert cluster.wait_reply(blocked) == [b"later", b"job"]
 
 
-def test_only_scripts_that_may_write_wait_in_a_store_that_is_unsharded_for_them():
-    cluster = started("auto")
-    primary = cluster.primary()
-    run_while_busy(cluster, others_of(cluster), 1.5)
-    replies = cluster.client(primary).send_all(("INCR", "n"), ("EVAL_RO", "return 2", 0), ("MULTI",), ("INCR", "n"), ("EXEC",))
-    cluster.run(0.01)
-    assert replies == [1, 2, b"OK", b"QUEUED", [2]]
-
-
 def test_the_wait_for_busy_voters_is_limited():
-    cluster = started("auto")
+    cluster = started("off")
     primary, busy = cluster.primary(), others_of(cluster)
     run_while_busy(cluster, busy, 1.5)
     replies = cluster.send(primary, "EVAL", INCR, 1, "n")
     run_while_busy(cluster, busy, BUSY_TIMEOUT_SECONDS + BUSY_RECENT_SECONDS)
     assert str(replies[0]).startswith("READONLY this node does not reach a majority")
-
-
-def test_a_script_that_has_waited_for_the_view_waits_for_the_promises_too():
-    cluster = started("auto")
-    primary = cluster.primary()
-    busy, serving = others_of(cluster), cluster.node(primary).sharding.serving
-    run_while_busy(cluster, busy, 1.5)
-    serving.record(Event.VIEW_DOUBTED, cluster.world.clock.seconds())
-    replies = cluster.send(primary, "EVAL", INCR, 1, "n")
-    run_while_busy(cluster, busy, 0.25)
-    serving.record(Event.VIEW_CONFIRMED, cluster.world.clock.seconds())
-    run_while_busy(cluster, busy, 0.5)
-    assert replies == []
-    cluster.resume(*busy)
-    assert cluster.wait_reply(replies) == 1

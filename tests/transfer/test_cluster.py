@@ -126,16 +126,6 @@ def test_current_dumps_and_files_move_in_both_directions(name, start_node, tmp_p
         assert contents(loaded) == migrated
 
 
-def test_backup_and_export_unshard_no_store(start_node, tmp_path):
-    port = start_cluster(start_node, 3)[1].resp_port
-    run = connect(port).execute_command
-    run("MSET", "a", 1, "b", 2)
-    for command in ("backup", "export"):
-        assert hypercache(port, command, tmp_path / command)["keys"] == 2
-    for number in range(16):
-        assert run("HYPERCACHE.STORE", "INFO", number)[4:10] == [b"sharding", b"auto", b"unsharded", 0, b"cross_slot", 0]
-
-
 def test_backup_saves_what_the_last_of_three_nodes_has(start_node, tmp_path):
     nodes = start_cluster(start_node, 3)
     port, stores, file = nodes[2].resp_port, (0, 3, 7, "durable", "majority"), tmp_path / "backup"

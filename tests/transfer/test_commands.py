@@ -36,7 +36,7 @@ def wipe(port):
     run = connect(port).execute_command
     with contextlib.suppress(redis.ResponseError):
         run("HYPERCACHE.STORE", "UNMAP", 7)
-    run("HYPERCACHE.STORE", "SET", 3, "SHARDING", "auto")
+    run("HYPERCACHE.STORE", "SET", 3, "SHARDING", "off")
     if b"accounts" in run("HYPERCACHE.STORE", "LIST"):
         run("HYPERCACHE.STORE", "DROP", "accounts")
     run("FLUSHALL")

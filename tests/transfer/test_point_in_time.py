@@ -4,7 +4,6 @@ import random
 import threading
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from itertools import pairwise
 
 import pytest
 
@@ -114,7 +113,6 @@ def test_restore_into_five_nodes_keeps_cross_slot_commands_and_large_values(star
             run("RPUSH", "jobs", bytes([i]) * (1 << 20))
         if store in (0, "async"):
             run("LMOVE", "jobs", "done", "LEFT", "LEFT")
-            wait_until(lambda store=store: (b"cross_slot", 1) in pairwise(run("HYPERCACHE.STORE", "INFO", store)))
     expected = contents(source.resp_port, stores)
     hypercache(source.resp_port, "backup", tmp_path / "backup")
     source.kill()
@@ -123,8 +121,6 @@ def test_restore_into_five_nodes_keeps_cross_slot_commands_and_large_values(star
     assert contents(port, stores) == expected
     for store in (0, "async"):
         assert connect(port, store).execute_command("LMOVE", "jobs", "done", "LEFT", "LEFT")
-    for number, used in ((0, 1), (3, 0)):
-        assert connect(port).execute_command("HYPERCACHE.STORE", "INFO", number)[5:10:2] == [b"auto", used, used]
 
 
 def test_value_that_moves_to_a_saved_store_keeps_its_instant(start_node):

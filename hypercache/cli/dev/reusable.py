@@ -218,11 +218,10 @@ class ReusableCluster:
             return state + [session.ask(*_LIST_NODE, *_CLEAR_NODE) for session in sessions]
 
     def _cluster_state(self, session: _Session) -> list[Any]:
-        """Shard the databases again that a script or a transaction has unsharded. Return their modes, and the members."""
+        """Undo changes of the sharding of databases. Return their modes, and the members."""
         for name, now in _sharding(session, list(self._new_sharding)).items():
             if now != (new := self._new_sharding[name]):
-                # The mode on clears the record of cross-slot commands.
-                session.ask(*(f"HYPERCACHE.STORE SET {name} SHARDING {mode}" for mode in ("on", new[b"sharding"].decode())))
+                session.ask(f"HYPERCACHE.STORE SET {name} SHARDING {new[b'sharding'].decode()}")
         members = [[each[field] for field in _MEMBER_FIELDS] for each in _members(session)]
         return [_sharding(session, list(self._new_sharding)), members]
 

@@ -19,9 +19,6 @@ WAIVER_END_MAX_SECONDS: Final = 0.25
 # Waived subscription changes are sent after this time, or when there are this many.
 WAIVED_CHANGES_SECONDS: Final = 0.1
 WAIVED_CHANGES_MAX_COUNT: Final = 1024
-# How long a node tries to record a store's use, and then how long it does not try. Commands meanwhile run on the sharded store.
-SHARDING_REQUEST_SECONDS: Final = 10.0
-SHARDING_RETRY_SECONDS: Final = 0.25
 # A CLIENT command fails if a member neither responds nor is marked down within this time; a silent proxy is marked down after about
 # 3 s. The command checks its members this often.
 CLIENT_COMMAND_MAX_SECONDS: Final = 5.0

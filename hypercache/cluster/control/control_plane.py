@@ -33,7 +33,7 @@ from hypercache.cluster_state.leader_actions import Policy
 from hypercache.cluster_state.members import former_selves
 from hypercache.cluster_state.plans import reported_view
 from hypercache.cluster_state.report import GroupStatus, status_report
-from hypercache.cluster_state.sharding import affects_sharding
+from hypercache.cluster_state.sharding import affects_sharding, is_held_by_all, unsharded_in_use
 from hypercache.cluster_state.state import Sharding, decode_state, format_node
 from hypercache.errors import HyperCacheError, NotLeaderError, StorageError
 from hypercache.limits import FAILOVER_AFTER_SECONDS, HEARTBEAT_INTERVAL_SECONDS, JOIN_TIMEOUT_SECONDS
@@ -504,6 +504,8 @@ class ControlPlane:
             self._clock.callLater(0, self.report_progress)
         if affects_sharding(before, state) and self._reconciler is not None:
             self._reconciler.schedule_check()
+        if len(state.ring) > len(before.ring):
+            _log_unused_nodes(state)
         if _membership_of(before) == _membership_of(state):
             return
         if self._retirement.is_stepping_back:
@@ -688,8 +690,9 @@ class ControlPlane:
             founder,
             self._settings.replication.replicas,
             Placement.IN_ORDER,
-            eager_sharding=True,
             feature_level=announced.allowed,
+            sharding=Sharding(self._settings.cluster.sharding),
+            databases=self._settings.resp.databases,
         )
 
     def _changed(self) -> None:
@@ -750,6 +753,18 @@ class ControlPlane:
         link = self._link_to(node_id)
         if link is not None and link.extended:
             link.send(message)
+
+
+def _log_unused_nodes(state: ControlState) -> None:
+    for name in unsharded_in_use(state):
+        if not is_held_by_all(state, name, state.ring):
+            _log.info(
+                "store {name} is unsharded, so it uses only {used} of {count} nodes; "
+                "HYPERCACHE.STORE SET {name} SHARDING on would use all",
+                name=name,
+                used=state.replicas_of(name),
+                count=len(state.ring),
+            )
 
 
 def _membership_of(state: ControlState) -> tuple[object, ...]:

@@ -38,7 +38,7 @@ from hypercache.cluster_state.commands import (
 )
 from hypercache.cluster_state.leader_actions import ChangeGroup, GroupView, Policy, next_action
 from hypercache.cluster_state.losses import unconfirmed_sources
-from hypercache.cluster_state.sharding import is_supported
+from hypercache.cluster_state.sharding import is_default_outdated
 from hypercache.cluster_state.state import ControlState, Member, MemberState, NodeKind, Sharding
 from hypercache.cluster_state.zones import supports_zones
 from hypercache.errors import HyperCacheError
@@ -108,7 +108,7 @@ class Reconciler:
         policy: Policy | None = None,
         detector: FailureDetector | None = None,
         interval: float = HEARTBEAT_INTERVAL_SECONDS,
-        sharding: Sharding = Sharding.AUTO,
+        sharding: Sharding = Sharding.OFF,
         zone: str = "",
         plugins: tuple[str, ...] = (),
         data: DataPlane | None = None,
@@ -369,7 +369,7 @@ class Reconciler:
             return UpdateMember(own.node_id, cluster_client_address=own.cluster_client_address, zone=zone)
         if known.configured_vnodes != own.vnodes:
             return SetWeight(own.node_id, own.vnodes, said=True)
-        if known.configured_sharding is not self._sharding and is_supported(state):
+        if is_default_outdated(state, known, self._sharding):
             return SetDefaultSharding(own.node_id, self._sharding)
         if known.plugins != self._plugins:
             return ReportPlugins(own.node_id, self._plugins)

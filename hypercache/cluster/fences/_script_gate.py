@@ -51,10 +51,7 @@ class ScriptGate:
                 self._clock.callLater(0, self._waiting.pop(0), None)
 
     def _needs_majority(self, session: Session, store: StoreLike) -> bool:
-        ring, auto = self._ring, self._server.auto_sharding
-        # With a majority, the script may have unsharded the store.
-        would_unshard = ring.needs_majority and auto is not None and auto.delays_scripts(session, store)
-        return would_unshard or ring.kind_of(store.name) is StoreKind.SCRIPTED
+        return self._ring.kind_of(store.name) is StoreKind.SCRIPTED
 
     def _refusal(self, session: Session, store: StoreLike) -> str:
         """Return the error for the first write of a script. One that is already running cannot wait."""

@@ -1,1 +1,1 @@
-"""The rules of feature levels below 6. Only the replay of an old Raft log needs them (docs/internals/formats.md)."""
+"""The rules of earlier feature levels, which the replay of an old Raft log needs (docs/internals/formats.md)."""

@@ -31,8 +31,25 @@ cdef inline bint find_keys(SharedState core, Request* request, Argument* a, KeyR
     return True
 
 
+cdef enum:
+    NO_SLOT = -1
+    SEVERAL_SLOTS = -2
+
+
+cdef inline int joined_slots(int one, int other) noexcept:
+    """Combine two results of `slot_of_keys`."""
+    if one == NO_SLOT or one == other:
+        return other
+    return one if other == NO_SLOT else SEVERAL_SLOTS
+
+
+cdef inline bint names_other_store(Engine engine, Request* request) noexcept:
+    """Return whether a command may access another store, which may have another primary."""
+    return engine.core.names_database[request.op] and engine.router is not None and not (request.op == COPY and request.count < 5)
+
+
 cdef int slot_of_keys(const char* base, Argument* a, KeyRange keys) noexcept:
-    """Return the slot of some keys, as `atomic_slot` does. Their pointers are offsets from `base`, which may be NULL."""
+    """Return the slot of some keys, `NO_SLOT` or `SEVERAL_SLOTS`. Their pointers are offsets from `base`, which may be NULL."""
     cdef int slot = NO_SLOT, i = keys.first
     while i <= keys.last:
         slot = joined_slots(slot, slot_of(<const char*>(<size_t>base + <size_t>a[i].ptr), a[i].size))
@@ -76,10 +93,9 @@ cdef bint is_forwarded_whole(Engine engine, Request* request) except -1:
         return False
     if engine.allows != NULL or engine.reader.large_args is not None or request.end - request.begin > PENDING_BATCH_BYTES:
         return False
-    if core.runs_scripts[op]:
-        if engine.delays_scripts:
-            return False
-    elif not core.on_data[op] or core.blocks[op] or op == core.batch_op or names_other_store(engine, request):
+    if not (core.runs_scripts[op] or core.on_data[op]):
+        return False
+    if core.blocks[op] or op == core.batch_op or names_other_store(engine, request):
         return False
     if not core.minimum[op] <= request.count <= core.maximum[op] or not find_keys(core, request, a, &keys):
         return False
@@ -260,7 +276,7 @@ cdef bint run_batch(Engine engine, Request* request, OutputBuffer* out) except -
     cdef Transaction queue
     cdef KeyRange keys
     cdef int64_t marks_count = 0
-    cdef int i, slot = NO_SLOT
+    cdef int i, slot
     if engine.clustered or engine.permissions is not None or engine.session.tracking is not None:
         return False
     if not find_keys(core, request, a, &keys) or keys.last + 1 == request.count:
@@ -269,12 +285,11 @@ cdef bint run_batch(Engine engine, Request* request, OutputBuffer* out) except -
         return False
     if not 0 <= marks_count <= min(keys.last - 1, request.count - keys.last - 2):
         return False
-    if engine.owns != NULL or engine.records:
+    if engine.owns != NULL:
         slot = slot_of_keys(NULL, a, keys)
-        if slot < 0 or (engine.owns != NULL and not engine.owns[slot]):
+        if slot < 0 or not engine.owns[slot]:
             return False
     queue = acquire_queue(engine)
-    queue.slot = slot
     if not queue_batch(engine, queue, request, keys.last + 2 + <int>marks_count) or not is_runnable(engine, queue):
         release_queue(core, queue)
         return False

@@ -34,9 +34,6 @@ cdef class Engine:
     cdef bint sends_whole
     # The inputs of `owned`, which stays valid while these objects are the same.
     cdef object ring, view, handover, waiting
-    # `AutoSharding.records` and `AutoSharding.delays_scripts` for `auto_store`. They have the same inputs as `owned`.
-    cdef bint records, delays_scripts
-    cdef object auto_store
     # The primary of each slot for batched forwarding (None until needed), and the batch in flight.
     cdef tuple primaries
     cdef PendingBatch pending
@@ -701,8 +698,6 @@ cdef class Engine:
             # The writes so far precede the failure that may have changed the view, and the next ones follow it.
             self.report_writes()
             self.session.writes.follow_failures()
-        if view is not self.view or waiting is not self.waiting or self.store is not self.auto_store:
-            refresh_auto_sharding(self)
         self.view, self.waiting, self.primaries = view, waiting, None
         owned = self.router.owned(self.store)
         if owned is not self.owned or owned is None:
@@ -848,7 +843,7 @@ cdef class Engine:
         if request.op == self.core.batch_op or request.op == self.core.wait_op:
             # `run_batch` checks its keys, and WAIT has none.
             return True
-        if self.core.may_span[request.op] and concerns_sharding(self, request):
+        if names_other_store(self, request):
             return False
         if (self.owns == NULL and not self.clustered) or request.count < 2 or self.core.runs_scripts[request.op]:
             return True

@@ -163,7 +163,6 @@ cdef class CachedScript:
     Attributes:
         place: as given.
         used: whether it was called since this flag was last cleared.
-        names_databases: whether its source names other databases, which may have to be unsharded before a call.
     """
 
     cdef LuaRuntime runtime
@@ -171,7 +170,7 @@ cdef class CachedScript:
     cdef bint named, is_plain, reads_only
     # Whether the core has run it, and whether it was ever suspended then.
     cdef bint has_run, is_slow
-    cdef public bint used, names_databases
+    cdef public bint used
 
     def __cinit__(self, LuaRuntime runtime, int index, bint named, bint is_plain, bint reads_only):
         self.runtime, self.place = runtime, index
@@ -194,9 +193,6 @@ cdef class LuaRuntime:
     # Whether the script is read-only, has written, is limited to one slot, and has called Python.
     cdef bint reads_only, wrote, bound, called_python
     cdef uint32_t slot
-    # Whether the caller records the store's use, and if so the slot that the script has accessed (`atomic_slot`).
-    cdef bint records
-    cdef int accessed
     cdef char[COMMAND_ARGUMENTS_MAX_COUNT * NUMBER_BUFFER_BYTES] numbers
     cdef int[TIMED_OPS_MAX_COUNT] ops_run
     cdef int ops_run_count
@@ -317,8 +313,6 @@ cdef class LuaRuntime:
                     return False
                 if names_other_store(engine, &request):
                     return False
-                if self.records:
-                    self.accessed = joined_slots(self.accessed, atomic_slot(engine, &request))
                 if not engine.execute(&request, &self.state.command_reply) and not self.call(&request):
                     return False
                 if engine.large_strings is not None:
@@ -374,11 +368,6 @@ cdef class LuaRuntime:
         return True
 
 
-cdef inline bint names_database_command(Argument* a) noexcept:
-    """Return whether a script's argument may make it use another database (`hypercache.resp.lua._databases`)."""
-    return is_word(a, b"MOVE", 4) or is_word(a, b"COPY", 4) or is_word(a, b"SELECT", 6) or is_word(a, b"SWAPDB", 6)
-
-
 @cython.final
 cdef class ScriptBatch:
     """Consecutive script calls of one client: ``EVALSHA digest numkeys key … argument …`` and similar commands.
@@ -427,7 +416,6 @@ cdef class ScriptBatch:
         cdef LuaRuntime runtime
         cdef uint32_t slot
         cdef size_t size = 0
-        cdef bint names_databases = False
         if (
             self.done == self.count
             or self.replies.size > self.capacity
@@ -441,7 +429,6 @@ cdef class ScriptBatch:
             return False
         for i in range(3, request.count):
             size += a[i].size
-            names_databases = names_databases or names_database_command(&a[i])
         if size > INLINE_MAX_BYTES:
             # Lua may not have enough memory for the arguments.
             return False
@@ -452,9 +439,9 @@ cdef class ScriptBatch:
         if not known.is_plain and (caller.owns != NULL or (not known.reads_only and not core.writes[op])):
             # Its flags restrict where it may run.
             return False
-        if caller.sends_whole or ((names_databases or known.names_databases) and waits_for_sharding(caller, request)):
+        if caller.sends_whole:
             return False
-        if bound or caller.records:
+        if bound:
             for i in range(<int>keys):
                 slot = slot_of(a[3 + i].ptr, a[3 + i].size)
                 if slot != request.slot or (caller.owns != NULL and not caller.owns[slot]):
@@ -467,7 +454,6 @@ cdef class ScriptBatch:
         runtime.script, runtime.script_batch, runtime.bound, runtime.slot = script, self, bound, request.slot
         runtime.reads_only, runtime.wrote, runtime.ops_run_count = known.reads_only or not core.writes[op], False, 0
         runtime.called_python = False
-        runtime.records, runtime.accessed = caller.records, <int>request.slot if keys else NO_SLOT
         runtime.script_call.place, runtime.script_call.named, runtime.script_call.resp3 = known.place, known.named, caller.resp3
         runtime.script_call.keys_count, runtime.script_call.args_count = <int>keys, request.count - 3 - <int>keys
         runtime.script_call.arguments = &a[3]
@@ -504,8 +490,6 @@ cdef class ScriptBatch:
             was_left = runtime.run_selected()
             # The script refers to its runtime. That cycle would keep the Lua state alive after SCRIPT FLUSH.
             runtime.script = None
-            if runtime.records and runtime.accessed == SEVERAL_SLOTS:
-                core.server.auto_sharding.record(self.caller.session, self.caller.store, core.entries[op].name)
             now = monotonic_ns()
             took = max(<int64_t>0, now - core.since_ns)
             core.since_ns = now

@@ -105,8 +105,8 @@ cdef class SharedState:
     # `Command.needs`, and the items of `Command.options`.
     cdef int[COMMANDS_MAX_COUNT] needs
     cdef list need_options
-    # `Command.may_span`, and whether it may access other stores.
-    cdef bint[COMMANDS_MAX_COUNT] may_span, names_database
+    # Whether it may access other stores than the selected one.
+    cdef bint[COMMANDS_MAX_COUNT] names_database
     # Whether the command declares `Command.wants`.
     cdef bint[COMMANDS_MAX_COUNT] wants_feature
     # For a command with subcommands, their opcodes by name; otherwise None.
@@ -281,7 +281,7 @@ cdef class SharedState:
         self.needs[op] = entry.needs
         self.need_options[op] = tuple([(word, int(needs)) for word, needs in entry.options.items()])
         self.wants_feature[op] = entry.wants is not None
-        self.may_span[op], self.names_database[op] = entry.may_span, entry.may_span and entry.databases is not None
+        self.names_database[op] = entry.databases is not None and not entry.touches_session
         self.has_slot[op], self.sees_queues[op] = entry.only_key > 0, entry.sees_queues
         self.blocks[op], self.deletes[op] = entry.blocks is not None, entry.deletes
         # PFCOUNT is not a write but is not allowed in read-only scripts. A script that has published must not be restarted.

@@ -22,8 +22,6 @@ cdef class Transaction:
     cdef Request* requests
     cdef int count, requests_capacity
     cdef bint grows
-    # The slot of the commands (`atomic_slot`), if the engine records the store's use.
-    cdef int slot
     # The permissions under which the commands were accepted.
     cdef object permissions
 
@@ -105,7 +103,7 @@ cdef Transaction acquire_queue(Engine engine):
     engine.core.spare_queue = None
     if queue is None:
         queue = Transaction(engine.core)
-    queue.permissions, queue.slot = engine.permissions, NO_SLOT
+    queue.permissions = engine.permissions
     return queue
 
 
@@ -192,10 +190,6 @@ cdef inline bint queue_command(Engine engine, Transaction queue, Request* reques
         return False
     if names_other_store(engine, request):
         return False
-    if engine.records:
-        queue.slot = joined_slots(queue.slot, atomic_slot(engine, request))
-        if queue.slot == SEVERAL_SLOTS:
-            return False
     queue.add(request, &engine.reader.arguments[request.first])
     return True
 
@@ -251,10 +245,6 @@ cdef bint run_exec(Engine engine, OutputBuffer* out) except -1:
         for (store, key), mark in session.watched.items():
             if store is not engine.store or store.mark(key) != mark:
                 return False
-            if engine.records:
-                queue.slot = joined_slots(queue.slot, slot_of(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key)))
-                if queue.slot == SEVERAL_SLOTS:
-                    return False
     close_transaction(engine)
     count_command(engine, engine.core.exec_op)
     engine.core.queued -= queue.count

@@ -1,11 +1,9 @@
-"""Which slots and stores a command, or the transaction that it executes, accesses atomically."""
+"""Which stores a command, or the transaction that it executes, accesses atomically."""
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from hypercache.resp.arguments import is_integer
 from hypercache.resp.metadata.traits import RUNS_TRANSACTION
-from hypercache.resp.placement import key_positions, may_split, only_slot
-from hypercache.slots import slot_of
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -16,26 +14,6 @@ if TYPE_CHECKING:
 
     Unit = Sequence[tuple[Command, list[bytes]]]
 
-NO_SLOT: Final = -1
-SEVERAL_SLOTS: Final = -2
-
-
-def atomic_slot(entry: Command, request: list[bytes]) -> int:
-    """Return the slot that a command accesses if it is not split: `NO_SLOT`, `SEVERAL_SLOTS` or a slot number."""
-    if entry.everywhere or (entry.reaches is not None and entry.reaches(request)):
-        return SEVERAL_SLOTS
-    if entry.channels or not key_positions(entry, request):
-        return NO_SLOT
-    slot = only_slot(entry, request)
-    return slot if slot >= 0 else SEVERAL_SLOTS
-
-
-def joined(one: int, other: int) -> int:
-    """Combine two results of `atomic_slot`."""
-    if NO_SLOT in (one, other):
-        return other if one == NO_SLOT else one
-    return one if one == other else SEVERAL_SLOTS
-
 
 def unit_of(session: Session, entry: Command, request: list[bytes]) -> Unit:
     """Return the commands that run atomically for a request: for EXEC the queued ones, otherwise the request itself."""
@@ -43,17 +21,6 @@ def unit_of(session: Session, entry: Command, request: list[bytes]) -> Unit:
         return ((entry, request),)
     transaction = session.transaction
     return () if transaction is None or transaction.broken else transaction.queued
-
-
-def spans_slots(session: Session, entry: Command, unit: Unit) -> bool:
-    """Return True if a request's unit accesses several slots. The watched keys of a transaction count."""
-    if RUNS_TRANSACTION not in entry.traits and (entry.shares is not None or "admin" in entry.flags or may_split(*unit[0])):
-        return False
-    slots = {atomic_slot(*each) for each in unit}
-    if RUNS_TRANSACTION in entry.traits and unit:
-        slots.update(slot_of(key) for _, key in session.watched)
-    slots.discard(NO_SLOT)
-    return len(slots) > 1 or SEVERAL_SLOTS in slots
 
 
 def selected_by(session: Session, name: bytes) -> StoreLike | None:

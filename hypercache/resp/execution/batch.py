@@ -119,8 +119,6 @@ def batch(session: Session, args: list[bytes]) -> bytes | None:
         return null_array(session.resp)
     commands = [_command_of(session, request, scripts=store.log is None) for request in requests]
     entries = [entry for entry, _ in commands]
-    if session.server.auto_sharding is not None and any(entry.everywhere for entry in entries):
-        session.server.auto_sharding.record(session, store, _BATCH)
     refusal = unit_refusal(session, store, commands) if session.keyspace.has_read_only else ""
     if refusal or (any(entry.denies_oom for entry in entries) and not session.keyspace.has_room(store)):
         raise CommandError(f"EXECABORT Transaction discarded because of: {refusal or OUT_OF_MEMORY}")

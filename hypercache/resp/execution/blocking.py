@@ -167,16 +167,7 @@ class WaitQueues:
             False, with nothing done, unless the command waits at another node.
         """
         assert entry.blocks is not None, "only such commands come here"
-        server = self._server
         if self._stopped or session.keyspace.has_read_only or entry.blocks.seconds(request) is None:
-            return False
-        auto, router = server.auto_sharding, server.router
-        if (
-            auto is not None
-            and router is not None
-            and not router.is_unsharded(session.store)
-            and auto.delay(session, entry, request)
-        ):
             return False
         client = BlockedClient(self, session, entry, request, b"", done)
         client.since = self._clock.seconds()

@@ -49,8 +49,6 @@ def call(session: Session, entry: Command, request: list[bytes], *, followed: bo
         return explain(session, entry, CommandError(refusal_for(session.store, entry, request)))
     if session.tracking is not None and not followed:
         return session.tracking.follow(session, entry, request, partial(call, followed=True))
-    if entry.may_span and session.server.auto_sharding is not None:
-        session.server.auto_sharding.observe(session, entry, request)
     observed = session.server.monitor
     began = observed.timer()
     try:

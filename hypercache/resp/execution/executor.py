@@ -74,7 +74,7 @@ class Executor:
         self._replies: list[bytes] = []
         # The next command, if it must go to a Raft log or the router.
         self._head: Command | None = None
-        # Starts the wait of the next command, if it is throttled, may stop an import, or needs unsharding or subscriber counts.
+        # Starts the wait of the next command, if it is throttled, may stop an import, or needs subscriber counts.
         self._switch: _Wait | None = None
         # Mask of the selected store's slots that run locally; None if all do.
         self._owned: Sequence[int] | None = None
@@ -154,7 +154,7 @@ class Executor:
             return None
         admission = server.admission
         is_delayed = admission.throttle is not None or admission.start_delay is not None
-        if entry.may_span or server.channels.has_stale_counts or is_delayed or admission.write_watch.is_on:
+        if admission.script_delay is not None or server.channels.has_stale_counts or is_delayed or admission.write_watch.is_on:
             self._switch = self._switch_for(entry, request)
             if self._switch is not None:
                 return None
@@ -185,11 +185,9 @@ class Executor:
         script_delay = self._session.server.admission.script_delay
         if script_delay is not None and (start := script_delay(self._session, entry, request)) is not None:
             return start
-        auto, channels = self._session.server.auto_sharding, self._session.server.channels
+        channels = self._session.server.channels
         if channels.has_stale_counts and counts_subscribers(entry):
             return lambda resume: channels.remote.refresh_counts(partial(resume, None))
-        if auto is not None and entry.may_span and (start := auto.delay(self._session, entry, request)) is not None:
-            return start
         return watch_delay(self._session, entry, request) if watch.is_on else None
 
     def _run_later(

@@ -5,7 +5,6 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from hypercache.errors import CommandError
-from hypercache.resp.lua._databases import DatabaseUse, database_use
 from hypercache.resp.lua._limits import SCRIPTS_EVALUATED_MAX_COUNT
 from hypercache.resp.lua.shebang import ScriptFlag, flags_named, in_order, read_header, read_script_flags
 from hypercache.scripting.libraries import Library, LibraryFunction
@@ -27,7 +26,6 @@ class Script(msgspec.Struct, eq=False):
     named: bool = True  # True for a script, which uses KEYS and ARGV; False for a function
     stays: bool = False  # kept until SCRIPT FLUSH; a script that was only passed to EVAL may be evicted
     known: Any = None  # the compiled core's handle; None if Python runs it
-    databases: DatabaseUse = DatabaseUse()
 
     def prepare(self) -> None:
         """Register the script with the compiled core, if possible."""
@@ -35,8 +33,6 @@ class Script(msgspec.Struct, eq=False):
         self.known = self.runtime.known(
             self.body, named=self.named, is_plain=bool(flags & ScriptFlag.PLAIN), reads_only=bool(flags & ScriptFlag.NO_WRITES)
         )
-        if self.known is not None:
-            self.known.names_databases = self.databases.is_computed or bool(self.databases.numbers)
 
 
 class ScriptCache:
@@ -88,11 +84,6 @@ class ScriptCache:
         script = self._by_digest.get(digest) or self._by_digest.get(digest.lower())
         return script if script is None or script.stays else self._touch(script)
 
-    def databases_of(self, text: bytes) -> DatabaseUse:
-        """Return the databases that a source names, without compiling it."""
-        script = self._by_text.get(text)
-        return database_use(text) if script is None else script.databases
-
     def should_fetch(self, digest: bytes) -> bool:
         """Return True if a script is not cached and the other nodes were not just queried for it."""
         if self.get(digest) is not None:
@@ -135,7 +126,7 @@ class ScriptCache:
         except ScriptError as error:
             raise CommandError(f"ERR Error compiling script (new function): {error}") from None
         digest = sha1hex(text)
-        script = Script(digest, body, flags, self._runtime, text, databases=database_use(text))
+        script = Script(digest, body, flags, self._runtime, text)
         self._by_text[text] = self._by_digest[digest] = script
         script.prepare()
         if len(self._evaluated) >= SCRIPTS_EVALUATED_MAX_COUNT:
@@ -229,7 +220,6 @@ class FunctionCache:
             loaded = self._loaded[library.name]
         body = loaded.callbacks[function.name]
         script = Script(function.name.encode(), body, flags_named(function.flags), self._runtime, named=False)
-        script.databases = database_use(library.code)
         script.prepare()
         self._scripts[name] = script
         return script

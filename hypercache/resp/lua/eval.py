@@ -118,13 +118,7 @@ def fetch(session: Session, request: list[bytes], calls: Iterable[list[bytes]]) 
         for digest in digests:
             if scripts.get(digest) is None:
                 scripts.miss(digest)
-        # Only the source shows which databases a script uses.
-        auto, entry = session.server.auto_sharding, session.server.table.resolve(request)
-        wait = None if auto is None or entry is None else auto.delay(session, entry, request)
-        if wait is None:
-            submit(session, request, done)
-        else:
-            wait(lambda failure: done(error(failure)) if failure else submit(session, request, done))
+        submit(session, request, done)
 
     session.later = lambda done: fetch_from_peers(session, digests, lambda: found(done))
     return True

@@ -14,7 +14,6 @@ from hypercache.listeners import Listeners
 from hypercache.resp.acl._audit import is_audited, outcome_of
 from hypercache.resp.commands.cluster.shard_queries import share_request
 from hypercache.resp.contracts import StoreLike
-from hypercache.resp.execution.atomicity import NO_SLOT, SEVERAL_SLOTS, atomic_slot, joined, other_databases
 from hypercache.resp.execution.call import OUT_OF_MEMORY, call
 from hypercache.resp.execution.engine_factory import engine_for
 from hypercache.resp.execution.internal_request import needs_declared_keys
@@ -77,7 +76,6 @@ class ScriptRun(msgspec.Struct, eq=False):
     reads_only: bool
     is_full: bool  # whether the store was out of memory at the start
     draft: Draft | None = None  # the overlay that receives its writes on a Raft store
-    accessed: int = NO_SLOT  # the slot of all keys that it has named or accessed (`hypercache.resp.execution.atomicity`)
     wrote: bool = False
     # For a client with CLIENT TRACKING, the keys that the script has read, by store.
     reads: dict[StoreLike, set[bytes]] = msgspec.field(default_factory=dict)
@@ -137,17 +135,6 @@ class Scripting:
         except CommandError:
             # The Python path reports the error.
             return None
-
-    def databases_for(self, request: list[bytes]) -> Sequence[int]:
-        """Return the numbers of the databases that a script call may use. A script that this node does not know uses none."""
-        name = request[0].lower().removesuffix(b"_ro")
-        if name == b"eval":
-            use = self.scripts.databases_of(request[1])
-        elif script := self.scripts.get(request[1]) if name == b"evalsha" else self._find_function(request[1]):
-            use = script.databases
-        else:
-            return ()
-        return use.numbers_for(request[3:], self._server.keyspace.databases)
 
     def _begin_loading(self) -> None:
         self._loading_until = self.seconds() + LIBRARY_LOAD_SECONDS
@@ -282,7 +269,6 @@ class Scripting:
             reads_only,
             is_full,
             session.draft,
-            slot_of(request[3]) if keys else NO_SLOT,
         )
 
     # BUSY and KILL
@@ -459,7 +445,6 @@ class Scripting:
         run.wrote = run.wrote or writes
         if run.caller.tracking is not None and "readonly" in entry.flags:
             run.reads.setdefault(run.store, set()).update(request[i] for i in key_positions(entry, request))
-        self._observe(run, entry, request)
         return "" if run.owned is None and not run.waits else self._check_keys(run, run.owned, entry, request)
 
     def _refuses_writes(self, run: ScriptRun) -> bool:
@@ -469,23 +454,6 @@ class Scripting:
             refusal = admission.script_refusal
             run.write_refusal = admission.write_refusal or ("" if refusal is None else refusal(run.caller, run.store))
         return bool(run.write_refusal)
-
-    def _observe(self, run: ScriptRun, entry: Command, request: list[bytes]) -> None:
-        """Report a script that accesses several slots or stores, or fails to because they are at other nodes."""
-        auto, session, owned = self._server.auto_sharding, self._script_session(), run.owned
-        if auto is None or run.draft is not None:
-            return
-        stores = other_databases(session, entry, request)
-        if owned is not None:
-            spans = entry.everywhere or not all(owned[slot_of(request[i])] for i in key_positions(entry, request))
-        elif auto.records(run.caller, run.store):
-            run.accessed = joined(run.accessed, atomic_slot(entry, request))
-            spans = run.accessed == SEVERAL_SLOTS
-        else:
-            spans = False
-        if spans or (stores and (owned is None or entry.touches_session)):
-            for store in (run.store, *stores):
-                auto.record(run.caller, store, run.request[0].decode(errors="replace"))
 
     def _check_keys(self, run: ScriptRun, owned: Sequence[int] | None, entry: Command, request: list[bytes]) -> str:
         """Return the error text if the script may not access a command's keys, otherwise ""."""

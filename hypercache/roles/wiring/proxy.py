@@ -3,7 +3,6 @@
 from functools import partial
 from typing import TYPE_CHECKING
 
-from hypercache.cluster.clients.auto_sharding import AutoSharding
 from hypercache.cluster.clients.barrier import ClusterBarrier
 from hypercache.cluster.fences.gates import gate_confirmations
 from hypercache.cluster_state.remotes import is_demoted, standby_for, write_refusals
@@ -107,7 +106,6 @@ class ProxyWiring:
         # The collaborators for the server context.
         self.services = Services(
             stores=self._stores,
-            auto_sharding=AutoSharding(self._stores, client.waiters, self.ring, self.router, clock=reactor),
             members=ProxyMembers(client, self._own_id, self.ring.slot_counts),
             barrier=self._barrier,
             router=self.router,

@@ -4,7 +4,6 @@ import time
 from typing import TYPE_CHECKING
 
 from hypercache.cluster.clients._deliveries import Deliveries
-from hypercache.cluster.clients.auto_sharding import AutoSharding
 from hypercache.cluster.clients.monitored import MonitoredCluster
 from hypercache.cluster.clients.topology import ClusterTopology
 from hypercache.cluster.fences._script_gate import ScriptGate
@@ -15,7 +14,6 @@ from hypercache.cluster.fences.monitor import ServingMonitor
 from hypercache.cluster.fences.reply_fence import ReplyFence
 from hypercache.cluster.fences.stall_fence import StallFence
 from hypercache.cluster.links.late_requests import LateRequests
-from hypercache.net.endpoints import endpoint_string
 from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.net.reactor.idle import idle_detector_of
 from hypercache.proxy.filtering.filtering import Filtering
@@ -145,7 +143,6 @@ class RoutingWiring:
         self.sections = {"quorum": sharding.quorum.stats, "near": self._near.stats, "filters": self._filtering.stats}
         self.services = Services(
             stores=stores,
-            auto_sharding=self._make_auto_sharding(stores),
             barrier=barrier,
             reply_fence=self.reply_fence,
             router=self.router,
@@ -153,15 +150,6 @@ class RoutingWiring:
             near=self._near,
             no_quorum_reason=lambda: sharding.no_quorum_reason(has_leader=bool(control.leader)),
         )
-
-    def _make_auto_sharding(self, stores: ClusterStores) -> AutoSharding | None:
-        """Return the component that unshards the stores in mode ``auto``. Clients that are redirected never do."""
-        if self._settings.cluster.routing == "redirect":
-            return None
-        # A configured Redis Cluster port means that the operator relies on sharding.
-        listen = self._settings.resp_cluster.listen.strip()
-        eager = not (listen and endpoint_string(listen, "resp_cluster.listen"))
-        return AutoSharding(stores, stores.waiters, self._sharding.ring, self.router, clock=self._reactor, eager=eager)
 
     def serve(self, server: ServerContext) -> None:
         """Add the components that need the server context, which was constructed with `services`."""

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from zope.interface import implementer
 
 from hypercache.cluster_state.state import Level
-from hypercache.config import PluginSettings
+from hypercache.config import PluginSettings, Settings
 from hypercache.interfaces import IConflictResolver
 from hypercache.plugin_loader import Plugins, load_plugins
 from hypercache.store import DEFAULT_STORE
@@ -171,7 +171,7 @@ def creation_of(store: StoreSpec) -> Command:
     command: list[str | int] = [STORE, "CREATE", store.name, "LEVEL", store.level]
     if store.level is not Level.RAFT:
         command += ["REPLICAS", store.replicas]
-    if store.is_async:
+    if store.is_async and store.sharding != Settings().cluster.sharding:
         command += ["SHARDING", store.sharding]
     if store.has_resolver:
         command += ["CONFLICT", "version-vector", "RESOLVER", _LaterWrite.name]

@@ -9,11 +9,22 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 from twisted.internet.defer import Deferred
 
-from hypercache.cluster_state.commands import AddMember, BeginPlan, Command, EndPlan, FoundCluster, SetMemberState, encode_command
+from hypercache.cluster_state.commands import (
+    AddMember,
+    BeginPlan,
+    Command,
+    EndPlan,
+    FoundCluster,
+    SetDefaultSharding,
+    SetMemberState,
+    encode_command,
+)
 from hypercache.cluster_state.entries import EntryKind, split_entry
 from hypercache.cluster_state.machine import ControlMachine
 from hypercache.cluster_state.plans import PlanData, encode_plan
-from hypercache.cluster_state.state import ControlState, MemberState, RingMember
+from hypercache.cluster_state.sharding import desired_layout
+from hypercache.cluster_state.state import ControlState, MemberState, RingMember, Sharding
+from hypercache.config import Settings
 from hypercache.errors import NotLeaderError, OutcomeUnknownError
 from hypercache.listeners import Listeners
 from hypercache.raft import Configuration, ProgressState, State
@@ -226,19 +237,19 @@ class SimulatedLog:
         """Return whether two nodes are running and connected in both directions."""
         return self._delivers(one, other) and self._delivers(other, one)
 
-    def found(
-        self, members: Sequence[AddMember], replicas: int, feature_level: int = FEATURE_LEVEL, cluster_id: int = CLUSTER_ID
-    ) -> None:
+    def found(self, members: Sequence[AddMember], settings: Settings, cluster_id: int = CLUSTER_ID) -> None:
         """Bootstrap the cluster with members that are up, in sync and have their share of slots."""
         ids = tuple(member.node_id for member in members)
-        self.append(FoundCluster(cluster_id, members[0], replicas, eager_sharding=True, feature_level=feature_level))
+        level, mode = settings.cluster.max_feature_level or FEATURE_LEVEL, Sharding(settings.cluster.sharding)
+        replicas, databases = settings.replication.replicas, settings.resp.databases
+        self.append(FoundCluster(cluster_id, members[0], replicas, feature_level=level, sharding=mode, databases=databases))
         for member in members[1:]:
             self.append(member)
         for member in members:
             self.append(SetMemberState(member.node_id, MemberState.UP, "it was there from the beginning"))
-        self.append(
-            BeginPlan("the beginning", encode_plan(PlanData(tuple(RingMember(each.node_id, each.vnodes) for each in members))))
-        )
+            self.append(SetDefaultSharding(member.node_id, mode))
+        ring = tuple(RingMember(each.node_id, each.vnodes) for each in members)
+        self.append(BeginPlan("the beginning", encode_plan(PlanData(ring, desired_layout(self.state, ring, databases)))))
         self.append(EndPlan(self.last, done=True, level=tuple((member.node_id, member.boot) for member in members)))
         self._configure(Configuration(ids))
         self.leader = ids[0]

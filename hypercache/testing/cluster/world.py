@@ -15,7 +15,6 @@ from hypercache.cluster_state.state import MemberState, NodeKind
 from hypercache.config import Settings, load_settings
 from hypercache.listeners import Listeners
 from hypercache.plugin_loader import Plugins
-from hypercache.releases import FEATURE_LEVEL
 from hypercache.ring import SlotTable
 from hypercache.store import DEFAULT_STORE
 from hypercache.testing.cluster.host import Host, ProxyHost
@@ -89,8 +88,7 @@ class World:
         self.founders = {
             host.number: _founder(host, vnodes, self.settings) for host, vnodes in zip(self.hosts.values(), weights, strict=False)
         }
-        level = self.settings.cluster.max_feature_level or FEATURE_LEVEL
-        self.log.found(list(self.founders.values()), self.settings.replication.replicas, level, self.cluster_id)
+        self.log.found(list(self.founders.values()), self.settings, self.cluster_id)
         self.founded = self.log.last  # the last entry before the nodes first start
 
     @property

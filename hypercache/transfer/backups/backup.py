@@ -111,10 +111,8 @@ def _write_backup(
                 writer.database(store)
             elif first:
                 writer.field(STORE_FIELD, name.encode())
-            if isinstance(store, int) and info.get(b"sharding", b"auto") != b"auto":
+            if isinstance(store, int) and info.get(b"sharding") in (b"on", b"off"):
                 writer.field(DATABASE_FIELD, b"SET %d SHARDING %b" % (store, info[b"sharding"]))
-            if info.get(b"sharding") == b"auto" and info.get(b"cross_slot"):
-                writer.field(DATABASE_FIELD, b"USED %b CROSS-SLOT" % name.encode())
             for data in chain([first], pieces):
                 writer.write(data)
             if name not in named and b"maxmemory" in info and (isinstance(store, int) or name == numbered_store(0)):

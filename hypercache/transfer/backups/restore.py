@@ -1,6 +1,5 @@
 """Checks a backup, and loads it into a cluster."""
 
-from functools import partial
 from typing import TYPE_CHECKING, BinaryIO, Final
 
 from hypercache.errors import TransferError
@@ -194,6 +193,9 @@ def _restore_store(definition: list[bytes], loader: Loader, existing: list[str])
     if NUMBERED_STORE.fullmatch(name):
         loader.select(name)
         return
+    if definition[-2:] == [b"SHARDING", b"auto"]:
+        # A mode of releases up to 0.7.0.
+        definition = [*definition[:-1], b"off"]
     if name not in existing:
         target.call("HYPERCACHE.STORE", "CREATE", *definition)
     elif store_definition(target, name) != definition:
@@ -214,20 +216,13 @@ def _keys_without_deadline(entry: Entry) -> list[bytes]:
 def _restore_database(arguments: list[bytes], loader: Loader) -> None:
     loader.flush()
     if arguments[0] == b"USED":
-        _restore_cross_slot_use(arguments[1].decode(), loader.target, loader.report)
-    elif isinstance(reply := loader.target.attempt("HYPERCACHE.STORE", *arguments), ReplyError):
-        loader.report.omit(f"a setting of a database was refused: {reply}", b" ".join(arguments))
-
-
-def _restore_cross_slot_use(name: str, target: Connection, report: Report) -> None:
-    """Unshard a store whose clients need that. With more nodes than replicas, their commands would not."""
-    info, run = store_info(target, name), partial(target.attempt, "HYPERCACHE.STORE")
-    if info.get(b"sharding") == b"off" or info.get(b"cross_slot") or info.get(b"level") == b"raft":
+        # Up to 0.7.0: a store in mode `auto` whose clients used cross-slot commands.
+        arguments = [b"SET", arguments[1], b"SHARDING", b"off"]
+    # A raft store has no mode, and neither has a database that the target lacks.
+    if arguments[2] == b"SHARDING" and store_info(loader.target, arguments[1].decode()).get(b"sharding", b"off") == arguments[3]:
         return
-    if info.get(b"sharding") != b"auto" or isinstance(run("SET", name, "SHARDING", "off"), ReplyError):
-        report.notes.append(f"store {name} stays sharded, although its clients used cross-slot commands")
-    elif not isinstance(run("USED", name, "CROSS-SLOT"), ReplyError):
-        run("SET", name, "SHARDING", "auto")
+    if isinstance(reply := loader.target.attempt("HYPERCACHE.STORE", *arguments), ReplyError):
+        loader.report.omit(f"a setting of a database was refused: {reply}", b" ".join(arguments))
 
 
 def _restore_users(users: list[list[bytes]], target: Connection, report: Report) -> None:

@@ -81,7 +81,7 @@ def numbered_or_named(session: Session, argument: bytes) -> str:
 
 def _check_mode(mode: str) -> None:
     if mode not in SHARDING_MODES:
-        raise CommandError("ERR SHARDING is auto, on or off")
+        raise CommandError("ERR SHARDING is on or off")
 
 
 def _then_await_switch(session: Session, name: str, change: Callable[[Callable[[bytes], None]], None]) -> None:
@@ -165,21 +165,6 @@ def set_(session: Session, args: list[bytes]) -> None:
 
 
 @_command(
-    "hypercache.store|used",
-    4,
-    _ADMIN,
-    "Records how a proxy's clients use a store.",
-    between_nodes=True,
-)
-def used(session: Session, args: list[bytes]) -> None:
-    """Record a use that unshards a store in mode ``auto``: ``USED name SCRIPT|CROSS-SLOT``."""
-    if args[3].upper() not in (b"SCRIPT", b"CROSS-SLOT"):
-        raise CommandError(SYNTAX_ERROR)
-    stores, name = _stores(session), _name(args[2])
-    session.later = lambda done: stores.record_use(name, cross_slot=args[3].upper() == b"CROSS-SLOT", done=done)
-
-
-@_command(
     "hypercache.store|drop", 3, _ADMIN, "Drops a store on every member.", complexity="One Raft commit; data moves in the background"
 )
 def drop(session: Session, args: list[bytes]) -> None:
@@ -260,7 +245,7 @@ def _limit_fields(request: StoreRequest) -> dict[str, int | str | bytes]:
 
 
 def _sharding_fields(sharding: ShardingFacts) -> dict[str, int | str | bytes]:
-    return {"sharding": sharding.mode, "unsharded": sharding.unsharded, "cross_slot": sharding.cross_slot}
+    return {"sharding": sharding.mode, "unsharded": sharding.unsharded}
 
 
 def _info_reply(resp: int, facts: StoreFacts, sharding: ShardingFacts | None) -> bytes:
@@ -294,18 +279,18 @@ def _conflict_fields(facts: StoreFacts) -> dict[str, int | str | bytes]:
 store = container(
     "hypercache.store",
     "A container for commands about named stores.",
-    (create, set_, used, drop, map_, unmap, recover, list_, info),
+    (create, set_, drop, map_, unmap, recover, list_, info),
     flags=_ADMIN,
     group=_GROUP,
     since="7.0.0",
     cluster_wide=True,
     usage=(
         "CREATE <name> [LEVEL async|quorum|raft] [REPLICAS <n>] [MAXMEMORY <bytes>] [EVICTION <policy>] [TTL <milliseconds>]",
-        "    [CONFLICT later-stamp|version-vector [RESOLVER <name>]] [SHARDING auto|on|off]",
+        "    [CONFLICT later-stamp|version-vector [RESOLVER <name>]] [SHARDING on|off]",
         "    Create a store on every member.",
         "SET <name> [MAXMEMORY <bytes>] [EVICTION <policy>] [TTL <milliseconds>]",
         "    Change the limits of a named store or a numbered database, on every member. 0 removes a limit or a TTL.",
-        "SET <name> SHARDING auto|on|off",
+        "SET <name> SHARDING on|off",
         "    Spread a store over the nodes (on), give it one primary (off), or switch when a command needs that (auto).",
         "DROP <name>",
         "    Drop a store and its data.",

@@ -2,7 +2,6 @@
 
 import pytest
 
-from hypercache.resp.execution.atomicity import spans_slots
 from hypercache.resp.placement import may_split, split
 from hypercache.resp.table import Needs
 from hypercache.slots import slot_of
@@ -123,7 +122,7 @@ def test_only_an_unconditional_msetex_is_split_and_each_part_has_its_own_count(c
     parts = {node: b" ".join(part.request) for node, part in split(entry, request, primaries).items()}
     assert parts == {1: b"msetex 2 a 1 a 3 ex 5", 2: b"msetex 1 b nx ex 5"}
     for each, is_split in ((request, True), ([*request, b"xx"], False)):
-        assert may_split(entry, each) == is_split != spans_slots(client.session, entry, [(entry, each)])
+        assert may_split(entry, each) == is_split
 
 
 @pytest.mark.parametrize(
