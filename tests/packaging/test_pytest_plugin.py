@@ -209,21 +209,20 @@ def clients(hypercache_node):
     seen.append([(node.port, node.pid) for node in hypercache_node.nodes])
     clients = [redis.Redis.from_url(node.url, protocol=2) for node in hypercache_node.nodes]
     assert [client.dbsize() for client in clients] == [0, 0, 0]
-    assert not is_unsharded(clients[0])
+    assert is_unsharded(clients[0])
     return clients
 
 def is_unsharded(client):
     reply = client.execute_command("HYPERCACHE.STORE INFO default")
     return reply[reply.index(b"unsharded") + 1]
 
-def test_unshard(clients):
-    clients[1].set("a", 1)
-    clients[2].rename("a", "b")
-    assert is_unsharded(clients[0])
+def test_shard(clients):
+    clients[1].execute_command("HYPERCACHE.STORE SET default SHARDING on")
+    assert not is_unsharded(clients[0])
 
 def test_cluster_client(clients, hypercache_node):
     client = redis.RedisCluster.from_url(hypercache_node.url)
-    assert len(client.get_primaries()) == 3
+    assert len(client.get_primaries()) == 1
     assert client.set("a", 1)
 
 def test_failover(clients, hypercache_node):

@@ -66,10 +66,12 @@ def in_sync(node: Node, count: int) -> bool:
     return status["plan"] is None and len(status["ring"]) == count and all(each["level"] for each in caches)
 
 
-def test_msetex_is_split_by_nodes_and_proxies_without_unsharding_the_store(start: Callable[..., Node]) -> None:
+def test_msetex_is_split_by_nodes_and_proxies_in_a_sharded_store(start: Callable[..., Node]) -> None:
     first = start("first")
     second = start("second", join=[first])
     until(lambda: in_sync(first, 2) and in_sync(second, 2))
+    with first.client() as client:
+        client("HYPERCACHE.STORE", "SET", 0, "SHARDING", "on")
     keys = [f"key:{number}" for number in range(20)]
     for number, node in enumerate((second, start("proxy", role="proxy", join=[first]))):
         with node.client() as client:

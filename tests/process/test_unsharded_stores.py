@@ -21,7 +21,7 @@ pytestmark = [pytest.mark.process, pytest.mark.trial]
 
 def start_with_proxy(directory: Path, stack: ExitStack, settings: list[str], *, tls: bool) -> ProcessCluster:
     """Start three nodes, a storage node if they need one, and a proxy with a near cache."""
-    cluster = stack.enter_context(ProcessCluster(directory, tls=tls))
+    cluster = stack.enter_context(ProcessCluster(directory, tls=tls, sharded=False))
     for _ in range(3):
         cluster.add(*settings, "resp_cluster.listen=0")
     if "persistence.mode=storage" in settings:
@@ -64,12 +64,11 @@ def transfer(member: NodeProcess, stop: Event) -> int:
 def test_restarts_cause_no_error_and_lose_nothing(tmp_path: Path, stack: ExitStack, mode: str, fsync: str, tls: bool) -> None:
     cluster = start_with_proxy(tmp_path, stack, [f"persistence.mode={mode}", f"persistence.fsync={fsync}"], tls=tls)
     proxy: Any = stack.enter_context(client_of(cluster.proxies[0]))
-    assert not is_unsharded(cluster.proxies[0])
+    assert is_unsharded(cluster.proxies[0])
     count = 0
     for node in cluster.nodes:
         stop = Event()
         with ThreadPoolExecutor(3) as pool:
-            # The first of these transactions unshards the store.
             loads = [pool.submit(transfer, each, stop) for each in (cluster.proxies[0], *cluster.nodes) if each is not node]
             try:
                 wait_until(lambda: int(proxy.get("credit") or 0) > count + 10 or any(each.done() for each in loads))  # noqa: B023

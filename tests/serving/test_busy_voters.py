@@ -74,4 +74,4 @@ def test_the_wait_for_busy_voters_is_limited():
     run_while_busy(cluster, busy, 1.5)
     replies = cluster.send(primary, "EVAL", INCR, 1, "n")
     run_while_busy(cluster, busy, BUSY_TIMEOUT_SECONDS + BUSY_RECENT_SECONDS)
-    assert str(replies[0]).startswith("READONLY this node does not reach a majority")
+    assert str(replies[0]).startswith("CLUSTERDOWN")
