@@ -31,7 +31,7 @@ from hypercache.roles.wiring.cluster_port import ClusterPort
 from hypercache.store import Keyspace
 from hypercache.wire import SCHEMA
 from hypercache.wire.extension import request_head
-from hypercache.wire.messages import ReplicateData
+from hypercache.wire.messages import DONE, ReplicateData
 
 if TYPE_CHECKING:
     from hypercache.config import Settings
@@ -67,6 +67,7 @@ def _cluster_port(settings: Settings) -> ClusterPort:
         keyspace=keyspace,
         replication=replication,
         applier=Applier(keyspace),
+        outside=lambda context, message: DONE,
         reactor=reactor,
         rng=rng,
         wall=time.time,

@@ -482,8 +482,8 @@ class IConflictResolver(Interface):
     def resolve(store, key, earlier, later):  # noqa: N805
         """Return the version to keep.
 
-        Each replica calls this independently, with the same arguments in the same order. The result must therefore depend only on
-        the arguments, not on a clock, randomness or local state. If replicas disagree anyway, one of their results wins everywhere.
+        The key's primary calls this. After a failure, several replicas may call it with the same arguments. The result must
+        therefore depend only on those. If replicas disagree anyway, one of their results wins everywhere.
         The call runs in the reactor thread and must not block.
 
         Args:

@@ -22,10 +22,8 @@ if TYPE_CHECKING:
     from hypercache.store.replica import Replay
     from hypercache.wire import Extension
 
-_NS_PER_MS: Final = 1_000_000
 _DEFAULT_STORE: Final = "default"
 # Plain ints: comparing with an IntEnum member would cost an extra lookup per message.
-_SET: Final = int(Operation.SET)
 _DELETE: Final = int(Operation.DELETE)
 _EXPIRE: Final = int(Operation.EXPIRE)
 _APPLY: Final = int(Operation.APPLY)
@@ -45,26 +43,13 @@ class TargetStore(VersionedStore, Protocol):
     maxmemory: int
     floor: int
     level: str
-    write_refusal: str
     dirty: dict[bytes, int] | None
 
-    def put(self, key: bytes, value: bytes, deadline: int = 0) -> None:
-        """Set a record with a new local stamp."""
-        ...
-
-    def delete(self, key: bytes) -> bool:
-        """Delete a key with a new local stamp."""
-        ...
-
-    def set_deadline(self, key: bytes, deadline: int) -> bool:
-        """Change a deadline with a new local stamp."""
-        ...
-
-    def apply_put(self, key: bytes, value: bytes, deadline: int, stamp: int, *, relay: bool = False) -> bool:
+    def apply_put(self, key: bytes, value: bytes, deadline: int, stamp: int) -> bool:
         """Apply a record if it is newer than the local state."""
         ...
 
-    def apply_delete(self, key: bytes, stamp: int, *, relay: bool = False, evicted: bool = False) -> bool:
+    def apply_delete(self, key: bytes, stamp: int, *, evicted: bool = False) -> bool:
         """Apply a deletion if it is newer than the local state."""
         ...
 
@@ -72,7 +57,7 @@ class TargetStore(VersionedStore, Protocol):
         """Apply a delta to a large value. Returns None if the base record is missing."""
         ...
 
-    def apply_deadline(self, key: bytes, deadline: int, stamp: int, follows: int, *, relay: bool = False) -> bool | None:
+    def apply_deadline(self, key: bytes, deadline: int, stamp: int, follows: int) -> bool | None:
         """Apply a deadline change. Returns None if the base record is missing."""
         ...
 
@@ -86,10 +71,6 @@ class TargetStore(VersionedStore, Protocol):
 
     def tombstone(self, key: bytes) -> int:
         """Return the stamp of the key's deletion, or 0."""
-        ...
-
-    def next_stamp(self) -> int:
-        """Return a new local stamp."""
         ...
 
 
@@ -110,10 +91,6 @@ class TargetKeyspace(Protocol):
 
     def by_name(self, name: str, *, create: bool = False) -> TargetStore | None:
         """Return a store."""
-        ...
-
-    def make_room(self, store: Any) -> bool:
-        """Evict until memory use is within the limits."""
         ...
 
     def evict_for_replica(self, store: Any) -> bool:
@@ -158,50 +135,34 @@ class Applier:
         self.replay = replay
         self.refuses_quorum = refuses_quorum
 
-    def apply(
-        self, message: ReplicateData, extension: Extension | None, now_ms: int, *, member: bool, reserved: bool = False
-    ) -> ReplicateResponse:
-        """Apply one change and return the response.
+    def apply(self, message: ReplicateData, extension: Extension, now_ms: int, *, reserved: bool = False) -> ReplicateResponse:
+        """Apply one change of a member and return the response.
 
         Args:
             message: the change.
-            extension: the frame's extension; None from a base peer.
+            extension: the frame's extension, with the stamp.
             now_ms: Unix milliseconds.
-            member: whether the sender is a cluster member. A member replicates to the other members itself.
             reserved: the caller has made room for the change.
         """
         if message.operation == _RECORDS:
-            return self._apply_batch(message, now_ms, reserved=reserved) if member else RETRY_LATER
+            return self._apply_batch(message, now_ms, reserved=reserved)
+        if not extension.stamp:
+            return REFUSED
         keyspace = self.keyspace
-        if keyspace.undefined and member and message.store in keyspace.undefined:
+        if keyspace.undefined and message.store in keyspace.undefined:
             return RETRY_LATER
         if keyspace.now_ms != now_ms:
             keyspace.advance(now_ms)
         store = keyspace.by_name(message.store or _DEFAULT_STORE, create=True)
         if store is None:
             return NO_STORE
-        if (self.refuses_quorum and store.level == QUORUM) or (store.write_refusal and not member):
+        if self.refuses_quorum and store.level == QUORUM:
             return NOT_A_MEMBER
         limited = (keyspace.maxmemory or store.maxmemory) and not reserved
-        grows = limited and (message.operation in SETS or (message.operation == _APPLY and member and message.key))
-        if grows and not (keyspace.evict_for_replica if member else keyspace.make_room)(store):
+        grows = limited and (message.operation in SETS or (message.operation == _APPLY and message.key))
+        if grows and not keyspace.evict_for_replica(store):
             return self.full_response()
-        if extension is not None and extension.stamp:
-            return self._apply_stamped(store, message, extension, now_ms, member=member)
-        if member and store.conflict_resolver is None:
-            return self._apply_of_base_member(store, message, now_ms)
-        # The change enters the cluster here, so it is a local write: it gets a local stamp and is sent to all members.
-        operation = message.operation
-        ttl = message.ttl
-        if operation == _SET:
-            store.put(message.key, message.value, now_ms + -(-ttl // _NS_PER_MS) if ttl else 0)
-        elif operation == _DELETE:
-            store.delete(message.key)
-        elif operation == _EXPIRE:
-            store.set_deadline(message.key, now_ms + -(-ttl // _NS_PER_MS) if ttl else 0)
-        else:
-            return REFUSED
-        return DONE
+        return self._apply_stamped(store, message, extension, now_ms)
 
     def full_response(self) -> ReplicateResponse:
         """Return the response to a change for which there is no memory."""
@@ -247,11 +208,6 @@ class Applier:
         has_room = None if keyspace.takes_copies(store, 2 * size) else keyspace.evict_for_replica
         return store, now_ms + self._skew_max_ms, has_room
 
-    def open_unbounded(self, name: str, now_ms: int) -> TargetStore | None:
-        """Return the store if it accepts writes and has no memory limit to check, otherwise None."""
-        store = self._open(name, now_ms)
-        return None if isinstance(store, ReplicateResponse) or self.keyspace.maxmemory or store.maxmemory else store
-
     def _open(self, name: str, now_ms: int) -> TargetStore | ReplicateResponse:
         """Return the target store for a batch of records, or the response that refuses the batch."""
         keyspace = self.keyspace
@@ -296,26 +252,7 @@ class Applier:
                 _require_full_record(store, record.key)
         return DONE
 
-    def _apply_of_base_member(self, store: TargetStore, message: ReplicateData, now_ms: int) -> ReplicateResponse:
-        """Apply an unstamped change from a member. It gets a local stamp, but is not relayed: the member sends it to all."""
-        operation = message.operation
-        key = message.key
-        deadline = now_ms + -(-message.ttl // _NS_PER_MS) if message.ttl else 0
-        if operation == _SET:
-            store.apply_put(key, message.value, deadline, store.next_stamp())
-        elif operation == _DELETE:
-            store.apply_delete(key, store.next_stamp())
-        elif operation == _EXPIRE:
-            store.apply_deadline(key, deadline, store.next_stamp(), 0)
-            return DONE
-        else:
-            return REFUSED
-        _require_full_record(store, key)
-        return DONE
-
-    def _apply_stamped(
-        self, store: TargetStore, message: ReplicateData, extension: Extension, now_ms: int, *, member: bool
-    ) -> ReplicateResponse:
+    def _apply_stamped(self, store: TargetStore, message: ReplicateData, extension: Extension, now_ms: int) -> ReplicateResponse:
         stamp = extension.stamp
         if is_too_far_ahead(stamp, now_ms, self._skew_max_ms):
             self.skewed += 1
@@ -325,21 +262,19 @@ class Applier:
         # The TTL counts from the stamp and is never recomputed (rule 9).
         deadline = deadline_of(message.ttl, stamp)
         if operation != _APPLY and (store.conflict_resolver is not None or _has_vector(extension)):
-            return _apply_versioned(store, message, extension, deadline, relay=not member)
+            return _apply_versioned(store, message, extension, deadline)
         if operation in SETS:
-            if store.apply_put(key, value_set(message), deadline, stamp, relay=not member):
+            if store.apply_put(key, value_set(message), deadline, stamp):
                 _require_full_record(store, key)
         elif operation == _DELETE:
             # A deletion with `follows` set is an eviction.
             evicted = extension.more is not None and extension.more.follows > 0
-            if store.apply_delete(key, stamp, relay=not member, evicted=evicted):
+            if store.apply_delete(key, stamp, evicted=evicted):
                 _require_full_record(store, key)
         elif operation == _EXPIRE:
             follows = extension.more.follows if extension.more is not None else 0
-            if store.apply_deadline(key, deadline, stamp, follows, relay=not member) is None:
+            if store.apply_deadline(key, deadline, stamp, follows) is None:
                 return RETRY_LATER
-        elif operation == _APPLY and not member:
-            return NOT_A_MEMBER
         elif operation == _APPLY and extension.more is not None and extension.more.follows:
             return self._apply_delta(store, message, deadline, stamp, extension.more.follows)
         elif operation == _APPLY and message.value == FLUSH_COMMAND:
@@ -372,9 +307,7 @@ def _has_vector(extension: Extension) -> bool:
     return extension.more is not None and extension.more.version_vector is not None
 
 
-def _apply_versioned(
-    store: TargetStore, message: ReplicateData, extension: Extension, deadline: int, *, relay: bool
-) -> ReplicateResponse:
+def _apply_versioned(store: TargetStore, message: ReplicateData, extension: Extension, deadline: int) -> ReplicateResponse:
     """Apply a change to a store that keeps version vectors."""
     operation, more = message.operation, extension.more
     if store.conflict_resolver is None or operation == _EXPIRE:
@@ -386,7 +319,7 @@ def _apply_versioned(
     value: Any = value_set(message) if operation != _DELETE else None
     if type(value) is DecodedAhead:
         value = Encoded(value.data)
-    receive(store, message.key, Version(value, deadline, extension.stamp, vector), relay=relay)
+    receive(store, message.key, Version(value, deadline, extension.stamp, vector), relay=False)
     return DONE
 
 

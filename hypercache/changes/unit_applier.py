@@ -64,7 +64,7 @@ def apply_unit(applier: Applier, parts: Sequence[Part], now_ms: int) -> Replicat
     for part in _in_order(parts):
         if part.message.operation in (MOVE, SWAP):
             _relocate(applier.keyspace, part)
-        elif (response := applier.apply(*part, now_ms, member=True, reserved=True)) is not DONE:
+        elif (response := applier.apply(*part, now_ms, reserved=True)) is not DONE:
             return response
     return DONE
 

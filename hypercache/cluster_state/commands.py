@@ -330,7 +330,10 @@ class ForgetRings(_Command, frozen=True):
 
 
 class ReportAnySlot(_Command, frozen=True):
-    """Record that a member may get keys of any slot until it restarts, because it applies the changes of a non-member."""
+    """Record that a member may get keys of any slot until it restarts, because it applies the changes of a non-member.
+
+    Only members of 0.7.0 and earlier propose it.
+    """
 
     node_id: int
 

@@ -5,7 +5,7 @@ slots must keep their tombstones. A former ring is forgotten when all its member
 until then, one that has not seen the change may still send them to the others.
 
 After an event that can put data elsewhere, the members that it concerns count as having any slot, until they have reported too.
-A member that applies the changes of non-members counts so until it restarts.
+A member of 0.7.0 that applies the changes of non-members counts so until it restarts.
 
 Any node may have any slot while a base peer is a member. After these events, that holds until a node's next report between plans:
 
@@ -69,14 +69,8 @@ def report_any_slot(state: ControlState, command: ReportAnySlot) -> Effect:
     return Effect(replace(state, any_slot_takers=tuple(sorted((*takers, command.node_id)))))
 
 
-def may_take_any_slot(state: ControlState, node_id: int) -> bool:
-    """Return True if all tombstones would be kept for a node that failed now. One that is no member counts when it joins."""
-    is_tracked = state.feature_level >= FORMER_RINGS_LEVEL and node_id in state.members and not has_base_peers(state)
-    return not is_tracked or node_id in state.any_slot_takers
-
-
 def has_base_peers(state: ControlState) -> bool:
-    """Return True if a member is a base peer. It may send any key to any node."""
+    """Return True if a member is a base peer. It may send any key to any node, and a node of 0.7.0 keeps that key."""
     return not all(each.extended for each in state.members.values())
 
 

@@ -30,10 +30,6 @@ class ReplicationFastPath(ABC):
         """Return the store, the latest acceptable stamp time and a memory check, or None if the message must go to ``handle``."""
 
     @abstractmethod
-    def store_of_non_member(self, link: Any, name: bytes, now_ms: int) -> Any:
-        """Return the store for the SETs of a base peer, or None if they must go to ``handle``."""
-
-    @abstractmethod
     def stream_of(self, link: Any) -> Any:
         """Return the state of a member's units, or None if it sends none."""
 

@@ -25,7 +25,6 @@ from hypercache.replication.stream.batched_acks import BatchedAcks, handle_batch
 from hypercache.replication.stream.feed import Feed
 from hypercache.replication.stream.handler import ReplicateHandler
 from hypercache.replication.stream.inbound import InboundStreams
-from hypercache.replication.stream.non_members import NonMemberGate
 from hypercache.replication.stream.replicator import RingReplicator
 from hypercache.replication.stream.unit_feed import UnitFeed
 from hypercache.replication.sync._lost_writes import LostWrites
@@ -46,6 +45,7 @@ if TYPE_CHECKING:
     from hypercache.cluster_state.state import ControlState
     from hypercache.config import ReplicationSettings
     from hypercache.net.tracing import Tracer
+    from hypercache.replication.stream.handler import OutsideHandler
     from hypercache.replication.stream.recipient import Recipient
     from hypercache.replication.stream.replicator import Ring
     from hypercache.store import Keyspace
@@ -60,7 +60,6 @@ class Replication:
         tracer: tracks which changes are traced; None if tracing is off.
         boot: this node's boot number.
         state: returns the applied cluster state; None without a control plane.
-        was_member: whether the node belonged to a cluster before this boot.
         feature_level: the one that the data directory records.
         failover_after: this node's ``cluster.failover_after``, in seconds.
 
@@ -69,7 +68,6 @@ class Replication:
         replicator: sends them to the members.
         anti_entropy: syncs this node with members.
         inbound: the units received from them.
-        non_members: delays the changes of non-members.
         failover: agrees with the other replicas on the last changes of a member that has failed.
         copies: the histories of this node's copies, which decide what becomes of that member's other changes.
         branches: finds the writes that make a copy a branch.
@@ -96,7 +94,6 @@ class Replication:
         changes: Changes | None = None,
         boot: int = 0,
         state: Callable[[], ControlState] | None = None,
-        was_member: bool = False,
         feature_level: int = 0,
         failover_after: float = 0.0,
     ) -> None:
@@ -110,14 +107,6 @@ class Replication:
         self._clock = clock
         self.changes = changes or Changes(keyspace, clock)
         self._add_stream(own_id, ring, max_frame, tracer)
-        self.non_members = NonMemberGate(
-            self.replicator.ring,
-            state,
-            self.changes.dispatch_if_changed,
-            boot=boot if was_member else 0,
-            clock=clock,
-            wall=wall,
-        )
         self._add_sync(boot_of, failover_after)
         self._add_gates(boot, feature_level, merges_partitions)
         self._add_replacement(failover_after)
@@ -212,7 +201,6 @@ class Replication:
             self.anti_entropy, self.groups, self.failover, state=state, boot=boot, level=level, clock=self._clock
         )
         self.anti_entropy.completed.subscribe(lambda job: self.inbound.copies_attached(job.node_id, self.copies.copying))
-        self.non_members.watch(lambda: not self.copies.is_settled, self.copies.on_foreign_change)
         self.dropped_stores = DroppedStores(self.replicator, self.inbound, state)
         self.branches = BranchWatch(self.copies, self.replicator, state)
         self._relay = Relay(self.anti_entropy, self.copies, self._clock)
@@ -236,7 +224,7 @@ class Replication:
         self.own_writes = OwnWrites(self.anti_entropy, self.copies, OFFER_SILENCE_SHARE * failover_after)
         self._replacement = self.anti_entropy.replacer = Replacement(self.anti_entropy, self.copies, self.own_writes)
         self.gate.arriving.subscribe(self._replacement.make_way)
-        self.anti_entropy.leftovers = Leftovers(self.replicator, self.copies, self.non_members)
+        self.anti_entropy.leftovers = Leftovers(self.replicator, self.copies)
 
     def _add_memory_control(self) -> None:
         self._full_caches = FullCaches(self.anti_entropy, self.copies, self.own_writes)
@@ -246,12 +234,12 @@ class Replication:
             self.anti_entropy, self.inbound, self._full_replicas, self._wall, self._replacement.has_swept
         )
 
-    def handlers(self, applier: Applier) -> list[object]:
-        """Return the handlers for replication messages from peers."""
+    def handlers(self, applier: Applier, outside: OutsideHandler) -> list[object]:
+        """Return the handlers for replication messages from peers. ``outside`` is as in `ReplicateHandler`."""
         acks = BatchedAcks(self._clock)
         applier.free_memory = self._replacement.free_memory
         return [
-            ReplicateHandler(applier, self.anti_entropy.arrived, acks, self.inbound, self.gate, self.non_members),
+            ReplicateHandler(applier, outside, self.anti_entropy.arrived, acks, self.inbound, self.gate),
             SyncHandler(CopyReport, self.copies.reports.handle),
             SyncHandler(Offer, self._offers.handle),
             SyncHandler(MemoryReport, self._full_replicas.handle),
@@ -347,7 +335,6 @@ class Replication:
     def stop(self) -> None:
         """Stop all synchronization."""
         self._memory_reporter.stop()
-        self.non_members.stop()
         self.copies.reports.stop()
         self.repair.stop()
         self.groups.stop()

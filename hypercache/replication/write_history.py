@@ -113,6 +113,12 @@ class WriteHistory:
         """Return the number of other nodes that hold each key of a store."""
         return max(0, min(self.copies_of(store), len(self._ring.view.table.members)) - 1)
 
+    def replicas_in_sync(self, store: Any) -> int:
+        """Return how many nodes besides the primary hold each key of a store and are in sync, at least."""
+        view = self._ring.committed.of(store.name)
+        holders = view.holders(0, self.copies_of(store)) if view.unsharded else [each.node_id for each in view.table.members]
+        return max(0, self.max_replicas(store) - sum(not self.is_live(each) for each in holders))
+
     def guaranteed_replicas(self, store: Any) -> int | None:
         """Return how many other nodes are guaranteed to have each acknowledged write, or None if they must be counted."""
         if level_of(store) == RAFT:

@@ -40,6 +40,7 @@ from hypercache.roles.wiring.routing import RoutingWiring
 from hypercache.roles.wiring.sharding import ShardingWiring
 from hypercache.roles.wiring.stats import NodeStats, ProcessStats
 from hypercache.roles.wiring.storage_tier import StorageTier
+from hypercache.routing.outside.handler import OutsideWrites
 from hypercache.storage_tier.loading.loaders import loader_named
 from hypercache.storage_tier.loading.read_through import OriginSource
 from hypercache.storage_tier.write_behind._replica_gate import ReplicaGate
@@ -55,7 +56,10 @@ if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
 
     from hypercache.cluster.control._disk_monitor import DiskMonitor
+    from hypercache.net.peers.factory import PeerContext
     from hypercache.replication.outbound.feed import OutboundFeed
+    from hypercache.replication.stream.handler import OutsideHandler
+    from hypercache.wire.messages import ReplicateData, ReplicateResponse
 
 
 @dataclass
@@ -106,16 +110,20 @@ class NodeParts:
 def assemble_node(env: NodeEnvironment) -> NodeParts:
     """Build a node. Raises ConfigurationError if the settings conflict, and StorageError if its files are unusable."""
 
-    # Each part is built from the earlier ones. These two requests go to later ones, and are made only by a running node.
+    # Each part is built from the earlier ones. These three requests go to later ones, and are made only by a running node.
     def after_bulk(store: Store, done: Callable[[str | None], None]) -> None:
         cluster.routing.replica_acks.after_bulk(store, done)
 
     def close_clients() -> Deferred[None]:
         return ensureDeferred(drain.close_clients())
 
+    def write_from_outside(context: PeerContext, message: ReplicateData) -> ReplicateResponse | Deferred[ReplicateResponse]:
+        return outside_writes.handle(context, message)
+
     data = _build_data(env, PeerLinks(), ControlMachine(), after_bulk)
-    cluster = _build_cluster(env, data, close_clients)
+    cluster = _build_cluster(env, data, close_clients, write_from_outside)
     server = _build_server(env, data, cluster)
+    outside_writes = OutsideWrites(server.clients)
     server.clients.server.cluster.record_import = cluster.consensus.members.record_import
     gateway = serve_external_replicas(env, data.sharding, cluster.port, server.clients)
     remote = RemoteWiring(env, data.sharding, cluster.consensus, cluster.port, cluster.routing.replica_acks, server.clients.server)
@@ -228,7 +236,9 @@ def _build_data(
     return DataParts(keyspace, persistence, sharding)
 
 
-def _build_cluster(env: NodeEnvironment, data: DataParts, close_clients: Callable[[], Deferred[None]]) -> ClusterParts:
+def _build_cluster(
+    env: NodeEnvironment, data: DataParts, close_clients: Callable[[], Deferred[None]], outside: OutsideHandler
+) -> ClusterParts:
     sharding = data.sharding
     consensus = RaftWiring(
         env.settings,
@@ -248,6 +258,7 @@ def _build_cluster(env: NodeEnvironment, data: DataParts, close_clients: Callabl
         control=control,
         replication=sharding.replication,
         applier=sharding.applier,
+        outside=outside,
         on_peer_clock=sharding.clock_skew.on_peer_clock,
         capabilities=Capability.CUCKOO_FILTERS,
     )
@@ -309,8 +320,6 @@ def _build_server(env: NodeEnvironment, data: DataParts, cluster: ClusterParts) 
     server = make_server(env, clients, keyspace, process, sections, **services)
     share_parameters(env, server, cluster.port)
     share_clients(env, server, cluster.port, lambda: consensus.control.state, consensus.gateway.has_writes)
-    watch = server.admission.write_watch
-    replication.non_members.watch(lambda: watch.is_on, lambda store, _: watch.notice_store(store, "a program on the cluster port"))
     hold_script_changes(server, replication.changes)
     consensus.serve(server)
     routing.serve(server)

@@ -24,6 +24,7 @@ from hypercache.roles.wiring.login_guard import LoginGuard
 from hypercache.roles.wiring.proxy import ProxyWiring
 from hypercache.roles.wiring.stats import ProcessStats, membership_info
 from hypercache.roles.workers.former import FormerWorkers
+from hypercache.routing.outside.handler import OutsideWrites
 from hypercache.store import Keyspace
 from hypercache.wire import Capability, NodeType
 
@@ -91,6 +92,7 @@ def assemble_proxy(
     share_parameters(env, server, port)
     share_clients(env, server, port, lambda: observer.state, has_log_writes=lambda: False)
     data_path.serve(server)
+    port.add_handler(OutsideWrites(clients))
     LoginGuard(settings, "proxy", port.peers, has_members=lambda: True).follow(server.users)
     former_workers = FormerWorkers(identity.node_id, observer, services["members"], env.reactor)
     paths = CompiledPaths(env.ports, port.peers)

@@ -35,3 +35,10 @@ OUTDATED_STATE_SECONDS: Final = 3.0
 REMOTE_COMMAND_SECONDS: Final = 60.0  # how much longer than usual a proxy waits for the reply to HYPERCACHE.REMOTE
 # The ring changes that a node remembers for its forwarded writes. A lost write that is older than these is not resent.
 RING_VERSIONS_KEPT_COUNT: Final = 8
+
+# This many writes from outside the cluster run as one pipeline. The others wait for the next one.
+OUTSIDE_BATCH_MAX_COUNT: Final = 1024
+# While those that have no response take more than this, each further one pauses the reading of its link.
+OUTSIDE_QUEUED_MAX_BYTES: Final = 16 * MIB
+# They get "retry later" if the replicas in sync have not acknowledged them by then. It outlasts the failover of a replica.
+OUTSIDE_WAIT_MS: Final = 3000

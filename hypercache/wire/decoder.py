@@ -123,11 +123,6 @@ class Decoder:
         """The total size of the incomplete frame, or 0 until its header is complete."""
         return self._needed if self._held and self._needed > HEADER_BYTES else 0
 
-    @property
-    def has_errors(self) -> bool:
-        """Whether there were errors or garbage since the last valid frame."""
-        return bool(self._errors or self._resync_bytes)
-
     def take_buffered(self) -> bytes:
         """Remove and return the buffered input. After the handshake it may have to be verified first."""
         held, self._held = bytes(self._held), bytearray()

@@ -140,7 +140,7 @@ class Pipe:
     def apply(self) -> None:
         if self.waiting:
             event = self.waiting.popleft()
-            answer = self.target.applier.apply(event.message, event.extension, self.target.now_ms, member=True)  # type: ignore[arg-type]
+            answer = self.target.applier.apply(event.message, event.extension, self.target.now_ms)  # type: ignore[arg-type]
             assert event.extension.exchange is not None
             self.answers.append((event.extension.exchange, answer))
 
@@ -152,7 +152,7 @@ class Pipe:
         """Deliver a duplicate of the next message and discard its response."""
         if self.waiting:
             event = self.waiting[0]
-            self.target.applier.apply(event.message, event.extension, self.target.now_ms, member=True)  # type: ignore[arg-type]
+            self.target.applier.apply(event.message, event.extension, self.target.now_ms)  # type: ignore[arg-type]
 
     def reorder(self) -> None:
         """Move the first in-flight message to the end of the queue."""

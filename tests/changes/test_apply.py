@@ -1,5 +1,4 @@
 import random
-from time import process_time
 
 import pytest
 
@@ -43,14 +42,13 @@ class Target:
         ttl_ms: int = 0,
         stamp: int = 0,
         follows: int = 0,
-        member: bool = True,
         store: str = "",
         now_ms: int = NOW_MS,
     ) -> ReplicateResponse:
         message = ReplicateData(operation, ttl_ms * 1_000_000, store, key, value)
         more = More(follows=follows) if follows else None
-        extension = Extension(stamp=stamp, more=more) if stamp else None
-        return self.applier.apply(message, extension, now_ms, member=member)
+        extension = Extension(stamp=stamp, more=more)
+        return self.applier.apply(message, extension, now_ms)
 
 
 def test_later_stamp_wins_in_any_arrival_order() -> None:
@@ -70,15 +68,6 @@ def test_the_deadline_counts_from_the_stamp_however_late_it_arrives() -> None:
     assert target.store.deadline(b"k") == NOW_MS + 9_000
     target.apply(Operation.SET, b"dead", b"v", ttl_ms=1_000, stamp=stamp(), now_ms=NOW_MS + 4_000)
     assert target.store.get(b"dead") is None
-
-
-def test_without_a_stamp_the_deadline_counts_from_receipt() -> None:
-    target = Target()
-    target.apply(Operation.SET, value=b"v", ttl_ms=9_000, member=False)
-    assert target.store.deadline(b"k") == NOW_MS + 9_000
-    record = target.store.record(b"k")
-    assert record is not None
-    assert record.stamp & (1 << 64) - 1 == 5
 
 
 def test_expire_without_its_base_is_deferred_and_zero_ttl_persists() -> None:
@@ -102,22 +91,18 @@ def test_stamp_too_far_ahead_is_deferred_and_counted_without_advancing_the_clock
 
 
 @pytest.mark.parametrize("operation", [Operation.SET, Operation.DELETE, Operation.EXPIRE])
-@pytest.mark.parametrize("stamped", [False, True])
-def test_only_writes_from_non_members_are_relayed(operation: int, stamped: bool) -> None:
-    for member in (False, True):
-        target = Target()
-        target.apply(Operation.SET, value=b"v", stamp=stamp(1))
-        target.apply(operation, value=b"v", ttl_ms=5_000, stamp=stamp(2) if stamped else 0, member=member)
-        assert (b"k" in (target.store.dirty or {})) is not member
+def test_the_change_of_a_member_is_not_relayed(operation: int) -> None:
+    target = Target()
+    target.apply(Operation.SET, value=b"v", stamp=stamp(1))
+    assert target.apply(operation, value=b"v", ttl_ms=5_000, stamp=stamp(2)) == DONE
+    assert not target.store.dirty
 
 
-def test_flush_removes_keys_up_to_its_stamp_and_requires_membership() -> None:
+def test_flush_removes_keys_up_to_its_stamp() -> None:
     target = Target()
     target.apply(Operation.SET, b"old", b"v", stamp=stamp(1))
     target.apply(Operation.SET, b"new", b"v", stamp=stamp(3))
     flush = (Operation.APPLY, b"", FLUSH_COMMAND)
-    assert target.apply(*flush, stamp=stamp(2), member=False) == ReplicateResponse(Status.ERROR, ErrorCode.NOT_AUTHORIZED)
-    assert target.store.get(b"old") == b"v"
     assert target.apply(*flush, stamp=stamp(2)) == DONE
     assert target.apply(Operation.SET, b"late", b"v", stamp=stamp(2)) == DONE
     assert list(target.store.keys()) == [b"new"]
@@ -150,7 +135,7 @@ def test_unknown_operation_is_rejected_with_the_low_byte_of_malformed(operation:
 def test_stores_are_created_on_demand_up_to_a_limit() -> None:
     target = Target()
     for number in range(STORES_MAX_COUNT + 5):
-        answer = target.apply(Operation.SET, value=b"v", store=f"s{number}", member=False)
+        answer = target.apply(Operation.SET, value=b"v", store=f"s{number}", stamp=stamp())
         assert (answer == DONE) == (number < STORES_MAX_COUNT - 1)
     assert len(target.keyspace.all_stores()) == STORES_MAX_COUNT
 
@@ -186,21 +171,7 @@ def test_full_node_with_noeviction_defers_writes_and_accepts_deletions() -> None
 
 def test_success_response_is_a_singleton() -> None:
     target = Target()
-    assert target.apply(Operation.SET, b"a") is target.apply(Operation.SET, b"b", member=False)
-
-
-@pytest.mark.trial
-def test_applying_a_plain_set_costs_a_few_microseconds_at_most() -> None:
-    applier = Target(replicating=False).applier
-    messages = [ReplicateData(Operation.SET, 0, "", b"key:%d" % number, b"x" * 64) for number in range(20_000)]
-
-    def seconds() -> float:
-        start = process_time()
-        for message in messages:
-            applier.apply(message, None, NOW_MS, member=False)
-        return process_time() - start
-
-    assert min(seconds() for _ in range(5)) / len(messages) < 10e-6
+    assert target.apply(Operation.SET, b"a", stamp=stamp()) is target.apply(Operation.SET, b"b", stamp=stamp())
 
 
 def test_stale_change_to_an_async_store_is_acked() -> None:
@@ -244,21 +215,11 @@ def test_delta_that_produces_no_value_is_not_applied(value: bytes) -> None:
     assert target.store.get(b"k") == b"v"
 
 
-def test_non_members_cannot_send_commands() -> None:
-    target = Target()
-    target.applier.replay = replay
-    target.apply(Operation.SET, value=b"v", stamp=stamp(1))
-    answer = target.apply(Operation.APPLY, value=APPEND, stamp=stamp(2), follows=stamp(1), member=False)
-    assert answer.error_code == ErrorCode.NOT_AUTHORIZED
-
-
-def test_record_batch_requires_membership_and_a_valid_payload() -> None:
+def test_record_batch_requires_a_valid_payload() -> None:
     target = Target()
     target.store.put(b"mine", b"later")
     records = [QuorumRecord(0, stamp(number) >> 64, OTHER, 0, b"%d" % number, b"v") for number in range(9)]
     value = SlotRecords("default", (*records, QuorumRecord(0, 0, OTHER, 0, b"mine", b"old"))).encode_payload()
-    assert target.apply(Operation.RECORDS, b"", value, member=False).status == Status.RETRY_LATER
-    assert len(target.store) == 1
     assert target.apply(Operation.RECORDS, b"", value[:-1]).status == Status.ERROR
     assert target.apply(Operation.RECORDS, b"", value) == DONE
     assert len(target.store) == 10

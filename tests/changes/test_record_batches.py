@@ -43,7 +43,7 @@ def fields(count: int) -> Any:
 
 def applied(target: Keyspace, told: bytes) -> Any:
     message = ReplicateData(int(Operation.RECORDS), 0, "default", b"", told)
-    return Applier(target).apply(message, None, NOW_MS, member=True)
+    return Applier(target).apply(message, None, NOW_MS)
 
 
 def is_large(store: Any, key: bytes) -> bool:

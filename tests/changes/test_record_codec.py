@@ -87,11 +87,11 @@ def test_a_value_of_any_type_reaches_a_replica(alone: bool) -> None:
         assert framed is not None
         assert isinstance(framed.payload, bytes)
         extension, body = decode_extended(framed.payload, 1 << 20)
-        assert applier.apply(ReplicateData.decode_payload(body), extension, NOW_MS, member=True) == DONE
+        assert applier.apply(ReplicateData.decode_payload(body), extension, NOW_MS) == DONE
     else:
         records = SlotRecords("default", (entry(RECORD, b"k", record.stamp, record.deadline, record.value),)).encode_payload()
         message = ReplicateData(Operation.RECORDS, 0, "default", b"", records)
-        assert applier.apply(message, Extension(1), NOW_MS, member=True) == DONE
+        assert applier.apply(message, Extension(1), NOW_MS) == DONE
     replica = keyspace.by_name("default")
     assert replica is not None
     assert replica.record(b"k") == record

@@ -20,6 +20,7 @@ from hypercache.store import Keyspace
 from hypercache.testing.cluster.world import SHARDED
 from hypercache.wire import NodeType
 from tests.cluster.environment import AnnouncingPort, NetworkEnvironment
+from tests.cluster.local_writes import set_locally
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -193,7 +194,12 @@ class Replica(Peer):
         self.control = ClusterObserver(self.identity, self.note_left) if self._follows else None
         kind = self._follows or NodeType.CACHE
         port = env.cluster_port(
-            self.keyspace, control=self.control, replication=self.replication, applier=self.applier, node_type=kind
+            self.keyspace,
+            control=self.control,
+            replication=self.replication,
+            applier=self.applier,
+            outside=set_locally(self.keyspace),
+            node_type=kind,
         )
         port.join(IPv4Address("TCP", *parse_address(self.address)), "")
         return port

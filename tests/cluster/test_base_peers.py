@@ -92,21 +92,10 @@ def test_flush_larger_than_the_outbox_is_incomplete_at_a_base_peer_and_counted(n
     assert [feed.incomplete_flushes for feed in node.replicator.feeds.values()] == [1]
 
 
-def test_writes_of_a_base_member_are_not_relayed(net: Network) -> None:
-    one = net.replica(1)
-    two = net.replica(2, join=(one,))
-    net.until(lambda: one.linked() and two.linked())
-    peer = join(net, one)
-    peer.send(ReplicateData(Operation.SET, 0, "", b"k", b"v"))
-    net.run(0.2)
-    assert one.contents() == {b"k": (b"v", 0)}
-    assert two.contents() == {}
-
-
 def test_non_member_gets_no_replication_but_its_writes_reach_every_member(net: Network) -> None:
-    one = net.replica(1)
-    two = net.replica(2, join=(one,))
-    net.until(lambda: one.linked() and two.linked())
+    one = net.node(1)
+    two = net.node(2, join=(one,))
+    net.until(lambda: all(len(each.replicator.ring.committed.live) == 2 for each in (one, two)))
     peer = connect_raw(net, one)
     peer.send(
         Heartbeat(BASE_ID, 123, 0),
@@ -117,7 +106,7 @@ def test_non_member_gets_no_replication_but_its_writes_reach_every_member(net: N
         ReplicateData(Operation.EXPIRE, 30_000_000_000, "", b"kept", b""),
         HashRingQuery(BASE_ID),
     )
-    net.run(0.2)
+    net.until(lambda: peer.of(HashRingUpdate))
     kinds = [type(message) for message in peer.received]
     assert kinds == [HeartbeatResponse, *[ReplicateResponse] * 5, HashRingUpdate]
     assert peer.received[0].timestamp == 123
@@ -132,9 +121,9 @@ def test_non_member_gets_no_replication_but_its_writes_reach_every_member(net: N
 
 
 def test_an_unknown_operation_is_refused_with_the_low_byte_of_malformed(net: Network) -> None:
-    peer = connect_raw(net, net.replica(1))
+    peer = connect_raw(net, net.node(1))
     peer.send(ReplicateData(9, 0, "", b"k", b"v"), ReplicateData(Operation.SET, 0, "", b"k", b"v"))
-    net.run(0.1)
+    net.until(lambda: len(peer.received) == 2)
     low_byte = ErrorCode.MALFORMED_MESSAGE & 0xFF
     assert peer.received == [ReplicateResponse(Status.ERROR, low_byte), ReplicateResponse(Status.SUCCESS, 0)]
 

@@ -1,11 +1,10 @@
 """A read-only store issues no stamps, and still accepts the changes of other nodes."""
 
-from hypercache.changes.apply import NOT_A_MEMBER
 from hypercache.slots import SLOTS
 from hypercache.store.eviction import NO_EVICTION
 from hypercache.wire import Operation
 from tests.changes.test_apply import DONE, Target, stamp
-from tests.read_only.stores import REFUSAL, content, only
+from tests.read_only.stores import REFUSAL, only
 from tests.resp.exchange import request
 from tests.routing.routes import RouterNet
 from tests.routing.test_compiled_commands import with_loader
@@ -66,15 +65,11 @@ def test_changes_of_other_nodes_are_applied():
     assert store.peek(b"a") is None
 
 
-def test_peer_that_is_no_member_cannot_write():
+def test_changes_of_members_are_applied():
     target = Target()
     target.keyspace.refuse_writes(only("default"))
     assert target.apply(Operation.SET, value=b"v", stamp=stamp()) == DONE
-    before = content(target.store)
-    for operation in (Operation.SET, Operation.DELETE, Operation.EXPIRE):
-        for given in (0, stamp(1)):
-            assert target.apply(operation, value=b"w", ttl_ms=5, stamp=given, member=False) == NOT_A_MEMBER
-    assert content(target.store) == before
+    assert target.store.peek(b"k") == b"v"
 
 
 def test_clock_correction_issues_no_stamp():

@@ -1,161 +1,126 @@
-"""Conflict resolution after a partition in stores with version vectors."""
+"""A key's primary decides between its record and a versioned write from outside, and replicates the result."""
 
 import random
-from typing import TYPE_CHECKING
 
 import pytest
 
-from hypercache.changes.version_vectors import Version
-from hypercache.replication.resolvers import ConflictResolvers
-from hypercache.slots import slot_of
-from hypercache.store.eviction import NO_EVICTION
-from tests.cluster.nodes import GivenRing
+from hypercache.changes.apply import REFUSED, RETRY_LATER
+from hypercache.changes.stamps import hlc_of
+from hypercache.plugin_loader import Plugins
+from hypercache.wire import Operation
+from hypercache.wire.messages import DONE, ReplicateData
+from tests.changes.test_conflicts import Union
+from tests.harness.simulated import SimulatedCluster
+from tests.routing.outside import change, copies, send, stamp_at, write
 
-if TYPE_CHECKING:
-    from collections.abc import Collection
-
-    from tests.cluster.network import Network
-    from tests.cluster.nodes import Replica
-
-KEYS = [b"key:%d" % number for number in range(50)]
+LEFT, RIGHT = 101, 102
 
 
-class Union:
-    """Resolver that returns the union of both values."""
-
-    name = "union"
-
-    def resolve(self, store: str, key: bytes, earlier: Version, later: Version) -> Version:
-        parts = {part for each in (earlier, later) for part in (each.value or b"").split(b",") if part}
-        return Version(b",".join(sorted(parts)))
+def with_store(*options):
+    """Return three nodes with the store ``shared``."""
+    cluster = SimulatedCluster(3, plugins=Plugins(resolvers={"union": Union()}))
+    assert cluster.ask(1, "HYPERCACHE.STORE", "CREATE", "shared", *options) == b"OK"
+    cluster.run(2.0)
+    return cluster
 
 
-class ConflictingReplicas:
-    """Three fully replicated nodes with a store that uses version vectors."""
-
-    def __init__(self, net: Network, lacking: Collection[int] = (), **options: int) -> None:
-        self.net = net
-        self.ring = GivenRing(3)
-        first = net.replica(1, ring=self.ring, **options)
-        self.nodes = [first, *(net.replica(number, join=(first,), ring=self.ring, **options) for number in (2, 3))]
-        net.until(lambda: all(len(node.linked()) == 2 for node in self.nodes))
-        self.ring.become(self.nodes)
-        for node in self.nodes:
-            arbiters = ConflictResolvers({} if node.number in lacking else {"union": Union()}, node.clock)
-            node.keyspace.define(
-                "shared", maxmemory=0, policy=NO_EVICTION, ttl_ms=0, conflict_resolver=arbiters.of("shared", "union")
-            )
-        net.run(0.3)
-
-    def add(self, nodes: list[Replica], word: bytes, keys: Collection[bytes] = tuple(KEYS)) -> None:
-        """Do a read-modify-write of each key on its primary among ``nodes``."""
-        for key in keys:
-            primary = nodes[0].replicator.ring.view.primary(slot_of(key))
-            (node,) = (each for each in nodes if each.identity.node_id == primary)
-            store = node.store("shared")
-            held = store.get(key)
-            store.put(key, b",".join([held, word]) if held else word)
-
-    def part(self) -> tuple[list[Replica], list[Replica]]:
-        """Partition the last node. Each side suspects the other and serves all keys (`on_partition = "serve"`)."""
-        majority, rest = self.nodes[:2], self.nodes[2:]
-        for one in majority:
-            for other in rest:
-                self.net.cut(one, other)
-                self.net.reset(one, other)
-        for side in (majority, rest):
-            self.ring.become(self.nodes, live=side, only=side)
-        return majority, rest
-
-    def heal(self) -> None:
-        self.net.heal()
-        self.net.until(lambda: all(len(node.linked()) == 2 for node in self.nodes))
-        self.ring.become(self.nodes)
-        self.net.until(lambda: all(node.is_in_sync() for node in self.nodes))
-
-    def values(self) -> list[dict[bytes, bytes]]:
-        return [{key: value for key, (value, _) in node.contents("shared").items()} for node in self.nodes]
+@pytest.fixture
+def cluster():
+    return with_store("CONFLICT", "version-vector", "RESOLVER", "union")
 
 
-@pytest.mark.parametrize("lacking", [(), (3,)])
-def test_writes_from_both_sides_of_a_partition_are_merged(net: Network, lacking: tuple[int, ...]) -> None:
-    cluster = ConflictingReplicas(net, lacking)
-    cluster.add(cluster.nodes, b"0")
-    net.until(lambda: all(node.is_in_sync() for node in cluster.nodes))
-    majority, rest = cluster.part()
-    for number in range(3):
-        cluster.add(majority, b"1.%d" % number)
-        cluster.add(rest, b"2.%d" % number)
-        net.run(0.1)
-    cluster.heal()
-    assert cluster.values() == [dict.fromkeys(KEYS, b"0,1.0,1.1,1.2,2.0,2.1,2.2")] * 3
-    stores = [node.store("shared") for node in cluster.nodes]
-    assert sum(store.conflict_resolver.conflicts for store in stores if not store.conflict_resolver.lacks_resolver) >= len(KEYS)
-    for slot in stores[0].slots_in_use():
-        assert len({store.slot_digest(slot) for store in stores}) == 1, "nothing is left for the comparison in the background"
+def resolvers(cluster):
+    return [cluster.node(number).keyspace.named("shared").conflict_resolver for number in cluster.running()]
 
 
-def test_values_that_exceed_a_frame_are_merged_like_others(net: Network) -> None:
-    cluster = ConflictingReplicas(net, max_frame=2048)
-    majority, rest = cluster.part()
-    long = {word: word * 5000 for word in (b"1", b"2", b"3")}
-    cluster.add(majority, long[b"1"], KEYS[:2])
-    cluster.add(rest, long[b"2"], KEYS[:2])
-    cluster.heal()
-    cluster.add(cluster.nodes, long[b"3"], KEYS[:2])
-    net.until(lambda: cluster.values() == [dict.fromkeys(KEYS[:2], b",".join(long.values()))] * 3)
+@pytest.mark.parametrize("level", ["async", "quorum"])
+def test_the_later_stamp_wins(level):
+    cluster = with_store("LEVEL", level)
+    client = cluster.client(1, "shared")
+    assert client.ask("SET", "k", "client") == b"OK"
+    stamps = {after_ms: stamp_at(cluster, after_ms) for after_ms in (-1000, 1000, 2000, 3000, 4000)}
+    steps = ((-1000, b"old", b"client"), (2000, b"new", b"new"), (1000, None, b"new"), (4000, None, None), (3000, b"late", None))
+    for number, (after_ms, value, expected) in enumerate(steps):
+        assert write(cluster, number % 3 + 1, change(b"k", value, "shared"), stamps[after_ms]) == DONE
+        assert copies(cluster, b"k", "shared").count(expected) >= (3 if level == "async" else 2)
+        assert client.ask("GET", "k") == expected
+    assert client.ask("SET", "k", "client") == b"OK"
+    cluster.run(0.1)
+    assert copies(cluster, b"k", "shared") == [b"client"] * 3
 
 
-def test_writes_after_healing_cause_no_conflicts(net: Network) -> None:
-    cluster = ConflictingReplicas(net)
-    majority, rest = cluster.part()
-    cluster.add(majority, b"1")
-    cluster.add(rest, b"2")
-    cluster.heal()
-    conflicts = [node.store("shared").conflict_resolver.conflicts for node in cluster.nodes]
-    for word in (b"3", b"4"):
-        cluster.add(cluster.nodes, word)
-        net.until(lambda: all(node.is_in_sync() for node in cluster.nodes))
-    assert cluster.values() == [dict.fromkeys(KEYS, b"1,2,3,4")] * 3
-    assert [node.store("shared").conflict_resolver.conflicts for node in cluster.nodes] == conflicts
+def test_a_stamp_too_far_in_the_future_is_put_off(cluster):
+    assert write(cluster, 1, change(b"k", b"v"), stamp_at(cluster, 70_000)) == RETRY_LATER
+    assert copies(cluster, b"k") == [None] * 3
 
 
-def test_anti_entropy_merges_conflicts_after_hints_overflow(net: Network) -> None:
-    cluster = ConflictingReplicas(net)
-    majority, rest = cluster.part()
-    cluster.add(majority, b"1")
-    cluster.add(rest, b"2")
-    for node in cluster.nodes:
-        node.replicator.poke()
-    net.run(0.1)
-    for node in cluster.nodes:
-        for feed in node.replicator.feeds.values():
-            if not feed.is_in_sync:
-                # Simulate an outbox overflow.
-                feed.outbox.clear()
-                feed.overflowed = True
-    cluster.heal()
-    net.until(lambda: cluster.values() == [dict.fromkeys(KEYS, b"1,2")] * 3)
+def test_the_ttl_counts_from_the_stamp_and_defaults_to_that_of_the_store():
+    cluster = with_store("TTL", 100_000)
+    assert write(cluster, 1, change(b"own", b"v", "shared", ttl_ms=20_000), stamp_at(cluster, 10_000)) == DONE
+    assert write(cluster, 1, change(b"default", b"v", "shared"), stamp_at(cluster, 0)) == DONE
+    assert [cluster.client(2, "shared").ask("TTL", key) for key in ("own", "default")] == [30, 100]
 
 
-@pytest.mark.parametrize("seed", range(6))
-def test_no_write_is_lost_under_random_partitions(net: Network, seed: int) -> None:
-    rng = random.Random(seed)
-    cluster = ConflictingReplicas(net, outbox=rng.choice([8, 1000]), repair=rng.choice([5, 3600]))
-    written: dict[bytes, set[bytes]] = {}
-    for cut in range(rng.randint(2, 4)):
-        sides = cluster.part() if rng.random() < 0.8 else (cluster.nodes,)
-        for number in range(rng.randint(1, 6)):
-            word, keys = b"%d.%d" % (cut, number), rng.sample(KEYS, rng.randint(1, 30))
-            cluster.add(rng.choice(sides), word, keys)
-            for key in keys:
-                written.setdefault(key, set()).add(word)
-            net.run(rng.choice([0, 0.05, 0.3, 1]))
-        # The next partition starts without waiting for sync.
-        net.heal()
-        net.until(lambda: all(len(node.linked()) == 2 for node in cluster.nodes))
-        cluster.ring.become(cluster.nodes)
-    net.until(
-        lambda: all({key: set(value.split(b",")) for key, value in values.items()} == written for values in cluster.values()),
-        60,
-    )
+def test_only_the_primary_calls_the_resolver_and_only_for_concurrent_writes(cluster):
+    first, second, other = stamp_at(cluster, 1, LEFT), stamp_at(cluster, 2, LEFT), stamp_at(cluster, 3, RIGHT)
+    for number, (stamp, value) in enumerate(((first, b"a"), (second, b"b"), (first, b"a")), 1):
+        assert write(cluster, number, change(b"k", value, "shared"), stamp) == DONE
+    assert copies(cluster, b"k", "shared") == [b"b"] * 3
+    for number in (1, 2, 3):
+        assert write(cluster, number, change(b"k", b"c", "shared"), other, {LEFT: hlc_of(first), RIGHT: hlc_of(other)}) == DONE
+    assert copies(cluster, b"k", "shared") == [b"b,c"] * 3
+    assert sorted(each.conflicts for each in resolvers(cluster)) == [0, 0, 1]
+
+
+def test_a_write_that_has_not_seen_that_of_a_client_is_merged_with_it(cluster):
+    early = stamp_at(cluster, 0)
+    cluster.run(0.1)
+    assert cluster.client(1, "shared").ask("SET", "k", "client") == b"OK"
+    assert write(cluster, 2, change(b"k", b"peer", "shared"), early) == DONE
+    assert copies(cluster, b"k", "shared") == [b"client,peer"] * 3
+
+
+def test_the_next_primary_knows_the_vector(cluster):
+    key, left, right = cluster.key_of(3), stamp_at(cluster, 1, LEFT), stamp_at(cluster, 2, RIGHT)
+    assert write(cluster, 1, change(key, b"a", "shared"), left) == DONE
+    assert write(cluster, 1, change(key, b"b", "shared"), right, {LEFT: hlc_of(left), RIGHT: hlc_of(right)}) == DONE
+    cluster.kill(3)
+    cluster.run(3.0)
+    assert write(cluster, 1, change(key, b"a", "shared"), left) == DONE
+    assert copies(cluster, key, "shared") == [b"b"] * 2
+
+
+def test_a_primary_without_the_resolver_puts_the_write_off(cluster):
+    for each in resolvers(cluster):
+        each.lacks_resolver = True
+    assert write(cluster, 1, change(b"k", b"v", "shared"), stamp_at(cluster, 1)) == RETRY_LATER
+
+
+def test_a_vector_that_is_ahead_of_its_stamp_is_refused(cluster):
+    stamp = stamp_at(cluster, 1)
+    assert write(cluster, 1, change(b"k", b"v", "shared"), stamp, {LEFT: hlc_of(stamp), RIGHT: hlc_of(stamp) + 1}) == REFUSED
+
+
+def test_a_versioned_change_of_a_deadline_needs_the_whole_record(cluster):
+    assert write(cluster, 1, change(b"k", b"v", "shared")) == DONE
+    assert write(cluster, 1, ReplicateData(Operation.EXPIRE, 10**9, "shared", b"k", b""), stamp_at(cluster, 1)) == RETRY_LATER
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_no_acknowledged_write_is_lost_in_partitions(cluster, seed):
+    rng, keys = random.Random(seed), [cluster.key_of(number) for number in (1, 2, 3)]
+    sent = []
+    for cut in rng.sample((1, 2, 3), 3):
+        cluster.partition([cut], {1, 2, 3} - {cut})
+        for _ in range(12):
+            key, writer = rng.choice(keys), 100 + len(sent)
+            message = change(key, b"%d" % writer, "shared")
+            sent.append((message, send(cluster, rng.randint(1, 3), message, stamp_at(cluster, 0, writer))))
+            cluster.run(rng.choice((0.01, 0.3, 0.6)))
+        cluster.heal()
+        cluster.run(4.0)
+    cluster.wait(lambda: all(responses for _, responses in sent))
+    cluster.wait(lambda: all(len(set(copies(cluster, key, "shared"))) == 1 for key in keys))
+    acknowledged = [message for message, responses in sent if responses == [DONE]]
+    assert acknowledged
+    assert all(each.value in copies(cluster, each.key, "shared")[0].split(b",") for each in acknowledged)

@@ -575,14 +575,12 @@ def test_a_partition_under_load_loses_no_write_that_wait_has_confirmed(seed: int
     assert [(key, value) for key, value in confirmed if value not in lists[key]] == []
 
 
-@pytest.mark.parametrize("has_non_member", [False, True])
-def test_a_follower_drops_a_key_that_its_primary_lacks_unless_a_non_member_may_have_written_it(has_non_member: bool) -> None:
+def test_a_follower_drops_a_key_that_its_primary_lacks() -> None:
     cluster, primary = with_confirmed(b"k", "memory.maxmemory=100mb", "memory.policy=lru")
     follower = cluster.node(primary % 3 + 1)
     store, replication = follower.keyspace.stores["default"], follower.sharding.replication
-    replication.non_members.has_admitted = has_non_member
     replication.anti_entropy.leftovers.drop(primary, store, [slot_of(b"k")], dict(store.slot_summary(slot_of(b"k"))))
-    assert store.contains(b"k") == has_non_member
+    assert not store.contains(b"k")
 
 
 def test_a_dropped_key_whose_change_is_released_does_not_count_as_deleted() -> None:

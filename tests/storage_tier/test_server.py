@@ -11,7 +11,7 @@ from zope.interface.verify import verifyObject
 from hypercache.changes.message_builder import FLUSH_COMMAND
 from hypercache.errors import BackendRefusedError, BackendUnavailableError
 from hypercache.interfaces import IMessageHandler
-from hypercache.replication.stream.handler import ReplicateHandler
+from hypercache.storage_tier.server.units import UnitHandler
 from hypercache.wire import Extension, More, Operation, Status
 from hypercache.wire.messages import ReplicateData
 from tests.storage_tier.nodes import NOW_MS, StorageNode
@@ -28,7 +28,7 @@ def storage() -> StorageNode:
 def tell(storage: StorageNode, operation: int, key: bytes, value: bytes = b"", ttl: int = 0, stamp: int = STAMP) -> list[Any]:
     """Send a change as a member. Return the list that receives the response status."""
     message = ReplicateData(operation, ttl, "", key, value)
-    answer = storage.intake.apply(message, Extension(1, stamp=stamp), NOW_MS, member=True)
+    answer = storage.intake.apply(message, Extension(1, stamp=stamp), NOW_MS)
     answers: list[Any] = []
     if isinstance(answer, Deferred):
         answer.addCallback(lambda response: answers.append(response.status))
@@ -39,10 +39,6 @@ def tell(storage: StorageNode, operation: int, key: bytes, value: bytes = b"", t
 
 def test_read_handler_provides_its_interface(storage: StorageNode) -> None:
     assert verifyObject(IMessageHandler, storage.serving)
-
-
-def test_fast_path_gets_no_store_for_base_peer_sets(storage: StorageNode) -> None:
-    assert ReplicateHandler(storage.intake).store_of_non_member(SimpleNamespace(member=False), b"default", NOW_MS) is None
 
 
 def test_changes_of_one_read_are_written_together_and_acked_once_stored(storage: StorageNode) -> None:
@@ -85,7 +81,7 @@ def test_flush_sets_a_floor_after_earlier_changes(storage: StorageNode) -> None:
 def test_eviction_is_not_stored_as_a_deletion(storage: StorageNode) -> None:
     message = ReplicateData(Operation.DELETE, 0, "", b"k", b"")
     extension = Extension(1, stamp=STAMP + 1, more=More(follows=STAMP))
-    answer: Any = storage.intake.apply(message, extension, NOW_MS, member=True)
+    answer: Any = storage.intake.apply(message, extension, NOW_MS)
     assert answer.status == Status.SUCCESS
     storage.intake.schedule_flush()
     assert storage.backend.records == {}
@@ -100,7 +96,8 @@ def test_partial_changes_are_not_accepted(storage: StorageNode) -> None:
 def test_non_members_and_unstamped_changes_are_rejected(storage: StorageNode) -> None:
     message = ReplicateData(Operation.SET, 0, "", b"k", b"v")
     for extension, member in ((None, True), (Extension(1), True), (Extension(1, stamp=STAMP), False)):
-        answer: Any = storage.intake.apply(message, extension, NOW_MS, member=member)
+        context: Any = SimpleNamespace(link=SimpleNamespace(member=member), extension=extension, stream=None, now_ms=NOW_MS)
+        answer = UnitHandler(storage.intake).handle(context, message)
         assert answer.status == Status.ERROR
     storage.intake.schedule_flush()
     assert storage.backend.writes == []

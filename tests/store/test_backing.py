@@ -298,7 +298,7 @@ class TieredStores:
             self.messages.remove(message)
         to, payload = message
         extension, body = decode_extended(payload, 1 << 26)
-        self.appliers[to].apply(ReplicateData.decode_payload(body), extension, NOW, member=True)
+        self.appliers[to].apply(ReplicateData.decode_payload(body), extension, NOW)
         self.stores[to].dirty = {}
 
     def deliver_all(self) -> None:

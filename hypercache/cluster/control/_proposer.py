@@ -17,7 +17,6 @@ from hypercache.cluster_state.commands import (
     MemberLevel,
     RaiseFeatureLevel,
     RemoveMember,
-    ReportAnySlot,
     ReportKeys,
     ReportPlugins,
     ReportTimeouts,
@@ -166,8 +165,6 @@ def _describe(command: Command, state: ControlState) -> str:
         return f"rebalancing started: {command.reason}"
     if isinstance(command, EndPlan):
         return f"rebalancing {'finished' if command.done else 'abandoned'} (plan {command.index})"
-    if isinstance(command, ReportAnySlot):
-        return f"node {state.format_nodes(command.node_id)} applies the changes of a non-member, and may have keys of any slot"
     if isinstance(command, ReportKeys):
         return f"these stores have keys: {', '.join(command.stores)}"
     if isinstance(command, ForgetRings):

@@ -46,10 +46,6 @@ class DataPlane:
         """Return whether the memory or the disk may have data of slots that the active ring does not assign to this node."""
         return False
 
-    def has_unrecorded_slots(self) -> bool:
-        """Return whether this boot may get keys of any slot, and the cluster state does not record that."""
-        return False
-
     def data_since(self) -> int:
         """Return the first boot whose data this node has kept through all restarts; 0 for this boot."""
         return 0

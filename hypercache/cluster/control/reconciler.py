@@ -27,7 +27,6 @@ from hypercache.cluster_state.commands import (
     ConfirmFence,
     FoundCluster,
     MemberLevel,
-    ReportAnySlot,
     ReportPlugins,
     ReportTimeouts,
     ReportUnsaved,
@@ -373,8 +372,6 @@ class Reconciler:
             return SetDefaultSharding(own.node_id, self._sharding)
         if known.plugins != self._plugins:
             return ReportPlugins(own.node_id, self._plugins)
-        if self._data.has_unrecorded_slots():
-            return ReportAnySlot(own.node_id)
         if _is_draining(state, known) and self.is_drained():
             return SetMemberState(own.node_id, MemberState.LEAVING, "it has closed its clients", MemberState.LEAVING, gone=True)
         if not state.in_ring(own.node_id):

@@ -5,7 +5,6 @@ from hypercache.levels import ASYNC as ASYNC_LEVEL
 from hypercache.limits import ANSWERS_DELAY_SECONDS, JOINT_ANSWERS_COUNT, MEMORY_HEADROOM_SHARE
 
 cdef enum:
-    SET_OPERATION = 1
     RECORDS_OPERATION = 6
     UNIT_OPERATION = 9
     # Position, previous position, settled position and number of parts, which precede the begun requests
@@ -173,48 +172,6 @@ cdef int queue_ack(PeerConnection conn, uint32_t number) except -1:
     elif not conn.is_watched:
         conn.handler_for(REPLICATE_DATA).watch(conn)
     return 0
-
-
-cdef bint handle_base_set(PeerConnection conn, Frame* frame) except -1:
-    """Apply a SET from a base peer that is not a member, as a local write."""
-    cdef const uint8_t* ptr = frame.body
-    cdef Argument name, key, value
-    cdef uint64_t ttl_ns
-    if frame.size < REPLICATE_HEAD_BYTES or ptr[0] != SET_OPERATION:
-        return False
-    name = Argument(<const char*>ptr + REPLICATE_HEAD_BYTES, ptr[1])
-    if (
-        frame.size != REPLICATE_HEAD_BYTES + name.size + <size_t>hc_u32(ptr + 2) + hc_u32(ptr + 6)
-        or hc_u32(ptr + 6) > INLINE_MAX_BYTES
-    ):
-        return False
-    key = Argument(name.ptr + name.size, hc_u32(ptr + 2))
-    value = Argument(key.ptr + key.size, hc_u32(ptr + 6))
-    if conn.table is None:
-        handler = conn.handler_for(REPLICATE_DATA)
-        conn.store = bytes_of(&name)
-        store = (
-            handler.store_of_non_member(conn.peer, conn.store, conn.now_ms) if isinstance(handler, ReplicationFastPath) else None
-        )
-        if store is None or type(store.table) is not Table or not (<Table>store.table).direct or store.events is not None:
-            return False
-        conn.table = store.table
-    elif not is_named(conn.store, <const uint8_t*>name.ptr, name.size):
-        return False
-    ttl_ns = hc_u64(ptr + 10)
-    conn.table.set(
-        &key,
-        &value,
-        conn.now_ms + <int64_t>((ttl_ns - 1) // NS_PER_MS) + 1 if ttl_ns else 0,
-        slot_of(key.ptr, key.size),
-        hash_of(key.ptr, key.size),
-        0,
-        False,
-    )
-    conn.out.size = conn.complete_size
-    add(&conn.out, PyBytes_AS_STRING(conn.success_frame), PyBytes_GET_SIZE(conn.success_frame))
-    conn.complete_size = conn.out.size
-    return True
 
 
 cdef bint handle_batched_ack(PeerConnection conn, Frame* frame) except -1:

@@ -33,7 +33,7 @@ cdef struct Frame:
 
 @cython.final
 cdef class PeerConnection(Sender):
-    """Receives frames from a member, or SETs from a base peer.
+    """Receives frames from a member.
 
     Args:
         link: the link's adapter from `hypercache.net.peers.fast_path`.
@@ -41,13 +41,8 @@ cdef class PeerConnection(Sender):
 
     cdef object responder, unsealer, handler_for
     cdef dict layouts
-    # The CommandReply class, the success response for applied records, and its frame for a base peer.
+    # The CommandReply class, and the success response for applied records.
     cdef object reply, success
-    cdef bytes success_frame
-    cdef uint8_t version
-    # The table and store name for a base peer's SETs, cached until Python next runs; otherwise None.
-    cdef Table table
-    cdef bytes store
     # The executor of the last commands and the target of the last records; None if Python must look them up.
     cdef CommandExecutor executor
     cdef ApplyTarget target
@@ -75,10 +70,9 @@ cdef class PeerConnection(Sender):
 
     def __cinit__(self, link):
         cdef int type
-        self.version = EXTENDED if self.peer.extended else BASE
         self.responder, self.unsealer, self.handler_for = link.responder, self.peer.unsealer, self.peer.factory.router.handler_for
         self.layouts = {}
-        self.reply, self.success, self.success_frame = link.REPLY, link.TAKEN, link.TAKEN.encode_frame()
+        self.reply, self.success = link.REPLY, link.TAKEN
         for type, limit in enumerate(self.peer.decoder.limits):
             self.longest[type] = min(<uint64_t>limit, <uint64_t>0xFFFFFFFF)
 
@@ -144,9 +138,8 @@ cdef class PeerConnection(Sender):
         self.peer.last_received = now
         if self.fast_path_enabled and self.peer.member and self.peer.usable and not self.peer.ended:
             return True
-        is_receiving = self.link.is_receiving()
-        self.fast_path_enabled = is_receiving and self.version == EXTENDED
-        return is_receiving
+        self.fast_path_enabled = self.link.is_receiving()
+        return self.fast_path_enabled
 
     cdef int pass_to_python(self, const char* data, size_t size) except -1:
         """Pass data to Python."""
@@ -200,7 +193,7 @@ cdef class PeerConnection(Sender):
         self.since_ns = monotonic_ns()
         while pos < size:
             begin = pos
-            if pos and self.table is None and self.peer.ended:
+            if pos and self.peer.ended:
                 self.count_handled()
                 return size
             status = self.read(data + pos, size - pos, &frame)
@@ -248,7 +241,7 @@ cdef class PeerConnection(Sender):
         """Set a frame's type and length. The result is as for `read`."""
         cdef const uint8_t* ptr = <const uint8_t*>data
         cdef size_t length
-        if size < FRAME_HEAD_BYTES or hc_u32(ptr) != MAGIC or ptr[4] != self.version:
+        if size < FRAME_HEAD_BYTES or hc_u32(ptr) != MAGIC or ptr[4] != EXTENDED:
             return PARSE_UNUSUAL
         frame.type = ptr[5]
         length = hc_u32(ptr + 6)
@@ -259,8 +252,8 @@ cdef class PeerConnection(Sender):
 
     cdef inline bint read_payload(self, const uint8_t* payload, size_t size, Frame* frame) noexcept:
         """Set a frame's extension fields and body from a payload that is not empty. Return False if it is truncated."""
-        cdef size_t head = self.version == EXTENDED
-        frame.flags = payload[0] if head else 0
+        cdef size_t head = 1
+        frame.flags = payload[0]
         frame.exchange = 0
         frame.hlc = frame.origin = frame.following = 0
         if frame.flags & IS_NUMBERED:
@@ -278,8 +271,6 @@ cdef class PeerConnection(Sender):
         return True
 
     cdef inline bint has_fast_path(self, uint8_t type) noexcept:
-        if self.version == BASE:
-            return type == REPLICATE_DATA
         if type == QUORUM_WRITE or type == QUORUM_WRITTEN or concerns_subscriptions(type):
             return True
         return type in (COMMAND, COMMAND_REPLY, REPLICATE_DATA, RECORDS_TAKEN) or is_raft_request(type) or is_raft_response(type)
@@ -295,8 +286,6 @@ cdef class PeerConnection(Sender):
 
     cdef bint handle(self, Frame* frame) except -1:
         """Handle a message. Return False, with nothing done, to fall back to Python."""
-        if self.version == BASE:
-            return handle_base_set(self, frame)
         if frame.flags & ~(IS_NUMBERED | IS_REPLY | IS_STAMPED):
             return frame.type == REPLICATE_DATA and handle_unit_with_deltas(self, frame)
         if frame.type == COMMAND:
@@ -342,9 +331,6 @@ cdef class PeerConnection(Sender):
     cdef int settle(self) except -1:
         """Send the responses to the handled messages and update the metrics."""
         self.is_reading = False
-        if self.table is not None:
-            table, self.table = self.table, None
-            self.note_change(table)
         self.send(self.fast_path_only)
         return self.count_handled()
 
@@ -358,8 +344,6 @@ cdef class PeerConnection(Sender):
         if not is_raft_request(self.handled_type):
             # Raft requests are timed until their response.
             (<Durations?>meter.handling).note(<double>(now - self.since_ns) / self.handled_count / 1e9, self.handled_count)
-        if self.version == BASE:
-            self.meter(REPLICATE_RESPONSE).sent += self.handled_count
         self.handled_count, self.since_ns = 0, now
         return 0
 

@@ -1,8 +1,7 @@
 """Python side of the compiled receive path of a link (`hypercache/core/peers/receiver.pxi`).
 
-The compiled core handles common frames from cluster members and from trusted base peers (those that speak only protocol version
-0x01). It passes all other frames, in order, to `PeerLink.receive`, or to `PeerLink.receive_frames` if they have passed through
-frame layers.
+The compiled core handles common frames from cluster members. It passes all other frames, in order, to `PeerLink.receive`, or to
+`PeerLink.receive_frames` if they have passed through frame layers.
 """
 
 import time
@@ -71,9 +70,7 @@ class FastPath:
     def is_receiving(self) -> bool:
         """Return whether the compiled core may handle frames now."""
         link = self.peer
-        # Responses to a base peer must stay in order, and its error count resets only when the decoder sees a valid frame.
-        allowed = link.member if link.extended else link.is_trusted and not (self.responder.pending or self._decoder.has_errors)
-        return allowed and link.state is LinkState.CONNECTED and not (link.ended or self._decoder.pending_bytes)
+        return link.member and link.state is LinkState.CONNECTED and not (link.ended or self._decoder.pending_bytes)
 
     def lacking(self) -> int:
         """Return how many bytes the Python decoder needs to complete its partial frame or header; 0 if it has none."""

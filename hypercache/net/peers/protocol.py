@@ -228,7 +228,6 @@ class PeerLink(SendingLink):
         self.decoder.stepwise = False
         self.decoder.authenticated = True
         self.layering.build(BASE_VERSION, None, self.factory.settings.max_frame)
-        self._enable_fast_path()
         self.machine.trust()
 
     def establish(self, capabilities: Capability, authentication: Any, max_frame: int) -> None:
@@ -275,8 +274,7 @@ class PeerLink(SendingLink):
 
     def _enable_fast_path(self) -> None:
         self._fast_path = FastPath(self, self.responder)
-        if self.extended:
-            self.conn = self._fast_path.conn
+        self.conn = self._fast_path.conn
 
     # Life cycle
 

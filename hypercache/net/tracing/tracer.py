@@ -11,21 +11,18 @@ from hypercache.net.tracing.marking import handling
 from hypercache.net.tracing.spans import Exporter
 from hypercache.resp.placement import key_positions
 from hypercache.resp.stats.tracing import Sampler
-from hypercache.wire import Message, tracing
+from hypercache.wire import tracing
 from hypercache.wire.extension import Trace
-from hypercache.wire.messages import ReplicateData
 
 if TYPE_CHECKING:
     import random
     from collections.abc import Callable
 
     from hypercache.config import TracingSettings
-    from hypercache.net.peers.context import PeerContext
     from hypercache.resp.session import Session
     from hypercache.resp.table import Command
 
 _NS_PER_MS: Final = 1_000_000
-_DEFAULT_STORE: Final = "default"
 
 
 class Tracer(LinkTracer):
@@ -87,10 +84,3 @@ class Tracer(LinkTracer):
             error = reply[1:].split(None, 1)[0].decode("ascii", "replace") if failed else ""
             self._record(name, trace, start_ns, {"hypercache.store": store}, error)
         return reply
-
-    def serve(self, handle: Callable[[Any, Any], Any], context: PeerContext, message: Message) -> Any:
-        """Like `LinkTracer.serve`, and follow a write that enters the cluster here into replication."""
-        response = super().serve(handle, context, message)
-        if self.replicates and message.__class__ is ReplicateData and not context.member and context.trace is not None:
-            self.changed.add(message.store or _DEFAULT_STORE, message.key, context.trace)
-        return response

@@ -15,14 +15,14 @@ from hypercache.listeners import Listeners
 from hypercache.releases import COPY_HISTORIES_LEVEL
 from hypercache.replication._copies.placement import Placement
 from hypercache.replication._copies.reports import Reports
-from hypercache.replication._copies.rule import UNKNOWN_EPOCH, Copy, Role
+from hypercache.replication._copies.rule import Copy, Role
 from hypercache.replication._copies.saved import CopyFiles, save_tables
 from hypercache.replication._copies.starting_data import StartingData
 from hypercache.replication._copies.step_downs import StepDowns
 from hypercache.replication._copies.store_copies import StoreCopies
 from hypercache.replication._copies.table import OTHER_STORES, SlotCopies, encode
 from hypercache.replication.sync._screening import merges_all_writes
-from hypercache.slots import ALL_SLOTS, flags_of, without
+from hypercache.slots import ALL_SLOTS, without
 from hypercache.store import DEFAULT_STORE
 
 if TYPE_CHECKING:
@@ -287,16 +287,6 @@ class Copies:
         for entry, some in slots.items():
             for name in self.names_of(entry):
                 self.unclean(name, some)
-
-    def on_foreign_change(self, store: str, slot: int) -> None:
-        """Record that a program that is no member writes to a slot here. That write is in no epoch."""
-        copy = self.of(store).table.at(slot) if self.stores else None
-        if copy is not None and not copy.is_attached and UNKNOWN_EPOCH not in copy.open:
-            self._unshare(self.entry_of(store))
-            self.of(store).add_unknown(flags_of((slot,)))
-            self._invalidate(flags_of((slot,)))
-            self.refresh()
-            self.reports.require()
 
     def _on_failover(self, node_id: int, is_agreed: bool) -> None:
         view = self._failing.pop(node_id, None)

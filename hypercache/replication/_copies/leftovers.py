@@ -1,8 +1,6 @@
 """Keeps a follower that has missed a deletion from bringing the key back once its tombstone is gone (docs/internals/copies.md).
 
 A follower has only what its primary has sent. So a key that the primary lacks is a *leftover*, and the follower drops it.
-
-A node that has taken a non-member's write drops only evictable keys, because that write may have reached no other node.
 """
 
 from functools import cache
@@ -19,7 +17,6 @@ if TYPE_CHECKING:
 
     from hypercache.replication._copies.copies import Copies
     from hypercache.replication._copies.store_copies import StoreCopies
-    from hypercache.replication.stream.non_members import NonMemberGate
     from hypercache.replication.stream.replicator import RingReplicator
     from hypercache.store import Store
 
@@ -27,11 +24,10 @@ if TYPE_CHECKING:
 class Leftovers:
     """Both sides of that rule. The two nodes must have the same ring version."""
 
-    def __init__(self, replicator: RingReplicator, copies: Copies, non_members: NonMemberGate) -> None:
+    def __init__(self, replicator: RingReplicator, copies: Copies) -> None:
         self._ring = replicator.ring
         self._changes = replicator.changes
         self._copies = copies
-        self._non_members = non_members
         self._served: dict[str, int] = {}  # by `Copies.listed` store, the slots that this node served when it last owned them
         copies.changed.subscribe(self._copies_changed)
 
@@ -68,8 +64,5 @@ class Leftovers:
         theirs = copies.pending.get(node_id, 0) if is_handover else copies.placement.served_by(node_id)
         listed = keys_of(store, slots_in(flags_of(slots) & followed & theirs), versions)
         keys = [key for key in listed if store.table.stamp_of(key) == versions[xxh64_intdigest(key)]]
-        if self._non_members.has_admitted:
-            # A non-member's write may have reached only this node.
-            keys = [key for key in keys if store.backing is None and store.may_evict(store.table.deadline(key) or 0)]
         if keys:
             self._changes.forget_keys(store, keys)

@@ -3,9 +3,8 @@
 Each copy has two sets of epochs. It may have any write of its *open* epochs, and it has the agreed end of its *closed* ones. A copy
 replaces another if it has all that counts of the other's open epochs. Otherwise the two are merged by stamp.
 
-Epoch 0 has the data without a history: a non-member's write to a detached copy, and the writes of one of two nodes that has
-restarted alone. A node with a storage tier saves no history, and its write-behind queue is in the last epoch in which it was in
-sync.
+Epoch 0 has the data without a history: the writes of one of two nodes that has restarted alone. A node with a storage tier saves no
+history, and its write-behind queue is in the last epoch in which it was in sync.
 
 A node steps down if it loses a slot of which it has a branch, or becomes its primary while a replica in sync has a better copy:
 no branch, or the old primary's. Otherwise it serves the branch as a follower's copy, and logs that. A follower in a handover

@@ -27,8 +27,6 @@ UNIT_BACKLOG_MAX_BYTES: Final = 8 * MIB
 # Unacknowledged batches of deadline changes that a node remembers. An older change is offered as a write of the value.
 RETIMED_BATCHES_MAX_COUNT: Final = 4096
 
-# How long a non-member's changes to other nodes' slots wait for ReportAnySlot. It outlasts an election.
-NON_MEMBER_WAIT_SECONDS: Final = 5.0
 
 # Moves and swaps that wait for one member. Further ones are sent as the changed keys.
 UNIT_RELOCATIONS_MAX_COUNT: Final = 1024

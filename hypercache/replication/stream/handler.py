@@ -1,6 +1,5 @@
-"""Handler that applies ReplicateData to the named store."""
+"""Handler that applies a member's ReplicateData to the named store."""
 
-from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from zope.interface import implementer
@@ -27,11 +26,11 @@ if TYPE_CHECKING:
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.replication.stream.batched_acks import BatchedAcks
     from hypercache.replication.stream.inbound import InboundStream, InboundStreams
-    from hypercache.replication.stream.non_members import NonMemberGate
     from hypercache.store.replica import Replay
     from hypercache.wire import Extension
 
     _Response = ReplicateResponse | Deferred[ReplicateResponse]
+    OutsideHandler = Callable[[PeerContext, ReplicateData], _Response]
 
 # Plain ints: comparing an enum takes several calls, and these are compared for each message.
 _RECORDS: Final = int(Operation.RECORDS)
@@ -54,11 +53,11 @@ class ReplicateHandler(ReplicationFastPath):
     """Applies ReplicateData.
 
     Args:
+        outside: handles the messages that are not a member's replication.
         synced: called with the size of each backfill record, that is, each record that arrives on a stream.
         joint: batches acks; None to answer each request individually.
         inbound: the state of the members' units; None if this node takes no units.
         gate: decides which changes of failed members are accepted; None to accept all.
-        non_members: delays the changes of non-members; None to apply all at once.
     """
 
     message_type = ReplicateData.TYPE
@@ -67,11 +66,11 @@ class ReplicateHandler(ReplicationFastPath):
     def __init__(
         self,
         applier: Applier,
+        outside: OutsideHandler,
         synced: Callable[[int], None] | None = None,
         joint: BatchedAcks | None = None,
         inbound: InboundStreams | None = None,
         gate: FailoverFilter | None = None,
-        non_members: NonMemberGate | None = None,
     ) -> None:
         # A storage node passes a different applier, and has no stores for the compiled core to write to.
         self._applier = applier if isinstance(applier, Applier) else None
@@ -81,7 +80,7 @@ class ReplicateHandler(ReplicationFastPath):
         self._acks = joint
         self._inbound = inbound
         self._gate = gate
-        self._non_members = non_members
+        self._outside = outside
 
     def store_for(
         self, link: PeerLink, name: bytes, size: int, now_ms: int
@@ -98,15 +97,6 @@ class ReplicateHandler(ReplicationFastPath):
     def replay_function(self) -> Replay | None:
         """Return `Applier.replay`."""
         return None if self._applier is None else self._applier.replay
-
-    def store_of_non_member(self, link: PeerLink, name: bytes, now_ms: int) -> Any:
-        """Return the compiled core's target for a non-member's SETs, like `Applier.open_unbounded`; None to use `handle`."""
-        if link.member or self._applier is None or not (self._non_members is None or self._non_members.admits_all()):
-            return None
-        try:
-            return self._applier.open_unbounded(str(name, "utf-8"), now_ms)
-        except UnicodeDecodeError:
-            return None
 
     def watch(self, conn: Any) -> None:
         """Ensure timely acks for the messages that the compiled core has applied from a connection."""
@@ -177,16 +167,14 @@ class ReplicateHandler(ReplicationFastPath):
     def _apply_single(self, context: PeerContext, message: ReplicateData, stream: InboundStream | None) -> _Response:
         """Apply a change that is not in a unit."""
         extension, link = context.extension, context.link
+        if not link.member or extension is None or not (extension.stamp or message.operation == _RECORDS):
+            return self._outside(context, message)
         if stream is not None and self._inbound is not None:
-            if self._gate is not None and not self._gate.accepts_single(link, message, extension.stamp if extension else 0):
+            if self._gate is not None and not self._gate.accepts_single(link, message, extension.stamp):
                 return RETRY_LATER
             stream.torn = True
             self._inbound.outside_unit(link.node_id)
-        # Only members may send batches. A base peer can become a member while its changes wait.
-        gate = None if message.operation == _RECORDS else self._non_members
-        if gate is not None and (not link.member or (extension is None and gate.is_delaying(message.key))):
-            return gate.admit(message, context.now_ms, partial(self._apply, message, extension, member=link.member))
-        return self._apply(message, extension, context.now_ms, member=link.member)
+        return self._apply(message, extension, context.now_ms)
 
     def _commit(
         self, context: PeerContext, message: ReplicateData, extension: Extension, stream: InboundStream

@@ -7,8 +7,7 @@ It refuses:
 - a write in a transaction when it is queued, and the whole EXEC if the store has become read-only since;
 - each write of a script or function;
 - a client that is blocked in a write. XREAD keeps waiting, and is served when entries are replicated;
-- a plug-in's write to a key or to its metadata, HYPERCACHE.METADATA SET and DEL, and HYPERCACHE.STORE DROP;
-- a change from a peer that is not a member.
+- a plug-in's write to a key or to its metadata, HYPERCACHE.METADATA SET and DEL, and HYPERCACHE.STORE DROP.
 
 A write that takes several steps, such as a tag invalidation, fails at its next step and keeps the earlier ones. The compiled core
 runs only single reads on such a store.

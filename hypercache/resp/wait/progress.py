@@ -39,6 +39,9 @@ class ReplicationProgress(FailureHistory, Protocol):
     def max_replicas(self, store: Any) -> int:
         """Return the number of other nodes that replicate each key of a store."""
 
+    def replicas_in_sync(self, store: Any) -> int:
+        """Return how many of those are in sync, at least."""
+
     def guaranteed_replicas(self, store: Any) -> int | None:
         """Return the number of other nodes that have every acknowledged write, or None if they must be queried."""
 

@@ -44,6 +44,7 @@ from hypercache.roles.process.tuning import log_script_message, log_shutdown_tim
 from hypercache.roles.settings.parameters import node_parameters, parse_clients_memory
 from hypercache.roles.settings.reload import CLUSTER_WIDE, configured_text
 from hypercache.roles.wiring.stats import ProcessStats, client_info, cpu_info
+from hypercache.routing.outside.versioned import VERSIONED_WRITES
 from hypercache.store.changed_keys import watch_key
 from hypercache.values.rdb_modules import Converters
 from hypercache.version import __version__
@@ -73,7 +74,9 @@ def make_client_factory(
 ) -> ClientFactory:
     """Return the client port's factory. If configured, a client certificate determines the user. A worker passes the others."""
     settings = context.settings.resp
-    table = built_in_commands([*debugging(settings, context.block), *map(checked_command, context.plugins.commands)])
+    table = built_in_commands(
+        [*VERSIONED_WRITES, *debugging(settings, context.block), *map(checked_command, context.plugins.commands)]
+    )
     if workers is None:
         extend_to_members(table)
     else:

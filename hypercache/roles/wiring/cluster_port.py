@@ -63,15 +63,16 @@ if TYPE_CHECKING:
     from hypercache.persistence._site_file import SiteFile
     from hypercache.persistence.identity import Identity
     from hypercache.replication.service import Replication
+    from hypercache.replication.stream.handler import OutsideHandler
     from hypercache.store import Keyspace
 
 
 class ClusterPort:
     """A node's cluster port and its links to peers.
 
-    ``control`` is None in a cluster of base peers, which has no consensus. ``replication`` and ``applier`` are None unless this is
-    a cache node. ``endpoint_for`` returns the endpoint for a host and port; the default is TCP. Raises ConfigurationError for
-    unusable keys, certificates or rate limit costs.
+    ``control`` is None in a cluster of base peers, which has no consensus. ``replication``, ``applier`` and ``outside`` are None
+    unless this is a cache node. ``endpoint_for`` returns the endpoint for a host and port; the default is TCP. Raises
+    ConfigurationError for unusable keys, certificates or rate limit costs.
     """
 
     def __init__(
@@ -90,6 +91,7 @@ class ClusterPort:
         control: ControlPlane | ClusterObserver | None = None,
         replication: Replication | None = None,
         applier: Applier | None = None,
+        outside: OutsideHandler | None = None,
         after_read: Callable[[], None] | None = None,  # for a role without `replication`; see `PeerFactory`
         on_peer_clock: Callable[[int, int], None] = lambda *_: None,  # gets a member's id and clock (Unix ms) from each heartbeat
         node_type: int = NodeType.CACHE,
@@ -121,8 +123,8 @@ class ClusterPort:
         self._endpoint_for = endpoint_for
         self.metrics = MessageMetrics(plugins.schema)
         self._router = Router(plugins.schema, [HeartbeatHandler(on_peer_clock, self._promise), SchemaHandler(plugins.schema)])
-        if replication is not None and applier is not None:
-            self.add_handler(*replication.handlers(applier))
+        if replication is not None and applier is not None and outside is not None:
+            self.add_handler(*replication.handlers(applier, outside))
         self.busy = BusyConnections(
             clock=reactor, timeout=settings.cluster.busy_timeout, links=self.links, interval=settings.cluster.busy_seconds
         )

@@ -111,7 +111,6 @@ class ShardingWiring(DataPlane):
             changes=changes,
             boot=identity.boot,
             state=self._state,
-            was_member=bool(identity.cluster_id),
             feature_level=identity.feature_level,
             failover_after=settings.cluster.failover_seconds,
         )
@@ -171,7 +170,6 @@ class ShardingWiring(DataPlane):
         self.replication.failover.on_behind.subscribe(control.report_fitness)
         self.replication.groups.stuck.subscribe(control.report_fitness)
         control.leader_elected.subscribe(self.replication.groups.restart_timers)
-        self.replication.non_members.report_due.subscribe(control.report_fitness)
         self.losses.report_due.subscribe(control.report_fitness)
         # This node renews its lease, and grants leases while it is the Raft leader.
         seconds = self._settings.replication.lease
@@ -203,7 +201,6 @@ class ShardingWiring(DataPlane):
     def applied(self, before: ControlState, after: ControlState) -> None:
         """Follow a change of the cluster state, after the ring has."""
         self.quorum.applied(before, after)
-        self.replication.non_members.state_changed()
         self.replication.copies.refresh()
         self.losses.applied(after)
         if before.members is not after.members and unfenced_members(before) - unfenced_members(after):
@@ -322,11 +319,7 @@ class ShardingWiring(DataPlane):
 
     def has_former_slots(self) -> bool:
         """Return whether the memory or the disk may have data of slots that the active ring does not assign to this node."""
-        return self.has_unrecorded_slots() or self.replication.repair.has_former_slots(self.unsaved_since())
-
-    def has_unrecorded_slots(self) -> bool:
-        """Return whether this boot may get keys of any slot, and the cluster state does not record that."""
-        return self.replication.non_members.has_changes and self._identity.node_id not in self._state().any_slot_takers
+        return self.replication.repair.has_former_slots(self.unsaved_since())
 
     def data_since(self) -> int:
         """Return the first boot whose data this node has kept through all restarts; 0 for this boot."""

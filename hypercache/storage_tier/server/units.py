@@ -11,6 +11,7 @@ from hypercache.changes.apply import NOT_A_MEMBER, REFUSED, RETRY_LATER
 from hypercache.changes.units import PART, UNIT, Part, UnitHead
 from hypercache.errors import MalformedMessageError
 from hypercache.replication.stream.handler import ReplicateHandler
+from hypercache.storage_tier.server.writes import REJECTED_SINGLE
 from hypercache.wire.messages import DONE
 
 if TYPE_CHECKING:
@@ -25,7 +26,7 @@ class UnitHandler(ReplicateHandler):
 
     def __init__(self, writes: WriteHandler) -> None:
         applier: Any = writes  # it writes replicated records to the backend instead of to stores
-        super().__init__(applier)
+        super().__init__(applier, lambda context, _: REJECTED_SINGLE if context.link.member else NOT_A_MEMBER)
         self._writes = writes
         # The parts by link and request number. A sender has one unit in transit, and ends it with a commit even after a failure.
         self._parts: dict[PeerLink, dict[int, Part]] = {}

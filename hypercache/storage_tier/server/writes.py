@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Any, Final
 from twisted.internet.defer import Deferred, DeferredList, ensureDeferred, succeed
 from twisted.logger import Logger, LogLevel
 
-from hypercache.changes.apply import NOT_A_MEMBER, REFUSED, RETRY_LATER
+from hypercache.changes.apply import REFUSED, RETRY_LATER
 from hypercache.changes.message_builder import FLUSH_COMMAND
 from hypercache.changes.record_codec import SETS, value_set
 from hypercache.changes.stamps import deadline_of, is_too_far_ahead
@@ -57,17 +57,9 @@ class WriteHandler:
         # `skewed`: stamps too far in the future.
         self.records = self.put_off = self.refused = self.skewed = 0
 
-    def apply(
-        self, message: ReplicateData, extension: Extension | None, now_ms: int, *, member: bool
-    ) -> ReplicateResponse | Answer:
-        """Accept a change.
-
-        ``extension`` is None for a base peer. ``member`` is whether the sender is a cluster member; others are rejected. Returns
-        the response, or a Deferred that fires with it once the backend write has succeeded or failed.
-        """
-        if not member:
-            return NOT_A_MEMBER
-        if extension is None or not extension.stamp:
+    def apply(self, message: ReplicateData, extension: Extension, now_ms: int) -> ReplicateResponse | Answer:
+        """Accept a member's change. Returns the response, or a Deferred for it that fires when the backend write has ended."""
+        if not extension.stamp:
             # A change without a stamp cannot be ordered.
             return REJECTED_SINGLE
         stamp = extension.stamp

@@ -1,7 +1,6 @@
 """Trace propagation to replicas: a traced command's changes carry a child of its trace."""
 
 import random
-from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -176,26 +175,6 @@ def test_peer_without_the_tracing_capability_gets_no_trace(net: Network) -> None
     net.run(0.2)
     assert two.store().get(b"k") == b"v"
     assert (len(tracers[0].spans), tracers[1].spans) == (1, [])
-
-
-def test_trace_from_a_non_member_is_propagated_to_members(net: Network) -> None:
-    cluster = TracedReplicas(net, 2)
-    tracer, node = cluster.tracers[0], cluster.nodes[0]
-    outside = RecordingTracer(node_id=999, seed=9)
-    trace = outside.child(outside.root())
-    handler = node.peers.router.handler_for(ReplicateData.TYPE)
-    assert handler is not None
-    link = SimpleNamespace(address="10.9.9.9:1", node_id=0, member=False, outgoing=SimpleNamespace(patient=0))
-    context = SimpleNamespace(
-        link=link, trace=trace, node_id=0, member=False, now_ms=node.now_ms(), extension=Extension(1, trace=trace), stream=None
-    )
-    tracer.serve(handler.handle, context, ReplicateData(Operation.SET, 0, "", b"k", b"v"))  # type: ignore[arg-type]
-    node.replicator.poke()
-    net.run(0.1)
-    (span,) = traced_changes(cluster.tracers[1])
-    assert span.trace.path == (999, node.identity.node_id)
-    assert span.trace.parent_id == trace.request_id
-    assert tracer.changed.traces == {}
 
 
 def test_trace_at_the_hop_limit_is_dropped_and_the_change_replicates(net: Network) -> None:

@@ -16,10 +16,10 @@ from hypercache.config import TracingSettings
 from hypercache.errors import RequestError
 from hypercache.net.tracing import Span, Tracer, current_trace, make_exporter, mark_traced
 from hypercache.net.tracing.marking import handling
-from hypercache.wire import ErrorCode, Extension, Operation, Status
+from hypercache.wire import ErrorCode, Extension, Status
 from hypercache.wire._limits import TRACE_MAX_HOPS
 from hypercache.wire.extension import Trace, TraceLoopError
-from hypercache.wire.messages import GenericError, Heartbeat, HeartbeatResponse, ReplicateData, ReplicateResponse
+from hypercache.wire.messages import GenericError, Heartbeat, HeartbeatResponse, ReplicateResponse
 from hypercache.wire.tracing import label, parent_span_id, span_id, trace_id
 from tests.net.tracing.recording import NODE_ID, RecordingTracer
 
@@ -130,22 +130,6 @@ def test_trace_can_be_forwarded_up_to_the_hop_limit() -> None:
     assert trace.path == tuple(range(TRACE_MAX_HOPS))
     with pytest.raises(TraceLoopError):
         RecordingTracer(node_id=99).child(trace)
-
-
-def test_traced_change_from_a_non_member_is_recorded_for_replication() -> None:
-    tracer, trace = RecordingTracer(), sent_by_a_peer()
-    change = ReplicateData(Operation.SET, 0, "", b"k", b"v")
-
-    def handle(context: Any, message: Any) -> ReplicateResponse:
-        return ReplicateResponse(Status.SUCCESS, 0)
-
-    tracer.serve(handle, received(trace, member=False), change)
-    assert tracer.changed.traces == {}
-    tracer.replicates = True
-    tracer.serve(handle, received(trace, member=True), change)
-    assert tracer.changed.traces == {}
-    tracer.serve(handle, received(trace, member=False), change)
-    assert tracer.changed.traces == {("default", b"k"): trace}
 
 
 # Log lines

@@ -43,10 +43,8 @@ def miss_deletions(cluster, keys):
     assert 3 in cluster.node(2).sharding.ring.committed.live
 
 
-@pytest.mark.parametrize("has_non_member", [False, True])
-def test_a_follower_whose_outbox_has_overflowed_drops_its_leftovers(has_non_member):
+def test_a_follower_whose_outbox_has_overflowed_drops_its_leftovers():
     cluster, keys = full_cache("replication.outbox=20")
-    cluster.node(3).sharding.replication.non_members.has_admitted = has_non_member
     expected = held(cluster) - set(keys)
     miss_deletions(cluster, keys)
     settle(cluster)

@@ -422,7 +422,7 @@ def test_replicated_write_without_a_view_is_rejected(whole: QuorumGroup) -> None
     applier = one.parts.data.sharding.applier
     message = ReplicateData(1, 0, STORE, b"other", b"v")
     stamp = one.part.store.next_stamp()
-    assert applier.apply(message, Extension(stamp=stamp), one.now_ms(), member=True) == NOT_A_MEMBER
+    assert applier.apply(message, Extension(stamp=stamp), one.now_ms()) == NOT_A_MEMBER
     assert one.stored(b"other") is None
 
 

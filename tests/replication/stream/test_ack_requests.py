@@ -80,5 +80,8 @@ def test_only_unrequested_success_acks_are_delayed(
     applier: Any = SimpleNamespace(apply=apply, keyspace=None)
     link = SimpleNamespace(outgoing=SimpleNamespace(patient=0), member=True)
     context: Any = SimpleNamespace(extension=extension, stream=stream, link=link, now_ms=0)
-    assert ReplicateHandler(applier).handle(context, ReplicateData(Operation.RECORDS, 0, "default", b"", value)) is answer
+    assert (
+        ReplicateHandler(applier, lambda *_: answer).handle(context, ReplicateData(Operation.RECORDS, 0, "default", b"", value))
+        is answer
+    )
     assert link.outgoing.patient == waits

@@ -21,6 +21,7 @@ from hypercache.store import Keyspace
 from hypercache.wire import Extension, Operation, Status
 from hypercache.wire.extension import encode_extended
 from hypercache.wire.messages import RecordsTaken, ReplicateData, ReplicateResponse, SlotRecords
+from tests.cluster.local_writes import set_locally
 from tests.core.handing_over import receive_frames_in_python
 from tests.net.peers.stubs import extend, linked, peer_factory
 
@@ -42,7 +43,9 @@ class Replica:
         self.keyspace = Keyspace(origin=1, rng=random.Random(1))
         self.keyspace.advance(NOW_MS)
         self.store: Any = self.keyspace.by_name("default")
-        handler: Any = ReplicateHandler(Applier(self.keyspace), None, BatchedAcks(self.clock), InboundStreams())
+        handler: Any = ReplicateHandler(
+            Applier(self.keyspace), set_locally(self.keyspace), None, BatchedAcks(self.clock), InboundStreams()
+        )
         self.factory = peer_factory(handler, OneWayHandler(RecordsTaken, handle_batched_acks), clock=self.clock)
         self.factory.wall = lambda: NOW_MS / 1000
         self.looks = 0

@@ -1,17 +1,10 @@
 """Tombstones stay while a member that is down, or its snapshot, may have their keys (consistency.md, rule 11)."""
 
-from types import SimpleNamespace
-from typing import Any
-from unittest.mock import Mock, patch
+from unittest.mock import patch
 
 import pytest
-from twisted.internet.defer import maybeDeferred
 
-from hypercache.changes.apply import DONE, RETRY_LATER
-from hypercache.changes.record_codec import set_message
 from hypercache.changes.stamps import make_stamp
-from hypercache.cluster_state.state import ControlState
-from hypercache.replication.stream._limits import NON_MEMBER_WAIT_SECONDS
 from hypercache.slots import slot_of
 from tests.harness.simulated import SimulatedCluster
 
@@ -120,93 +113,6 @@ def test_a_deleted_key_of_an_unsharded_store_stays_deleted(monkeypatch: pytest.M
     cluster.delete_while_out(number)
     assert cluster.buried() == set(KEYS)
     cluster.assert_stays_deleted(number)
-
-
-def send_as_non_member(cluster: SimulatedCluster, number: int, key: bytes, value: Any, *, is_member: bool = False) -> list[Any]:
-    """Send a change as a base peer. Return a list that gets the response or the failure."""
-    sharding, responses = cluster.node(number).sharding, []
-    handler = sharding.replication.handlers(sharding.applier)[0]
-    handler.stream_of = lambda link: None
-    now_ms = int(cluster.world.hosts[number].wall() * 1000)
-    context = SimpleNamespace(link=Mock(member=is_member), extension=None, stream=None, now_ms=now_ms)
-    maybeDeferred(handler.handle, context, set_message("default", key, value, 0)).addBoth(responses.append)
-    sharding.replication.changes.dispatch_if_changed()
-    return responses
-
-
-def test_a_deleted_key_stays_deleted_if_a_non_member_wrote_it_to_a_node_without_its_slot(monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster = Deleting(monkeypatch)
-    key = min(set(KEYS) - cluster.held(5))
-    responses = send_as_non_member(cluster, 5, key, b"w")
-    cluster.wait(lambda: responses, step=0.001)
-    assert responses == [DONE]
-    assert key in cluster.held(5)
-    cluster.pause(5)
-    cluster.delete_while_out(5)
-    cluster.resume(5)
-    cluster.wait(lambda: cluster.state.in_ring(5) and not cluster.buried(), 90, step=0.5)
-    assert cluster.ask(1, "GET", key) is None
-
-
-def test_only_the_first_changes_of_a_non_member_to_other_slots_wait_and_they_keep_their_order(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    cluster = Deleting(monkeypatch)
-    own, other = min(cluster.held(5)), min(set(KEYS) - cluster.held(5))
-    responses = [send_as_non_member(cluster, 5, key, value) for key, value in ((other, b"1"), (own, b"2"), (other, b"3"))]
-    assert responses == [[], [DONE], []]
-    cluster.run(0.2)
-    assert responses == [[DONE]] * 3
-    assert cluster.ask(1, "MGET", own, other) == [b"2", b"3"]
-    assert send_as_non_member(cluster, 5, other, b"4") == [DONE]
-
-
-def test_a_change_that_waits_is_not_overtaken_when_its_sender_becomes_a_member(monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster = Deleting(monkeypatch)
-    key = min(set(KEYS) - cluster.held(5))
-    responses = [send_as_non_member(cluster, 5, key, b"1"), send_as_non_member(cluster, 5, key, b"2", is_member=True)]
-    cluster.wait(lambda: all(responses), step=0.001)
-    assert cluster.node(5).keyspace.stores["default"].record(key).value == b"2"
-
-
-def test_a_change_that_raises_after_its_wait_fails_alone(monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster = Deleting(monkeypatch)
-    key, gate, failures = min(set(KEYS) - cluster.held(5)), cluster.node(5).sharding.replication.non_members, []
-    gate.admit(set_message("default", key, b"1", 0), 0, Mock(side_effect=ValueError)).addErrback(failures.append)
-    responses = send_as_non_member(cluster, 5, key, b"2")
-    cluster.run(0.2)
-    assert ([each.type for each in failures], responses) == ([ValueError], [DONE])
-
-
-def test_a_change_of_a_non_member_waits_while_a_restarted_node_replays_its_log(monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster = Deleting(monkeypatch)
-    key = min(set(KEYS) - cluster.held(5))
-    cluster.kill(5, durable=True)
-    cluster.start(5)
-    with patch.object(cluster.node(5).sharding.replication.non_members, "_state", ControlState):
-        responses = send_as_non_member(cluster, 5, key, b"w")
-    assert not responses
-    cluster.wait(lambda: responses, step=0.01)
-    assert responses == [DONE]
-    assert cluster.state.any_slot_takers == (5,)
-
-
-def test_a_node_without_a_leader_refuses_the_first_change_of_a_non_member_to_other_slots(monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster = Deleting(monkeypatch)
-    key = min(set(KEYS) - cluster.held(5))
-    for number in (1, 2, 3, 4):
-        cluster.pause(number)
-    responses = send_as_non_member(cluster, 5, key, b"w")
-    cluster.run(NON_MEMBER_WAIT_SECONDS + 0.1)
-    assert responses == [RETRY_LATER]
-    assert key not in cluster.held(5)
-
-
-def test_a_node_that_holds_all_slots_records_nothing_for_a_non_member() -> None:
-    cluster = SimulatedCluster(3)
-    assert send_as_non_member(cluster, 2, b"key", b"w") == [DONE]
-    cluster.run(2.0)
-    assert not cluster.state.any_slot_takers
 
 
 @pytest.mark.parametrize("copy", ["snapshot", "write-behind queue"])

@@ -16,6 +16,7 @@ from hypercache.persistence.identity import Identity
 from hypercache.replication.service import Replication
 from hypercache.roles.wiring.cluster_port import ClusterPort
 from hypercache.store import Keyspace
+from tests.cluster.local_writes import set_locally
 from tests.net.auth.handshakes import key
 from tests.net.peers.secured.messages import probe_plugins
 from tests.net.sockets import until
@@ -106,6 +107,7 @@ class LinkedNode:
             keyspace=self.keyspace,
             replication=self.replication,
             applier=Applier(self.keyspace),
+            outside=set_locally(self.keyspace),
             reactor=reactor,
             rng=rng,
             wall=wall,

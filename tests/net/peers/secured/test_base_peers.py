@@ -165,7 +165,6 @@ async def test_a_base_peer_that_joins_gets_every_write_as_plain_frames(members: 
     await until(lambda: two.keyspace.by_name("default").get(b"of node 1"))  # type: ignore[union-attr]
     assert is_base_alone(peer)
     assert {link.node_id for link in one.membership.links()} == {2, 70}
-    # The base member's write is stamped, but no other node forwards it.
     peer.transport.write(write(b"v"))
     await until(lambda: one.keyspace.by_name("default").get(b"k") == b"v")  # type: ignore[union-attr]
 

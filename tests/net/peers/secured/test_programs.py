@@ -99,7 +99,6 @@ async def test_a_base_peer_writes_only_with_a_members_certificate(nodes: Nodes, 
     node = await nodes.start(1, f"cluster.id={CLUSTER}", tls=authority.node(1).settings())
     files = authority.client() if whose == "a client's" else authority.node(9, cluster=CLUSTER + (whose != "a member's"))
     peer = await over_tls(node, files)
-    # The compiled receiver takes over after the first read.
     for count in (1, 2):
         peer.transport.write(WRITE.encode_frame())
         await until(lambda count=count: len(peer.messages) == count)  # type: ignore[misc]
