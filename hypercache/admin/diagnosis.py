@@ -9,9 +9,8 @@ from hypercache.admin._limits import (
     DOCTOR_PAUSE_MS,
     HEALTH_EXPIRY_SECONDS,
 )
-from hypercache.admin._losses import store_list
 from hypercache.admin._memory import limit_of, maxmemory_for, sizing_advice
-from hypercache.admin.health import NOTICE, WARNING, blocked_reasons, member_name, reasons_of_members, serving_of
+from hypercache.admin.health import NOTICE, WARNING, blocked_reasons, member_name, reasons_of_members
 from hypercache.admin.remotes import grouped, is_copied, remotes_of, store_names
 from hypercache.config._timeouts import DERIVED_SETTINGS
 from hypercache.limits import CLIENTS_MAX_COUNT, MIB
@@ -31,7 +30,7 @@ SHARED_SETTINGS: Final = (
         "persistence.mode",
         "persistence.fsync",
     ),
-    *("cluster.sharding", "cluster.on_partition", "cluster.routing", "cluster.heartbeat", "cluster.max_frame"),
+    *("cluster.sharding", "cluster.routing", "cluster.heartbeat", "cluster.max_frame"),
     "cluster.failover_after",
     *("replication.replicas", "replication.lease", "raft.heartbeat", "raft.election", "raft.voters", "raft.out_after"),
     *("security.auth", "compression.codec", "loading.loader"),
@@ -39,16 +38,12 @@ SHARED_SETTINGS: Final = (
 """The settings that cache nodes report, because they should be the same on all of them. None is a secret."""
 
 _DAY_SECONDS: Final = 86_400
-_PARTITION_RISK: Final = "that suits a cache, but a lock (SET NX) can get two owners, and a job can run twice"
-_ONE_PRIMARY_ADVICE: Final = "run HYPERCACHE.STORE SET <store> SHARDING off, or use a store of level quorum or raft"
-_PAIR_ADVICE: Final = 'add a third node, or set cluster.on_partition = "refuse"'
 
 
 def diagnose(cluster: dict[str, Any]) -> Iterator[Reason]:
     """Yield the findings."""
     nodes = [each for each in cluster["members"] if each["type"] == "cache"]
     yield from _placement(cluster, nodes)
-    yield from _partitions(nodes)
     yield from forwarding_findings(nodes)
     yield from _remotes(cluster)
     yield from _differing_settings([each for each in nodes if each["report"]])
@@ -93,20 +88,6 @@ def _placement(cluster: dict[str, Any], nodes: list[dict[str, Any]]) -> Iterator
                 f"store {store['name']} is unsharded, so it uses only {store['nodes']} of {len(holders)} nodes",
                 f"if its clients need no atomicity across slots, HYPERCACHE.STORE SET {store['name']} SHARDING on would use all",
             )
-
-
-def _partitions(nodes: list[dict[str, Any]]) -> Iterator[Reason]:
-    """Name the stores that a node serves while it is cut off from the majority."""
-    reports = list(filter(None, map(serving_of, nodes)))
-    stores = {name for each in reports for name in each["accepts_writes_alone"]}
-    if len(nodes) < 2 or not stores:
-        return
-    text = f"both sides of a network partition accept writes to these stores: {store_list(stores)}"
-    # Nothing is promised while the report of a node is missing.
-    scripted = stores.intersection(*(serving_of(each).get("refuses_scripts_alone", ()) for each in nodes))
-    if scripted:
-        text += f"; in {store_list(scripted)}, scripts can write only on the side of the majority"
-    yield NOTICE, text, f"{_PARTITION_RISK}. For locks and queues, {_PAIR_ADVICE if len(nodes) == 2 else _ONE_PRIMARY_ADVICE}"
 
 
 def _remotes(cluster: dict[str, Any]) -> Iterator[Reason]:

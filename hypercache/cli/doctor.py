@@ -21,8 +21,8 @@ def doctor(as_json: bool, **port: Any) -> None:
     """Check a running cluster for problems, and say what to do about each.
 
     It checks health, lost data, clocks, limits, disk space, memory, exposed ports, differing settings, passwords and versions,
-    zones, Redis and Valkey replicas, standby clusters, and the expiry of keys and certificates, and names the stores that both
-    sides of a partition serve. Exits with 3 after a critical finding, and with 4 after a warning.
+    zones, Redis and Valkey replicas, standby clusters, and the expiry of keys and certificates.
+    Exits with 3 after a critical finding, and with 4 after a warning.
     """
     try:
         cluster = AdminPort(**port).cluster()

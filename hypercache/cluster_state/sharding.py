@@ -25,7 +25,6 @@ if TYPE_CHECKING:
     from hypercache.cluster_state.state import ControlState, Member
 
 _DEFAULT_STORE: Final = "default"
-_PARTITIONS_LEVEL: Final = 4
 _NUMBERED: Final = re.compile(r"default|db([1-9][0-9]{0,2})")
 
 
@@ -41,20 +40,6 @@ def is_numbered(name: str) -> bool:
 def numbered_stores(databases: int) -> list[str]:
     """Return the names of the numbered stores among so many databases."""
     return [_DEFAULT_STORE, *(f"db{index}" for index in range(1, min(databases, STORES_MAX_COUNT)))]
-
-
-def has_majority_side(state: ControlState) -> bool:
-    """Return True if the cluster has more than two cache nodes, so that one side of a partition can have a majority."""
-    return sum(member.may_vote for member in state.members.values()) > 2
-
-
-def needs_majority(state: ControlState, *, serves_alone: bool = False) -> bool:
-    """Return True if some store is served only with contact to a majority of the voters.
-
-    ``serves_alone`` is for a node that takes over the slots of those that it suspects. A proxy cannot.
-    """
-    is_exclusive = any(not (serves_alone and tolerates_partitions(state, name)) for name in state.layout.unsharded)
-    return (is_exclusive and has_majority_side(state)) or needs_leader(state)
 
 
 def needs_leader(state: ControlState) -> bool:
@@ -105,15 +90,6 @@ def should_be_unsharded(state: ControlState, name: str, ring: Sized) -> bool:
     # Below feature level 8, a member of 0.7.0 may still unshard a store.
     use = sharding_of(state, name).use
     return use is Use.CROSS_SLOT or (use is Use.SCRIPT and is_held_by_all(state, name, ring))
-
-
-def tolerates_partitions(state: ControlState, name: str) -> bool:
-    """Return True if both sides of a partition may serve a store although it is unsharded: it has only ever needed single slots.
-
-    Such a store is unsharded as a precaution, for its scripts.
-    """
-    is_precaution = mode_of(state, name) is Sharding.AUTO and sharding_of(state, name).use is not Use.CROSS_SLOT
-    return is_precaution and state.feature_level >= _PARTITIONS_LEVEL
 
 
 def is_switched(state: ControlState, name: str) -> bool:

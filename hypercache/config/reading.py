@@ -39,6 +39,9 @@ _KUBERNETES_VARIABLE: Final = re.compile(r"HYPERCACHE_(\w+_)?(SERVICE_(HOST|PORT
 
 _ERRORS_OF_UNQUOTED_TEXT: Final = ("Invalid value", "Expected newline or end of document after a statement")
 
+_REMOVED: Final = MappingProxyType({"cluster.on_partition": "a node that is cut off from the majority always refuses commands"})
+"""What applies instead of each setting of the previous release that is gone. A node ignores it, so that an upgrade goes on."""
+
 _MIN_SIMILARITY: Final = 0.8
 _IN_FILE, _IN_ENVIRONMENT, _OPTION = range(3)
 _NAME: Final = re.compile(r"\s*[\w.-]*\s*")
@@ -160,6 +163,9 @@ class _Collector:
         """Add a value, or an error if the setting is unknown."""
         if name in setting_names() or ISSUER_SETTING.fullmatch(name):
             self._written[name] = written
+        elif name in _REMOVED:
+            remark = f"{name} no longer exists, and is ignored: {_REMOVED[name]}. Remove the setting"
+            self._warnings.append(f"{written.place}: {remark}" if written.place else remark)
         elif _PLUGIN_SETTING.fullmatch(normalized := name.replace("-", "_")):
             self._of_plugins[variable_of(normalized)] = normalized, written
         else:
@@ -196,11 +202,12 @@ class _Collector:
     def add_environment(self, environment: Mapping[str, str]) -> None:
         """Add the environment variables. Empty ones are ignored."""
         settings = {variable_of(name): name for name in setting_names()}
+        removed = {variable_of(name): name for name in _REMOVED}
         for variable, value in environment.items():
             if not value or not variable.startswith(VARIABLE) or variable in _NO_SETTINGS:
                 continue
-            if variable in settings:
-                self.add(settings[variable], Written(value, variable, _IN_ENVIRONMENT))
+            if name := settings.get(variable) or removed.get(variable):
+                self.add(name, Written(value, variable, _IN_ENVIRONMENT))
             elif match := ISSUER_VARIABLE.fullmatch(variable):
                 self.add(f"jwt.{match['name']}.{match['key']}".lower(), Written(value, variable, _IN_ENVIRONMENT))
             elif (rest := variable.removeprefix(variable_of("plugins."))) != variable and "_" in rest:

@@ -118,7 +118,6 @@ class ClusterSettings(_Section, frozen=True):
     streams_max: Annotated[int, Spec(min=1)] = limits.STREAMS_MAX_COUNT
     vnodes: Annotated[int, Spec(min=1, max=limits.VNODES_MAX_COUNT)] = limits.VNODES_COUNT
     routing: Annotated[str, Spec(choices=("forward", "redirect"))] = "forward"
-    on_partition: Annotated[str, Spec(choices=("serve", "refuse"))] = "serve"
     sharding: Annotated[str, Spec(choices=("on", "off"))] = "off"
     relay: bool = True
     forward_timeout: Annotated[float, Spec(unit="seconds", min=0.1)] = limits.FORWARD_TIMEOUT_SECONDS

@@ -62,7 +62,7 @@ class ClusterSource:
     @property
     def is_current(self) -> bool:
         """Whether the cluster state knows this boot of the node, and that no database is served from an outdated copy."""
-        view, state, (names, logged) = self._ring.committed, self._state(), self.databases()
+        view, state, (names, logged) = self._ring.view, self._state(), self.databases()
         if view.own_id not in view.live | view.syncing or self._ring.is_provisional:
             return False
         stores = set(names).difference(name for name, _ in logged)
@@ -128,7 +128,7 @@ class ClusterSource:
     ) -> Subscriber:
         """Open the feeds of the current `databases`. Each snapshot's index is its database number."""
         names, logged = self.databases()
-        whole, view = tuple(name for name, _ in logged), self._ring.committed
+        whole, view = tuple(name for name, _ in logged), self._ring.view
         sharded = tuple(name for name in dict.fromkeys(names) if name not in whole)
         snapshots = names if has_snapshots else ()
         subscription = Subscription(sharded, whole, snapshots, view.version, self.lineage, options, has_changes)

@@ -66,7 +66,7 @@ class LocalCluster:
         return self.placement.is_in_sync and not (ring.is_provisional or ring.suspects) and self._are_losses_counted()
 
     def _are_losses_counted(self) -> bool:
-        state, view = self.state(), self.ring.committed
+        state, view = self.state(), self.ring.view
         if self._checked is None or self._checked[0] is not state or self._checked[1] is not view:
             stores = {name for each in state.remotes.values() for name in covered_stores(state, each, self.keyspace.databases)}
             self._checked = state, view, are_losses_counted(state, view, stores)

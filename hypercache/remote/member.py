@@ -255,7 +255,7 @@ class RemoteMember:
         stores = [store for name in poll.counted if (store := cluster.keyspace.named(name)) is not None]
         nonempty = [each.name for each in stores if each.count or each.settles]
         keys = sum(each.count_among(cluster.placement.assigned(each.name).to_bytes(SLOTS)) for each in stores)
-        report = NodeReport(self._address(), cluster.ring.committed.version, cluster.now_ms(), nonempty, keys=keys)
+        report = NodeReport(self._address(), cluster.ring.view.version, cluster.now_ms(), nonempty, keys=keys)
         report = replace(report, flushed_ms=max((each.flushed_ms for each in stores), default=0))
         if remote is None or not self._is_replayed:
             return report

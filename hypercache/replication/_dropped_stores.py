@@ -77,7 +77,7 @@ class DroppedStores:
         self._pending.discard(link)
         before = self._version_of(link)
         self._passed[link.node_id] = link.boot, version
-        view = self._replicator.ring.committed
+        view = self._replicator.ring.view
         if {link.node_id, view.own_id} <= view.live and any(self._dropped.get(name, 0) > before for name in self._state().stores):
             # The member may have dropped records of the new store together with the old one, and has no reason to catch up.
             self._replicator.on_sync_needed(link.node_id, True)

@@ -30,6 +30,3 @@ MARK_DOWN_SUSPICIONS_COUNT: Final = 2.5
 
 # How long a node that has caught up waits for the units that end its tear. Under load, it may get one only once it is in sync.
 CATCH_UP_UNIT_SECONDS: Final = 2.0
-
-# A node expects a failover of its slots after a silence of this share of `cluster.failover_after`.
-OFFER_SILENCE_SHARE: Final = 0.75

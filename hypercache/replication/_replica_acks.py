@@ -19,7 +19,7 @@ class ReplicaAcks:
         """Return the members in sync that have not acknowledged the changes yet."""
         # Each watch must be called every time, because it records the requests in flight.
         self._watches = [each for each in self._watches if not each.is_in_sync() or self._lacks_changes(each)]
-        peers, live = self._replicator.peers, self._replicator.ring.committed.live
+        peers, live = self._replicator.peers, self._replicator.ring.view.live
         return {each.peer.node_id for each in self._watches if peers.get(each.peer.node_id) is each.peer} & live
 
     def _lacks_changes(self, watch: AckWatch) -> bool:

@@ -28,11 +28,6 @@ class FullMesh:
             before, self.view = self.view, self._build_view()
             self.changed(before, self.view)
 
-    @property
-    def committed(self) -> View:
-        """The same as `view`, because no node is ever suspected here."""
-        return self.view
-
     def _build_view(self) -> View:
         members = [RingMember(node_id, VNODES_COUNT) for node_id in self._nodes]
         return View(SlotTable.of(members, len(members)), self._own_id, self._nodes)

@@ -1,4 +1,4 @@
-"""This node's view of the ring, computed from the committed cluster state and the nodes that it suspects.
+"""This node's view of the ring, computed from the committed cluster state.
 
 A node that installs a Raft snapshot gives all slots that snapshot's ring version. So its view numbers may be too high, but never
 reach that of the next change.
@@ -8,23 +8,22 @@ from array import array
 from typing import TYPE_CHECKING, Final
 
 from hypercache.cluster_state.plans import target_layout_of, target_of
-from hypercache.cluster_state.sharding import anchor_slot, has_majority_side, is_async, tolerates_partitions
+from hypercache.cluster_state.sharding import anchor_slot, is_async
 from hypercache.cluster_state.state import Layout
 from hypercache.limits import VNODES_COUNT
 from hypercache.listeners import Listeners
 from hypercache.ring import RingMember, SlotTable, View, changed_slots
-from hypercache.serving import StoreKind
 from hypercache.slots import SLOTS, slots_in
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Mapping
+    from collections.abc import Collection, Mapping
 
     from hypercache.cluster_state.state import ControlState, Member
     from hypercache.cluster_state.state import RingMember as StatedMember
 
     _Tables = dict[tuple[tuple[StatedMember, ...], int, int], SlotTable]
-    _Placement = tuple[SlotTable, SlotTable | None, bool]
-    """A current and a pending table, and whether the store is exclusive (`View.exclusive`)."""
+    _Placement = tuple[SlotTable, SlotTable | None]
+    """A current and a pending table."""
 
 _EMPTY_TABLE: Final = SlotTable.of((), 1)
 _UNNUMBERED_MAX_COUNT: Final = 4
@@ -32,30 +31,17 @@ _UNNUMBERED_MAX_COUNT: Final = 4
 
 
 class RingView:
-    """The two ring views of a node.
+    """The ring of a node. Only the committed state names a slot's primary, so no slot has one until the first is committed."""
 
-    `committed` depends only on the committed state, and stores of level ``quorum`` use it. `view` also excludes the nodes that this
-    node suspects, and stores of level ``async`` use it if ``on_partition`` is ``serve`` (consistency.md, rule 6). Without suspects
-    both are the same object.
-
-    An unsharded store is *exclusive*, unless ``serves_alone`` (``on_partition = "serve"``) and it has only needed single slots.
-    It must never have two primaries, so it ignores suspicions: while this node has suspects, and so is cut off from the majority,
-    the store has no primary in `view`. A cluster of two nodes has no majority after a failure, and is exempt.
-
-    Until the first state is committed, no slot has a primary.
-    """
-
-    def __init__(self, own_id: int, boot: int, *, serves_alone: bool = False) -> None:
+    def __init__(self, own_id: int, boot: int) -> None:
         self.own_id = own_id
-        self._serves_alone = serves_alone
         self._boot = boot
-        self.view = self.committed = View(_EMPTY_TABLE, own_id, ())
+        self.view = View(_EMPTY_TABLE, own_id, ())
+        # The members that this node suspects, if it is cut off from the majority. They stay the primaries of their slots.
         self.suspects: frozenset[int] = frozenset()
-        self.refusing = False  # whether `view` has no live nodes, because this node is cut off from the majority and must not serve
-        self.changed: Listeners[[View, View]] = Listeners()  # called with the old and the new `view`, after both views were updated
-        # Called in the same way for `committed`, and before ``changed``.
-        self.committed_changed: Listeners[[View, View]] = Listeners()
-        # Whether `committed` differs from the other nodes' view of the same version, because this node has restarted since.
+        self.changed: Listeners[[View, View]] = Listeners()  # called with the old and the new `view`
+        self.changing: Listeners[[View, View]] = Listeners()  # called in the same way before `changed`
+        # Whether `view` differs from the other nodes' view of the same version, because this node has restarted since.
         self.is_provisional = False
         self._numbers = array("Q", bytes(8 * SLOTS))
         # Changes not yet reflected in `_numbers`, which is updated lazily because it is rarely read.
@@ -65,15 +51,13 @@ class RingView:
         self._layout = Layout()
         self._is_outdated = False  # whether the views come from a state that lacks this boot of the node
         self._replicas: Mapping[str, int] = {}  # the replica count of each store that has a view of its own
-        self._exclusive: set[str] = set()
         self._synced_until: Mapping[int, int] = {}
         self._stores_moved = 0  # the last ring version in which such a store's primaries changed
-        self.needs_majority = False  # whether an exclusive store is served only on the side of the majority
 
     @property
     def is_in_sync(self) -> bool:
         """Whether the cluster knows that this boot of the node has all its data."""
-        return self.own_id in self.committed.live
+        return self.own_id in self.view.live
 
     def boot_of(self, node_id: int) -> int | None:
         """Return a member's committed boot number, or None if it is no member."""
@@ -88,21 +72,14 @@ class RingView:
         """Return the primary of an unsharded store, or that of a sharded store's anchor slot; `NO_NODE` if there is none."""
         return self.view.of(store).primaries[self.anchor_of(store)]
 
-    def kind_of(self, store: str) -> StoreKind:
-        """Return by which rules a store of level ``async`` is served."""
-        view = self.committed.of(store)
-        if not (view.unsharded and self.needs_majority):
-            return StoreKind.SHARDED
-        return StoreKind.EXCLUSIVE if view.exclusive else StoreKind.SCRIPTED
-
     def begin_alone(self) -> None:
         """Assign all slots to this node until a state is committed. Used by a node that is about to found a cluster."""
         alone = SlotTable.of((RingMember(self.own_id, VNODES_COUNT),), 1)
-        self.view = self.committed = View(alone, self.own_id, (self.own_id,))
+        self.view = View(alone, self.own_id, (self.own_id,))
 
     def applied(self, state: ControlState) -> None:
-        """Update the views from a committed state. The states must come in order."""
-        before = self.committed
+        """Update the view from a committed state. The states must come in order."""
+        before = self.view
         self._members = state.members
         target_layout = target_layout_of(state)
         # A store that was dropped stays in the layout until the next plan.
@@ -112,12 +89,10 @@ class RingView:
         is_outdated = own is not None and own.boot != self._boot
         # Below level 6, the restart of a node that was not in sync is recorded without a new ring version.
         is_confirmed = self._is_outdated and not is_outdated
-        exclusive = {name for name in state.layout.unsharded if not (self._serves_alone and tolerates_partitions(state, name))}
-        known = before.version, self._replicas, self._is_outdated, self._exclusive
-        if (state.ring_version, replicas, is_outdated, exclusive) == known:
+        known = before.version, self._replicas, self._is_outdated
+        if (state.ring_version, replicas, is_outdated) == known:
             return
-        self._layout, self._replicas, self._is_outdated, self._exclusive = state.layout, replicas, is_outdated, exclusive
-        self.needs_majority = has_majority_side(state)
+        self._layout, self._replicas, self._is_outdated = state.layout, replicas, is_outdated
         length, placement = state.longest_list(), state.placement
         tables: _Tables = {}
         table = self._table(tables, state.ring, length, placement)
@@ -127,7 +102,6 @@ class RingView:
             name: (
                 self._store_table(tables, state, state.ring, state.layout, name),
                 None if target is None else self._store_table(tables, state, target, target_layout, name),
-                name in exclusive,
             )
             for name in replicas
         }
@@ -142,7 +116,7 @@ class RingView:
         self.is_provisional = any(map(state.in_ring, live ^ stated))
         syncing = up - live
         self._synced_until = {node_id: until for node_id in syncing if (until := state.members[node_id].synced_until)}
-        stores = self._store_views(placements, lambda _: (live, syncing), state.ring_version, before)
+        stores = self._store_views(placements, live, syncing, state.ring_version, before)
         after = View(
             table,
             self.own_id,
@@ -161,20 +135,9 @@ class RingView:
         if len(self._unnumbered) > _UNNUMBERED_MAX_COUNT:
             self._unnumbered = []
             self._numbers = array("Q", (after.version,)) * SLOTS
-        self._publish(after)
-
-    def suspect(self, nodes: Collection[int]) -> None:
-        """Set the nodes that this node currently suspects."""
-        suspects = frozenset(nodes) - {self.own_id}
-        if suspects != self.suspects:
-            self.suspects = suspects
-            self._publish(self.committed)
-
-    def refuse(self, *, refusing: bool) -> None:
-        """Hide all nodes from `view`, or show them again."""
-        if refusing is not self.refusing:
-            self.refusing = refusing
-            self._publish(self.committed)
+        self.view = after
+        self.changing(before, after)
+        self.changed(before, after)
 
     def view_of(self, slot: int) -> int:
         """Return a slot's view number: the ring version that last changed its replicas or primary (consistency.md, rule 2).
@@ -193,7 +156,7 @@ class RingView:
     def slot_counts(self) -> dict[int, int]:
         """Return how many slots each node holds in the active ring."""
         held: dict[int, int] = {}
-        table = self.committed.table
+        table = self.view.table
         for order, count in zip(table.orders, table.sizes, strict=True):
             for node in order:
                 held[node] = held.get(node, 0) + count
@@ -218,16 +181,16 @@ class RingView:
     def _store_views(
         self,
         placements: Mapping[str, _Placement],
-        nodes_for: Callable[[bool], tuple[Collection[int], Collection[int]]],
+        live: Collection[int],
+        syncing: Collection[int],
         version: int,
         before: View,
     ) -> dict[str, View]:
-        """Return the views of stores. ``nodes_for`` returns the live and the syncing nodes. Equal placements share a view."""
+        """Return the views of stores. Equal placements share a view."""
         views: dict[_Placement, View] = {}
         for name, placement in placements.items():
             if placement not in views:
-                table, pending, is_exclusive = placement
-                live, syncing = nodes_for(is_exclusive)
+                table, pending = placement
                 views[placement] = View(
                     table,
                     self.own_id,
@@ -236,16 +199,9 @@ class RingView:
                     pending=pending,
                     version=version,
                     before=before.of(name),
-                    tolerates_partitions=not is_exclusive,
                     synced_until=self._synced_until,
                 )
         return {name: views[placement] for name, placement in placements.items()}
-
-    def _unsuspected(self, is_exclusive: bool) -> tuple[Collection[int], Collection[int]]:
-        """Return the live and the syncing nodes of `view` for exclusive stores, or for the others."""
-        if self.refusing or (is_exclusive and self.needs_majority):
-            return (), ()
-        return self.committed.live - self.suspects, self.committed.syncing - self.suspects
 
     def _number(self) -> None:
         unnumbered, self._unnumbered = self._unnumbered, []
@@ -257,26 +213,3 @@ class RingView:
             else:
                 for slot in slots_in(changed_slots(before, after)):
                     self._numbers[slot] = version
-
-    def _publish(self, committed: View) -> None:
-        old_view, old_committed = self.view, self.committed
-        self.committed = self.view = committed
-        if self.suspects or self.refusing:
-            live, syncing = self._unsuspected(is_exclusive=False)
-            placements = {name: (view.table, view.pending, view.exclusive) for name, view in committed.stores.items()}
-            self.view = View(
-                committed.table,
-                self.own_id,
-                live,
-                syncing=syncing,
-                pending=committed.pending,
-                version=committed.version,
-                before=old_view,
-                stores=self._store_views(placements, self._unsuspected, committed.version, old_view),
-                synced_until=self._synced_until,
-            )
-        if committed is not old_committed:
-            self.committed_changed(old_committed, committed)
-        if self.view is not old_view:
-            view = self.view
-            self.changed(old_view, view)

@@ -7,16 +7,14 @@ from hypercache.changes.dispatcher import Changes
 from hypercache.changes.stamps import is_too_far_ahead
 from hypercache.cluster_state.members import unfenced_members
 from hypercache.net.peers.handlers import OneWayHandler
-from hypercache.replication._copies.branches import BranchWatch
 from hypercache.replication._copies.copies import Copies
 from hypercache.replication._copies.gate import CopyGate
 from hypercache.replication._copies.leftovers import Leftovers
-from hypercache.replication._copies.offers import OfferHandler
-from hypercache.replication._copies.own_writes import OwnWrites
 from hypercache.replication._copies.relay import Relay
+from hypercache.replication._copies.replace_handler import ReplaceHandler
 from hypercache.replication._copies.replacement import Replacement
 from hypercache.replication._dropped_stores import DroppedStores
-from hypercache.replication._limits import CATCH_UP_UNIT_SECONDS, OFFER_SILENCE_SHARE
+from hypercache.replication._limits import CATCH_UP_UNIT_SECONDS
 from hypercache.replication._memory.caches import FullCaches
 from hypercache.replication._memory.primary import FullReplicas
 from hypercache.replication._memory.replica import MemoryReporter
@@ -34,7 +32,7 @@ from hypercache.replication.sync.groups import SyncGroups
 from hypercache.replication.sync.handlers import SyncHandler, sync_handlers
 from hypercache.replication.sync.handover_source import HandoverSource
 from hypercache.replication.sync.repair import Repair
-from hypercache.wire.messages import CopyReport, MemoryReport, Offer, RecordsTaken
+from hypercache.wire.messages import CopyReport, MemoryReport, RecordsTaken, ReplaceRequest
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -70,9 +68,7 @@ class Replication:
         inbound: the units received from them.
         failover: agrees with the other replicas on the last changes of a member that has failed.
         copies: the histories of this node's copies, which decide what becomes of that member's other changes.
-        branches: finds the writes that make a copy a branch.
         gate: applies that decision.
-        own_writes: the writes that this node offers if its copies are replaced.
         groups: the slots that this node still has to sync, or to take over from their old primaries.
         catching_up, handover: the parts of ``groups`` for the sharded stores.
         repair: the background comparison.
@@ -90,7 +86,6 @@ class Replication:
         ring: Ring | None = None,
         tracer: Tracer | None = None,
         boot_of: Callable[[int], int | None] = lambda _: None,
-        merges_partitions: bool = True,
         changes: Changes | None = None,
         boot: int = 0,
         state: Callable[[], ControlState] | None = None,
@@ -108,8 +103,8 @@ class Replication:
         self.changes = changes or Changes(keyspace, clock)
         self._add_stream(own_id, ring, max_frame, tracer)
         self._add_sync(boot_of, failover_after)
-        self._add_gates(boot, feature_level, merges_partitions)
-        self._add_replacement(failover_after)
+        self._add_gates(boot, feature_level)
+        self._add_replacement()
         self._add_memory_control()
         self.lost_writes = LostWrites(self.replicator.ring, self.failover, self.inbound, boot)
         self.gate.on_merge.subscribe(self.lost_writes.merged)
@@ -143,7 +138,6 @@ class Replication:
             replicas=settings.replicas if ring is not None else 0,
             skew_max_ms=self._skew_max_ms,
             tracer=tracer,
-            withholds=lambda node_id: self.copies.reports.withholds(node_id),
             keeps_back=lambda node_id, store, key, is_unit: self.gate.keeps_back(node_id, store, key, is_unit),
             is_settled=lambda: self.copies.is_settled,
             unsettled_keys=self.inbound.unsettled_keys,
@@ -165,8 +159,6 @@ class Replication:
             self.inbound,
             clock=clock,
             boot_of=boot_of,
-            has_branch=lambda: self.copies.has_branch(),
-            branches=lambda store: self.copies.branches_of(store),
             is_awaited=lambda node_id: self.groups.succeeds(node_id),
         )
         self.anti_entropy: AntiEntropy = AntiEntropy(
@@ -188,11 +180,10 @@ class Replication:
             unready=lambda store, node_id: self.copies.unready(store, node_id),
             unfenced=lambda: unfenced_members(state()),
             suspicion_seconds=suspicion_seconds,
-            awaits_branch=lambda store, node_id: self.copies.awaits_branch(store, node_id),
         )
         self.failover.begun.subscribe(self.groups.count_given_up)
 
-    def _add_gates(self, boot: int, level: int, merges_partitions: bool) -> None:
+    def _add_gates(self, boot: int, level: int) -> None:
         def is_skewed(stamp: int) -> bool:
             return is_too_far_ahead(stamp, int(self._wall() * 1000), self._skew_max_ms)
 
@@ -202,8 +193,7 @@ class Replication:
         )
         self.anti_entropy.completed.subscribe(lambda job: self.inbound.copies_attached(job.node_id, self.copies.copying))
         self.dropped_stores = DroppedStores(self.replicator, self.inbound, state)
-        self.branches = BranchWatch(self.copies, self.replicator, state)
-        self._relay = Relay(self.anti_entropy, self.copies, self._clock)
+        self._relay = Relay(self.anti_entropy, self._clock)
         self.gate: CopyGate = CopyGate(
             self._keyspace,
             self.replicator,
@@ -211,23 +201,20 @@ class Replication:
             failover=self.failover,
             groups=self.groups,
             inbound=self.inbound,
-            branches=self.branches,
             relay=self._relay,
             dropped_stores=self.dropped_stores,
             state=state,
             is_skewed=is_skewed,
-            merges_partitions=merges_partitions,
         )
-        self._offers = OfferHandler(self._keyspace, self.replicator, self.gate, self.dropped_stores, is_skewed)
+        self._replace_handler = ReplaceHandler(self._keyspace, self.changes, self.gate, self.dropped_stores)
 
-    def _add_replacement(self, failover_after: float) -> None:
-        self.own_writes = OwnWrites(self.anti_entropy, self.copies, OFFER_SILENCE_SHARE * failover_after)
-        self._replacement = self.anti_entropy.replacer = Replacement(self.anti_entropy, self.copies, self.own_writes)
+    def _add_replacement(self) -> None:
+        self._replacement = self.anti_entropy.replacer = Replacement(self.anti_entropy, self.copies)
         self.gate.arriving.subscribe(self._replacement.make_way)
         self.anti_entropy.leftovers = Leftovers(self.replicator, self.copies)
 
     def _add_memory_control(self) -> None:
-        self._full_caches = FullCaches(self.anti_entropy, self.copies, self.own_writes)
+        self._full_caches = FullCaches(self.anti_entropy, self.copies)
         self._full_replicas = FullReplicas(self.anti_entropy)
         self._full_replicas.evicting.subscribe(self._full_caches.on_evicting)
         self._memory_reporter = MemoryReporter(
@@ -241,7 +228,7 @@ class Replication:
         return [
             ReplicateHandler(applier, outside, self.anti_entropy.arrived, acks, self.inbound, self.gate),
             SyncHandler(CopyReport, self.copies.reports.handle),
-            SyncHandler(Offer, self._offers.handle),
+            SyncHandler(ReplaceRequest, self._replace_handler.handle),
             SyncHandler(MemoryReport, self._full_replicas.handle),
             OneWayHandler(RecordsTaken, handle_batched_acks),
             *sync_handlers(
@@ -263,7 +250,7 @@ class Replication:
         """
         if not (self.groups.is_in_sync and self.copies.is_complete()):
             return False
-        is_torn = any(map(self.inbound.is_torn, self.replicator.ring.committed.live))
+        is_torn = any(map(self.inbound.is_torn, self.replicator.ring.view.live))
         return not is_torn or self._clock.seconds() >= self._awaits_units_until
 
     def _await_units(self) -> None:
@@ -274,7 +261,7 @@ class Replication:
 
         The compiled core caches the results. It notices a change of the ring, `Copies.is_settled` or `InboundStreams.torn_changes`.
         """
-        committed = self.replicator.ring.committed
+        committed = self.replicator.ring.view
         # A primary that may not serve now may have been replaced, or may still be waiting for changes.
         is_in_sync = committed.own_id in committed.live and self.copies.is_settled
         if not is_in_sync or primary == committed.own_id or self.failover.pending:
@@ -320,14 +307,12 @@ class Replication:
 
     def start(self) -> None:
         """Start catch-up and background repair."""
-        self.own_writes.start()
         self.groups.start()
         self.repair.start()
 
     def maintain(self) -> None:
         """Do the periodic checks. Call it several times per second."""
         self.replicator.send_settled()
-        self.own_writes.maintain()
         self._full_caches.update()
         self._full_replicas.maintain()
         self._memory_reporter.check()

@@ -37,7 +37,6 @@ class ReplicaAcks(WriteHistory):
         voters: returns the voting members of the Raft group.
         is_fenced: returns `is_fenced` for the name of a store.
         has_received: returns `has_received` for the name of a store, a node and a position.
-        is_branch: returns whether a node, which may be this one, is cut off or has copies from that time that may be replaced.
     """
 
     def __init__(
@@ -49,7 +48,6 @@ class ReplicaAcks(WriteHistory):
         voters: Callable[[], Sequence[int]],
         is_fenced: Callable[[str], bool],
         has_received: Callable[[str, int, int], bool | None] = lambda *_: False,
-        is_branch: Callable[[int], bool] = lambda node_id: False,
     ) -> None:
         super().__init__(anti_entropy.replicator.ring, anti_entropy.replicator.replicas_of, voters)
         self._changes = changes
@@ -58,7 +56,6 @@ class ReplicaAcks(WriteHistory):
         self._progress = self._replicator.progress
         self._is_fenced = is_fenced
         self._has_received = has_received
-        self._is_branch = is_branch
         self._clock = clock
         # By token, oldest first: until when its watches are kept, and those.
         self._captures: OrderedDict[Hashable, tuple[float, dict[int, AckWatch]]] = OrderedDict()
@@ -179,10 +176,10 @@ class ReplicaAcks(WriteHistory):
         Only members that would take part in this node's failover count. The copies of the others are replaced after it.
         """
         nodes, is_final = [], True
-        live, is_branch = self._ring.committed.live, self._is_branch
-        for each in () if is_branch(self.own_id) else watches:
+        live = self._ring.view.live
+        for each in watches:
             peer = each.peer
-            if peer.link is None or peer.node_id not in live or is_branch(peer.node_id):
+            if peer.link is None or peer.node_id not in live:
                 continue
             if self._anti_entropy.lacks_changes(peer.node_id) or store.name in peer.feed.rejected:
                 continue
@@ -211,7 +208,7 @@ class ReplicaAcks(WriteHistory):
             return frozenset(node for node, feed in feeds if node in positions and feed.window.last_confirmed >= positions[node])
 
         def on_end() -> None:
-            committed = replicator.ring.committed
+            committed = replicator.ring.view
             is_replaced = self._is_fenced(store.name) or committed.own_id not in committed.live
             done(_NOT_REPLICATED if is_replaced and not confirmed() else None)
 

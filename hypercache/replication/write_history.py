@@ -93,7 +93,7 @@ class WriteHistory:
 
     def is_live(self, node_id: int) -> bool:
         """Return whether a node is up and in sync."""
-        return node_id in self._ring.committed.live
+        return node_id in self._ring.view.live
 
     def has_changed(self, since_ms: int) -> bool:
         """Return whether the ring has changed or a member has restarted since a time."""
@@ -115,7 +115,7 @@ class WriteHistory:
 
     def replicas_in_sync(self, store: Any) -> int:
         """Return how many nodes besides the primary hold each key of a store and are in sync, at least."""
-        view = self._ring.committed.of(store.name)
+        view = self._ring.view.of(store.name)
         holders = view.holders(0, self.copies_of(store)) if view.unsharded else [each.node_id for each in view.table.members]
         return max(0, self.max_replicas(store) - sum(not self.is_live(each) for each in holders))
 

@@ -185,7 +185,6 @@ class ServerContext:
             checks_writes = admission.refuses_writes or admission.throttle is not None
             is_closed = self.scheduler.closed or admission.start_delay is not None
             self.core.paused = self.halts or is_closed or checks_writes or self.monitor.observes_all
-            self.core.checks_scripts = admission.script_refusal is not None
             self.core.watches_writes = admission.write_watch.is_on
             self.core.position = self.cluster.position
             self.core.replies_share, self.core.reply_max = admission.reply_limits.replies_share, admission.reply_limits.reply_max

@@ -175,8 +175,8 @@ class Router(Protocol):
         """Return a store's replica count."""
 
     @property
-    def refuses_a_store(self) -> bool:
-        """Whether this node is cut off from the majority, and an unsharded store is served only there."""
+    def is_cut_off(self) -> bool:
+        """Whether this node is cut off from the majority, and so refuses the stores of level ``async``."""
 
     @property
     def holds_all(self) -> bool:

@@ -40,7 +40,6 @@ class View:
         "_owned",
         "_primaries",
         "_targets",
-        "exclusive",
         "live",
         "own_id",
         "owned",
@@ -66,12 +65,10 @@ class View:
         version: int = 0,
         before: View | None = None,
         stores: Mapping[str, View] | None = None,
-        tolerates_partitions: bool = False,
         synced_until: Mapping[int, int] | None = None,
     ) -> None:
         self.stores = stores or {}  # the views of the stores that have their own, by name
         self.unsharded = table.anchored  # whether all slots have the same replica list, and so the same primary, by design
-        self.exclusive = table.anchored and not tolerates_partitions  # whether there must never be a second primary
         self.table = table
         self.own_id = own_id
         self.live = frozenset(live)  # in-sync nodes, which may be primary
@@ -190,12 +187,6 @@ class View:
     def by_primary(self, slots: int) -> dict[int, int]:
         """Split a slot mask by primary (`slots_in`)."""
         return self._split(slots, self.acting(self.table.length))
-
-    def by_first_of(self, slots: int, nodes: Container[int]) -> dict[int, int]:
-        """Split a slot mask by the first of ``nodes`` in each replica list (`slots_in`). Slots without one are left out."""
-        found = self._split(slots, [next((node for node in order if node in nodes), NO_NODE) for order in self.table.orders])
-        found.pop(NO_NODE, None)
-        return found
 
     def _split(self, slots: int, nodes: Sequence[int]) -> dict[int, int]:
         """Split a slot mask by a node for each list in `SlotTable.orders`."""

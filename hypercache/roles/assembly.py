@@ -360,9 +360,7 @@ def _build_tier(env: NodeEnvironment, sharding: ShardingWiring, server: ServerCo
         reactor=env.reactor,
         file=env.queue_file(),
         make_journal=env.queue_journal,
-        gate=ReplicaGate(
-            sharding.ring, sharding.serving, sharding.replication.anti_entropy, sharding.replication.copies, has_caught_up
-        ),
+        gate=ReplicaGate(sharding.ring, sharding.serving, sharding.replication.anti_entropy, has_caught_up),
     )
     server.stats.sections["storage"] = tier.stats
     tier.backfill.merging.subscribe(sharding.replication.copies.unclean)

@@ -79,16 +79,12 @@ if TYPE_CHECKING:
     class Ring(Protocol):
         """Provides the slot assignment. Implemented by `hypercache.replication.ring_view.RingView`."""
 
-        is_provisional: bool  # whether `committed` differs from the other nodes' view of the same version
+        is_provisional: bool  # whether `view` differs from the other nodes' view of the same version
+        suspects: frozenset[int]  # empty unless this node is cut off from the majority
 
         @property
         def view(self) -> View:
             """The current ring."""
-            ...
-
-        @property
-        def committed(self) -> View:
-            """The current ring, ignoring the nodes that only this node suspects."""
             ...
 
 
@@ -201,13 +197,11 @@ class Router:
         return self._ring.view.version
 
     def assignment_fingerprint(self, store: Store) -> int:
-        """Return a fingerprint of a store's slot assignment. It is equal on nodes with the same ring and the same suspects."""
+        """Return a fingerprint of a store's slot assignment. It is equal on nodes with the same ring."""
         view, count = self._ring.view.of(store.name), self.count_of(store)
-        acting = view.acting(count)
-        is_agreed = not self._ring.is_provisional and acting == self._ring.committed.of(store.name).acting(count)
-        if is_agreed or self._quorum_of(store) is not None:
+        if not self._ring.is_provisional or self._quorum_of(store) is not None:
             return view.version
-        return view.version + (crc32(repr(acting).encode()) << _VERSION_BITS)
+        return view.version + (crc32(repr(view.acting(count)).encode()) << _VERSION_BITS)
 
     def count_of(self, store: Store) -> int:
         """Return a store's replica count."""
@@ -272,14 +266,16 @@ class Router:
     def _consistent_slots(self, store: Store) -> bytes | None:
         """Return a slot map with 1 for the slots of which this node is a replica with only whole transactions; None for none."""
         ring, inputs = self._ring, self.consistency_inputs
+        if ring.suspects:
+            return None
         current = ring.view, inputs and (inputs[0].torn_changes, inputs[1].is_settled)
         if current != self._replica_inputs:
             self._replica_inputs, self._replica_slots = current, {}
         key = store.name, self.count_of(store)
         if key not in self._replica_slots:
-            committed = ring.committed.of(store.name)
-            primaries = set(filter(self._is_consistent_with, set(committed.acting(committed.table.length))))
-            slots = ring.view.of(store.name).has(self.count_of(store)) & committed.served_by(primaries)
+            view = ring.view.of(store.name)
+            primaries = set(filter(self._is_consistent_with, set(view.acting(view.table.length))))
+            slots = view.has(self.count_of(store)) & view.served_by(primaries)
             self._replica_slots[key] = slots.to_bytes(SLOTS) if slots else None
         return self._replica_slots[key]
 
@@ -336,10 +332,14 @@ class Router:
         return bool(self._ring.view.other_nodes())
 
     @property
-    def refuses_a_store(self) -> bool:
-        """Whether this node is cut off from the majority, and an unsharded store is served only there."""
-        view = self._ring.view
-        return bool(view.live or view.syncing) and not all(each.live or each.syncing for each in view.stores.values())
+    def suspects(self) -> frozenset[int]:
+        """The members that this node cannot reach, if it is cut off."""
+        return self._ring.suspects
+
+    @property
+    def is_cut_off(self) -> bool:
+        """Whether this node is cut off from the majority. It then knows no primary of an ``async`` store."""
+        return bool(self._ring.suspects)
 
     @property
     def holds_all(self) -> bool:
@@ -347,9 +347,9 @@ class Router:
         return self._ring.view.is_uniform(self._replicas)
 
     def lacks_primary(self, session: Session) -> bool:
-        """Return whether a client's store is unsharded, and this node neither knows its primary nor expects to soon."""
+        """Return whether this node knows no primary of any slot of a client's store."""
         store: Any = session.store
-        return self._uses_one_primary(session) and not self.primaries(store)[0] and not self._awaits_leader(session)
+        return (self._uses_one_primary(session) or self.is_cut_off) and not self.primaries(store)[0]
 
     def fast_path_primaries(self, session: Session) -> tuple[int, ...]:
         """Return the primary of each slot if the compiled core may forward the client's commands; otherwise ``()``."""
@@ -398,10 +398,9 @@ class Router:
     def _checked(self, session: Session, store: Store, call: Call, entries: Sequence[Command]) -> Call:
         """Wrap ``call`` so that it replies MOVED if the command's slot has moved by the time it runs.
 
-        The command may have waited for its keys, for memory or for a script. A script that must be held gets MOVED too.
+        The command may have waited for its keys, for memory or for a script.
         """
-        admission = session.server.admission
-        may_wait = store.source is not None or store.pressure is not None or admission.script_delay is not None
+        may_wait = store.source is not None or store.pressure is not None
         if not may_wait and not any(entry.runs_script for entry in entries):
             return call
 
@@ -409,9 +408,8 @@ class Router:
         passed: set[int] = set()
 
         def checked(entry: Command, request: list[bytes]) -> bytes:
-            is_held = admission.script_delay is not None and admission.script_delay(session, entry, request) is not None
             is_given_up = session.forwarded and store.level == ASYNC and session.interruption()
-            owned = _NONE_OWNED if is_held or is_given_up else self.owned(store)
+            owned = _NONE_OWNED if is_given_up else self.owned(store)
             if owned is not None or passed:
                 slots = [slot_of(request[pos]) for pos in key_positions(entry, request)]
                 if not slots and self._uses_one_primary(session) and not _is_for_this_node(entry):
@@ -431,12 +429,16 @@ class Router:
         quorum = self._quorum_of(store)
         if quorum is not None and self._quorum is not None:
             return self._quorum.primaries(quorum)
+        if self._ring.suspects:
+            return _NOWHERE
         return self._ring.view.of(store.name).primaries_by(store.replicas or self._replicas)
 
     def primary_nodes(self, store: Store) -> set[int]:
         """Return the distinct `primaries`, without a pass over all slots."""
         quorum = self._quorum_of(store)
-        view = self._ring.view.of(store.name) if quorum is None else self._ring.committed
+        if quorum is None and self.is_cut_off:
+            return {NO_NODE}
+        view = self._ring.view.of(store.name) if quorum is None else self._ring.view
         return set(compress(view.acting(self.count_of(store) if quorum is None else quorum.replicas), view.table.sizes))
 
     def run_on_any(self, session: Session, entry: Command, request: list[bytes], done: Callable[[bytes], None]) -> None:
@@ -452,15 +454,15 @@ class Router:
             return
         store: Any = session.store
         primaries = self.primaries(store)
-        if not primaries[0] and (not self._ring.view.version or self._awaits_leader(session)):
-            # This node has not received the ring yet, or an election is under way.
+        if not primaries[0] and not self._ring.view.version:
+            # This node has not received the ring yet.
             self._retry_later(session, list(tasks))
             return
         if self._may_be_outdated() and self._ring_age() < OUTDATED_STATE_SECONDS and any(map(_spans_slots, tasks)):
             # The store may be unsharded by now, and the command must then be neither split nor refused.
             self._retry_later(session, list(tasks))
             return
-        if self._uses_one_primary(session):
+        if self._uses_one_primary(session) or (self.is_cut_off and not primaries[0]):
             self._dispatch_unsharded(session, tasks, primaries[0])
             return
         here: list[CommandTask] = []
@@ -520,7 +522,7 @@ class Router:
             self._retry_later(session, deferred)
 
     def _dispatch_unsharded(self, session: Session, tasks: Sequence[CommandTask], primary: int) -> None:
-        """Run the tasks of an unsharded store at its primary, whatever their keys."""
+        """Run the tasks of an unsharded store at its primary, whatever their keys. Without a primary, refuse them."""
         store: Any = session.store
         is_own = primary == self._ring.view.own_id
         is_served = is_own and self.waiting_of(store) is None
@@ -583,9 +585,7 @@ class Router:
         self._versions.append((self._changed_at, new.version))
         self.out_of_sync_count += old.own_id in old.live - new.live
         self.wake()
-        # A node that refuses to serve hides all others, which says nothing about them.
-        up = new.live | new.syncing
-        for node in (old.live | old.syncing) - up if up else ():
+        for node in (old.live | old.syncing) - (new.live | new.syncing):
             for delay in (0, FORWARD_ABANDON_SECONDS):
                 self._clock.callLater(delay, self._abandon, node)
 
@@ -610,13 +610,6 @@ class Router:
     def _ring_has_propagated(self) -> bool:
         """Return whether the other nodes have had time to receive this ring. Before that, they would redirect a client back."""
         return self._ring_age() >= REDIRECT_DELAY_SECONDS
-
-    def _awaits_leader(self, session: Session) -> bool:
-        """Return whether this node has just stopped serving for lack of a leader, so that a client should wait for the election."""
-        view = self._ring.view
-        if view.live or view.syncing or view is self._ring.committed or session.forwarded or self._redirects(session):
-            return False
-        return self._ring_age() < self._timeout
 
     def _moved(self, slot: int, node: int) -> str:
         host, port = self._client_address(node) or ("", 0)

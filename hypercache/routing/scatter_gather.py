@@ -164,7 +164,8 @@ class ScatterGather:
             done: receives the replies, possibly before this method returns.
             only: if set, the one node to ask.
         """
-        nodes = [node for node in ([only] if only else self._reachable()) if node != self._router.view.own_id]
+        others = [only] if only else [node for node in self._reachable() if node not in self._router.suspects]
+        nodes = [node for node in others if node != self._router.view.own_id]
         if not nodes:
             done([])
             return
@@ -181,7 +182,7 @@ class ScatterGather:
         """
         nodes = self._reachable()
         if not nodes:
-            # This node has not received the ring yet, or is partitioned from it.
+            # This node has not received the ring yet.
             if self._may_retry(task):
                 self._clock.callLater(FORWARD_RETRY_MAX_SECONDS, self._flush, session, task, which)
             else:

@@ -26,8 +26,7 @@ def _row(reason: Reason) -> str:
 
 
 def _rule(rule: Rule) -> str:
-    condition = ', with `on_partition = "refuse"`' if rule.needs_refuse_policy else ""
-    return f"**{rule.verdict.value}** {_words(rule.requests)} ({_words(rule.stores)}){condition}"
+    return f"**{rule.verdict.value}** {_words(rule.requests)} ({_words(rule.stores)})"
 
 
 def _words(members: Iterable[Enum]) -> str:

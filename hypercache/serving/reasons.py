@@ -1,9 +1,6 @@
 """The reasons why a node does not serve: the events that set and clear each, and the requests that it holds or refuses.
 
 The values of the enums are the words of the table in docs/internals/consistency.md, which a test compares with `REASONS`.
-
-A hold of script writes delays the start of each script that may write. A script that is already running cannot wait, so its first
-write is refused.
 """
 
 from enum import Enum
@@ -19,20 +16,15 @@ class Event(Enum):
     """Something that has happened to this node."""
 
     STALLED = "stalled"  # it has run no timer for `ClusterSettings.stall_seconds`
-    VIEW_DOUBTED = (
-        "view doubted"  # it has slots in a replayed state, has found the leader after it refused, or cannot follow the log
-    )
-    VIEW_CONFIRMED = "view confirmed"  # a later read of the Raft log has ended, and one other node has led all along
-    VIEW_REGAINED = "view regained"  # the same, but other nodes may have been without a leader, and served on their own
+    VIEW_DOUBTED = "view doubted"  # it has slots in a replayed state, or cannot follow the log
+    VIEW_CONFIRMED = "view confirmed"  # a later read of the Raft log has ended
     CONFIRMATION_FAILED = "confirmation failed"  # no leader has answered such a read
     REJOINED = "rejoined"  # it is marked up and linked to all live members, or has waited long enough for that
-    MAJORITY_LATE = "majority late"  # a majority of three or more voters may be about to replace it
+    MAJORITY_LATE = "majority late"  # a majority of the voters may be about to replace it
     MAJORITY_SILENT = "majority silent"  # the same, and that is not explained by busy voters or a short delay
-    MAJORITY_CONFIRMED = "majority confirmed"  # a later read of the Raft log has ended, or no store needs a majority any more
+    MAJORITY_CONFIRMED = "majority confirmed"  # a later read of the Raft log has ended, or it is the only voter
     CUT_OFF = "cut off"  # it has no leader and suspects a majority of the voters
     RECONNECTED = "reconnected"
-    MINORITY_WRITES_FOUND = "minority writes found"  # it has reconnected with writes that must not be served or merged
-    MINORITY_WRITES_SETTLED = "minority writes settled"  # it has adopted its branch, or stepped down
     LEADER_LOST = "leader lost"
     ELECTION_OVERDUE = "election overdue"  # it has had no leader for `READY_NO_LEADER_SECONDS`
     LEADER_FOUND = "leader found"
@@ -59,9 +51,7 @@ class Event(Enum):
 class StoreKind(Enum):
     """The rules by which a store is served."""
 
-    SHARDED = "sharded"  # level async, and both sides of a partition may serve it. In a cluster of two, unsharded stores too
-    SCRIPTED = "scripted"  # level async, and unsharded by ``auto`` only for its scripts
-    EXCLUSIVE = "exclusive"  # level async, unsharded, and with at most one primary
+    ASYNC = "async"
     QUORUM = "quorum"
     RAFT = "raft"
     NONE = "no store"  # for requests that concern the whole node
@@ -72,7 +62,6 @@ class Request(Enum):
 
     READ = "read"
     WRITE = "write"
-    SCRIPT_WRITE = "script write"
     FORWARDED = "forwarded command"  # a command of a proxy that another node could run as well
     CONFIRMATION = "confirmation"  # WAIT and WAITAOF; without a store, SUBSCRIBE and other changes that concern all nodes
     PROBE = "probe"  # readiness and SENTINEL CKQUORUM. They fail if this is refused for no store, or for a store that exists
@@ -92,7 +81,6 @@ class Rule(NamedTuple):
     verdict: Verdict
     requests: tuple[Request, ...]
     stores: tuple[StoreKind, ...]
-    needs_refuse_policy: bool = False  # whether it applies only with ``cluster.on_partition = "refuse"``
 
 
 class Reason(NamedTuple):
@@ -108,19 +96,14 @@ class Reason(NamedTuple):
 
 _HOLD: Final = Verdict.HOLD
 _REFUSE: Final = Verdict.REFUSE
-_WRITES: Final = (Request.WRITE, Request.SCRIPT_WRITE)
-_COMMANDS: Final = (Request.READ, *_WRITES)
-_ASYNC: Final = (StoreKind.SHARDED, StoreKind.SCRIPTED, StoreKind.EXCLUSIVE)
-_STORES: Final = (*_ASYNC, StoreKind.QUORUM, StoreKind.RAFT)
+_WRITES: Final = (Request.WRITE,)
+_COMMANDS: Final = (Request.READ, Request.WRITE)
+_ASYNC: Final = (StoreKind.ASYNC,)
+_STORES: Final = (StoreKind.ASYNC, StoreKind.QUORUM, StoreKind.RAFT)
 _NOT_READY: Final = Rule(_REFUSE, (Request.PROBE,), (StoreKind.NONE,))
-_MINORITY_TEXT: Final = "it does not reach a majority of the voters, which unsharded, quorum and raft stores need"
-_MINORITY_RULES: Final = (
-    Rule(_REFUSE, (Request.SCRIPT_WRITE,), (StoreKind.SCRIPTED,)),
-    Rule(_REFUSE, (Request.FORWARDED,), (StoreKind.RAFT,)),
-    Rule(_REFUSE, (Request.PROBE,), (StoreKind.EXCLUSIVE, StoreKind.QUORUM, StoreKind.RAFT)),
-)
-_EXCLUSIVE_HELD: Final = Rule(_HOLD, (*_COMMANDS, Request.CONFIRMATION), (StoreKind.EXCLUSIVE,))
-_CONFIRMATION_ENDED: Final = (Event.VIEW_CONFIRMED, Event.VIEW_REGAINED, Event.CONFIRMATION_FAILED)
+_ASYNC_HELD: Final = Rule(_HOLD, (*_COMMANDS, Request.CONFIRMATION), _ASYNC)
+_MINORITY_TEXT: Final = "it does not reach a majority of the voters"
+_MINORITY_RULES: Final = (_ASYNC_HELD, Rule(_REFUSE, (Request.FORWARDED,), (StoreKind.RAFT,)), _NOT_READY)
 
 FORKED: Final = Reason(
     "forked",
@@ -200,31 +183,28 @@ CUT_OFF: Final = Reason(
     _MINORITY_TEXT,
     set_by=(Event.CUT_OFF,),
     cleared_by=(Event.RECONNECTED,),
-    rules=(Rule(_REFUSE, _COMMANDS, (StoreKind.EXCLUSIVE,)), *_MINORITY_RULES),
-    # Sentinel clients look for the primary again after this error.
-    code="READONLY",
+    rules=(Rule(_REFUSE, _COMMANDS, _ASYNC), *_MINORITY_RULES),
 )
 MAJORITY_LATE: Final = Reason(
     "majority late",
     "it waits for a majority of the voters to respond",
     set_by=(Event.MAJORITY_LATE,),
     cleared_by=(Event.MAJORITY_SILENT, Event.MAJORITY_CONFIRMED),
-    rules=(_EXCLUSIVE_HELD, Rule(_HOLD, (Request.SCRIPT_WRITE,), (StoreKind.SCRIPTED,))),
+    rules=(_ASYNC_HELD,),
 )
 NO_MAJORITY: Final = Reason(
     "no majority",
     _MINORITY_TEXT,
     set_by=(Event.MAJORITY_SILENT,),
     cleared_by=(Event.MAJORITY_CONFIRMED,),
-    rules=(_EXCLUSIVE_HELD, *_MINORITY_RULES),
-    code=CUT_OFF.code,
+    rules=_MINORITY_RULES,
 )
 NO_LEADER: Final = Reason(
     "no leader",
     "it knows no leader",
     set_by=(Event.LEADER_LOST, Event.CONFIRMATION_FAILED),
     cleared_by=(Event.LEADER_FOUND,),
-    rules=(Rule(_REFUSE, _COMMANDS, _ASYNC, needs_refuse_policy=True),),
+    rules=(),
 )
 ELECTION_OVERDUE: Final = Reason(
     "election overdue",
@@ -237,8 +217,8 @@ VIEW_UNCONFIRMED: Final = Reason(
     "view unconfirmed",
     "it is checking whether other nodes have taken over its slots",
     set_by=(Event.STALLED, Event.VIEW_DOUBTED),
-    cleared_by=_CONFIRMATION_ENDED,
-    rules=(Rule(_HOLD, (*_COMMANDS, Request.CONFIRMATION), _ASYNC),),
+    cleared_by=(Event.VIEW_CONFIRMED, Event.CONFIRMATION_FAILED),
+    rules=(_ASYNC_HELD,),
 )
 REJOINING: Final = Reason(
     "rejoining",
@@ -246,13 +226,6 @@ REJOINING: Final = Reason(
     set_by=(Event.STALLED,),
     cleared_by=(Event.REJOINED, Event.CONFIRMATION_FAILED),
     rules=(Rule(_HOLD, (Request.CONFIRMATION,), (*_ASYNC, StoreKind.NONE)), _NOT_READY),
-)
-MINORITY_WRITES: Final = Reason(
-    "minority writes",
-    "it has written keys of other nodes during a partition, and waits until those writes are merged or discarded",
-    set_by=(Event.MINORITY_WRITES_FOUND,),
-    cleared_by=(Event.MINORITY_WRITES_SETTLED,),
-    rules=(Rule(_HOLD, (*_COMMANDS, Request.CONFIRMATION), _ASYNC),),
 )
 
 REASONS: Final = (
@@ -273,6 +246,5 @@ REASONS: Final = (
     ELECTION_OVERDUE,
     VIEW_UNCONFIRMED,
     REJOINING,
-    MINORITY_WRITES,
 )
 """A refusal precedes a hold. Of several reasons with the same verdict, the first one here is reported."""

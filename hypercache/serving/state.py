@@ -37,15 +37,11 @@ _SERVE: Final = Decision(Verdict.SERVE)
 class Serving:
     """Decides whether a node serves, holds or refuses a request.
 
-    Args:
-        serves_alone: whether ``cluster.on_partition`` is ``serve``.
-
     Attributes:
         changed: called with each event that has set or cleared a reason. Readers on hot paths keep the decision until then.
     """
 
-    def __init__(self, *, serves_alone: bool = True) -> None:
-        self.serves_alone = serves_alone
+    def __init__(self) -> None:
         self.changed: Listeners[[Event]] = Listeners()
         self._causes: dict[str, _Cause] = {}  # by the name of each reason that is set
         self._last: dict[Event, float] = {}
@@ -117,7 +113,6 @@ class Serving:
     def _first(self, verdict: Verdict, store: StoreKind, request: Request) -> Reason | None:
         for reason in filter(self.is_set, REASONS):
             for rule in reason.rules:
-                is_in_force = not (rule.needs_refuse_policy and self.serves_alone)
-                if is_in_force and rule.verdict is verdict and request in rule.requests and store in rule.stores:
+                if rule.verdict is verdict and request in rule.requests and store in rule.stores:
                     return reason
         return None

@@ -65,10 +65,6 @@ class Backing(Protocol):
         """Return True if a record must stay in memory because the storage tier has not acknowledged it."""
         ...
 
-    def value_stamp(self, key: bytes) -> int | None:
-        """Return None unless a key's queued change has only set a deadline. Else return the stamp of its queued value, or 0."""
-        ...
-
     def load(self, keys: Sequence[bytes], done: Callable[[bool], None]) -> None:
         """Load the missing ones of some keys from the storage tier, and call ``done`` after this method has returned.
 

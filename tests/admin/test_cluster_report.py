@@ -43,7 +43,7 @@ async def test_one_admin_port_reports_on_all_members(cluster, tmp_path):
     assert [(each["version"], each["keys"], each["memory"]["maxmemory"]) for each in reports] == [(__version__, 20, 64 << 20)] * 2
     assert sum(each["stores"]["default"]["primary_keys"] for each in reports) == 20
     assert reports[0]["expiry"] == {"security.key_file": {"expires_at": int(key.valid_to)}}
-    assert all("default" in each["serving"]["accepts_writes_alone"] for each in reports)
+    assert all(each["serving"]["reasons"] == [] for each in reports)
     metrics = (await second.http("/metrics"))[2].decode()
     assert "hypercache_raft_has_leader 1.0\n" in metrics and "hypercache_has_majority 1.0\n" in metrics
     assert f'hypercache_replication_lag_seconds{{member="n1",member_id="{first.service.identity.node_id}"}}' in metrics

@@ -313,7 +313,7 @@ def test_waits_continue_at_the_next_primary_in_their_order(name: str, fault: str
     clients = [route.block("BLPOP @k 0", via=node)[0] for node in (route.via, *others, route.via, *others)]
     getattr(cluster, fault)(route.primary)
     route.writer = cluster.client(others[0], route.store)
-    cluster.wait(lambda: route.primary not in cluster.node(others[0]).sharding.ring.committed.live)
+    cluster.wait(lambda: route.primary not in cluster.node(others[0]).sharding.ring.view.live)
     # The reader gets an entry that was added while it was on its way.
     assert route.ask("XADD @s 2-1 f v") == b"2-1"
     cluster.run(1.0)

@@ -76,10 +76,10 @@ async def by_role(cluster: ChaosCluster) -> list[ChaosNode]:
     return [leader, *(node for node in cluster.nodes if node is not leader)]
 
 
-@pytest.mark.parametrize(("role", "on_partition"), [(1, "serve"), (0, "refuse")], ids=["follower, serve", "leader, refuse"])
-def test_a_frozen_node_overwrites_no_acknowledged_write(tmp_path: Path, role: int, on_partition: str) -> None:
+@pytest.mark.parametrize("role", [1, 0], ids=["follower", "leader"])
+def test_a_frozen_node_overwrites_no_acknowledged_write(tmp_path: Path, role: int) -> None:
     async def run() -> None:
-        async with three_nodes(tmp_path, f"cluster.on_partition={on_partition}") as cluster, AsyncExitStack() as stack:
+        async with three_nodes(tmp_path) as cluster, AsyncExitStack() as stack:
             nodes = await by_role(cluster)
             frozen, other = nodes[role], nodes[2]
             key = await key_of(frozen)

@@ -41,7 +41,7 @@ def test_json_log_has_one_object_per_line_at_or_above_its_level(tmp_path):
 @pytest.mark.trial
 def test_doctor_drain_and_remove_on_three_nodes(start_node):
     first = start_node("--name=a", "--admin=0")
-    second = start_node("--name=b", "--join", first.cluster, "--set=cluster.on_partition=refuse")
+    second = start_node("--name=b", "--join", first.cluster, "--set=memory.maxmemory=1gb")
     third = start_node("--name=c", "--join", first.cluster)
     url = f"--url={second.resp}"
 
@@ -49,8 +49,7 @@ def test_doctor_drain_and_remove_on_three_nodes(start_node):
     texts = [each["text"] for each in json.loads(result.output)["findings"] if each["advice"]]
     assert result.exit_code == 4
     assert "the 3 copies of each key are in only 1 zone" in texts
-    assert any(text.startswith("cluster.on_partition differs: ") for text in texts)
-    assert any(text.startswith("both sides of a network partition accept writes to these stores: default") for text in texts)
+    assert any(text.startswith("memory.maxmemory differs: ") for text in texts)
 
     refused = run("node", "drain", "c", url)
     assert (refused.exit_code, "falls from 3 to 2; add a node first, or pass --yes" in refused.output) == (1, True)

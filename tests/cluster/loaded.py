@@ -43,11 +43,11 @@ def not_ready(node: Node) -> str:
 
 
 def primaries(node: Node) -> set[int]:
-    return set(node.parts.data.sharding.ring.committed.primaries)
+    return set(node.parts.data.sharding.ring.view.primaries)
 
 
 def key_of(node: Node) -> bytes:
-    view = node.parts.data.sharding.ring.committed
+    view = node.parts.data.sharding.ring.view
     return next(key for each in count() if view.primaries[slot_of(key := b"key%d" % each)] == node.identity.node_id)
 
 

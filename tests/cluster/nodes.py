@@ -254,11 +254,8 @@ class OwnRing:
 
     def __init__(self, own_id: int) -> None:
         self.view = View(SlotTable.of((), 1), own_id, ())
+        self.suspects: frozenset[int] = frozenset()
         self.changed = Listeners()
-
-    @property
-    def committed(self) -> View:
-        return self.view
 
     def become(self, view: View) -> None:
         before, self.view = self.view, view

@@ -95,7 +95,7 @@ def test_flush_larger_than_the_outbox_is_incomplete_at_a_base_peer_and_counted(n
 def test_non_member_gets_no_replication_but_its_writes_reach_every_member(net: Network) -> None:
     one = net.node(1)
     two = net.node(2, join=(one,))
-    net.until(lambda: all(len(each.replicator.ring.committed.live) == 2 for each in (one, two)))
+    net.until(lambda: all(len(each.replicator.ring.view.live) == 2 for each in (one, two)))
     peer = connect_raw(net, one)
     peer.send(
         Heartbeat(BASE_ID, 123, 0),

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from hypercache.cluster.control.reconciler import Reconciler
 from hypercache.cluster_state.commands import SetMemberState
 from hypercache.cluster_state.state import MemberState
 from hypercache.slots import slot_of
@@ -109,8 +110,10 @@ def test_one_setting_decides_when_a_silent_leader_is_replaced(net: Network, seco
 
 
 @pytest.mark.medium
-def test_a_node_without_a_recorded_timeout_is_not_replaced_early(net: Network) -> None:
-    nodes = start(net, "cluster.on_partition=refuse", "cluster.failover_after=0.5")
+def test_a_node_without_a_recorded_timeout_is_not_replaced_early(net: Network, monkeypatch: pytest.MonkeyPatch) -> None:
+    create = Reconciler.__init__
+    monkeypatch.setattr(Reconciler, "__init__", lambda *given, **named: create(*given, **named | {"failover_after": 0.0}))
+    nodes = start(net, "cluster.failover_after=0.5")
     assert 1.9 < pauses(net, nodes, nodes[2], "kill", 3.0)["async"] < 2.6
 
 

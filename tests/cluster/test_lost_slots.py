@@ -41,7 +41,7 @@ def losses(cluster, number=None):
 
 
 def held_only_by(cluster, replicas, *numbers):
-    table = cluster.node(cluster.running()[0]).sharding.ring.committed.table
+    table = cluster.node(cluster.running()[0]).sharding.ring.view.table
     return sum(set(order[:replicas]) <= set(numbers) for order in table.lists)
 
 
@@ -226,7 +226,7 @@ def serve_an_older_copy(cluster, write):
 
 
 def key_held_by(cluster, *numbers):
-    lists = cluster.node(1).sharding.ring.committed.table.lists
+    lists = cluster.node(1).sharding.ring.view.table.lists
     return next(key for each in range(999) if set(lists[slot_of(key := b"key%d" % each)]) == set(numbers))
 
 

@@ -188,4 +188,4 @@ def test_healthy_nodes_do_not_step_down_for_two_failed_replicas_of_a_quorum_stor
         cluster.world.wires.reset(healthy, failed)
     version = cluster.state.ring_version
     cluster.run(5.0)
-    assert (cluster.node(1).sharding.ring.committed.live, cluster.state.ring_version) == ({1, 2, 3}, version + 2)
+    assert (cluster.node(1).sharding.ring.view.live, cluster.state.ring_version) == ({1, 2, 3}, version + 2)

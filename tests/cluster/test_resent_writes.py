@@ -219,7 +219,7 @@ def test_wait_confirms_a_resent_write() -> None:
 
 
 def test_outcome_is_unknown_if_no_primary_follows() -> None:
-    scene = Scene("cluster.on_partition=refuse")
+    scene = Scene()
     client = lose_writes(scene, scene.third, ("INCR", scene.key))
     scene.cluster.kill(scene.successor)
     scene.assert_unknown(client)
@@ -251,7 +251,7 @@ def test_failover_moves_the_stamps_past_a_clock_that_is_within_the_limit(seconds
     scene = with_fast_primary(seconds)
     cluster, successor = scene.cluster, scene.cluster.node(scene.successor)
     cluster.kill(scene.primary)
-    cluster.wait(lambda: scene.primary not in successor.sharding.ring.committed.live)
+    cluster.wait(lambda: scene.primary not in successor.sharding.ring.view.live)
     ahead_ms = milliseconds_of(successor.keyspace.stores["default"].next_stamp()) - successor.keyspace.now_ms
     assert (ahead_ms >= 49_000) == is_overtaken
 

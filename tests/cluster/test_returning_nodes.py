@@ -181,7 +181,7 @@ def test_a_node_that_joins_a_cluster_without_a_leader_is_not_advised_to_found_on
 def test_a_failover_across_a_dead_link_says_what_it_waits_for_and_what_ends_the_wait(net: Network) -> None:
     nodes, keys = start(net, 5, levels=("async",))
     ids = [node.identity.node_id for node in nodes]
-    order = next(each for each in nodes[0].parts.data.sharding.ring.committed.table.orders if ids[0] not in each)
+    order = next(each for each in nodes[0].parts.data.sharding.ring.view.table.orders if ids[0] not in each)
     failed, successor, replica = (nodes[ids.index(each)] for each in order)
     net.cut(successor, replica)
     net.reset(successor, replica)

@@ -1,4 +1,4 @@
-"""A node's ring view, derived from the cluster state and local suspicion."""
+"""A node's ring view, derived from the cluster state."""
 
 from typing import Any
 
@@ -63,7 +63,6 @@ def test_no_slot_has_a_primary_before_the_first_state() -> None:
 def test_table_follows_the_committed_ring_and_the_largest_replica_count() -> None:
     ring = RingView(1, BOOT)
     ring.applied(FIVE)
-    assert ring.view is ring.committed
     assert ring.view.table == SlotTable.of(ring_of(1, 2, 3, 4, 5), 3)
     assert ring.view.version == 1
     ring.applied(then(FIVE, stores={"s": StoreDefinition("s", Level.ASYNC, replicas=4)}))
@@ -141,43 +140,22 @@ def test_skipped_versions_change_every_slot_view() -> None:
     assert {ring.view_of(slot) for slot in range(SLOTS)} == {5}
 
 
-def test_suspects_are_skipped_in_the_local_view_but_not_the_committed_one() -> None:
-    ring = RingView(1, BOOT)
-    ring.applied(FIVE)
-    ring.suspect({2, 1})
-    assert ring.suspects == {2}
-    assert 2 not in ring.view.primaries
-    assert 2 in ring.committed.primaries
-    assert 1 in ring.view.primaries
-    assert {ring.view_of(slot) for slot in range(SLOTS)} == {1}
-    ring.applied(then(FIVE, member(3, MemberState.DOWN)))
-    assert {2, 3}.isdisjoint(ring.view.primaries)
-    assert 2 in ring.committed.primaries
-    ring.suspect(())
-    assert ring.view is ring.committed
-
-
-def test_subscribers_are_notified_after_both_views_are_updated() -> None:
+def test_subscribers_are_notified_after_the_view_is_updated() -> None:
     ring = RingView(1, BOOT)
     changes: list[tuple[str, View, View]] = []
 
     def on_change(what: str, old: View, new: View) -> None:
-        assert (ring.view if what == "view" else ring.committed) is new
+        assert ring.view is new
         changes.append((what, old, new))
 
-    ring.changed.append(lambda old, new: on_change("view", old, new))
-    ring.committed_changed.append(lambda old, new: on_change("committed", old, new))
+    ring.changed.append(lambda old, new: on_change("changed", old, new))
+    ring.changing.append(lambda old, new: on_change("changing", old, new))
     first = ring.view
     ring.applied(FIVE)
     second = ring.view
-    assert changes == [("committed", first, second), ("view", first, second)]
+    assert changes == [("changing", first, second), ("changed", first, second)]
     ring.applied(msgspec.structs.replace(FIVE, version=99))
-    ring.suspect({1})
     assert len(changes) == 2
-    ring.suspect({4})
-    assert changes[2:] == [("view", second, ring.view)]
-    ring.suspect({4})
-    assert len(changes) == 3
 
 
 def test_restarted_node_is_not_primary_before_its_boot_is_committed() -> None:
@@ -196,11 +174,6 @@ def test_restarted_node_does_not_assume_it_is_the_last_replica_from_a_stale_stat
     ring.applied(others_missing)
     assert not any(ring.view.owned)
     assert NO_NODE not in ring.view.primaries
-    # Local suspicion decides, and so does the cluster state once it has this boot.
-    ring.suspect({2, 3, 4, 5})
-    assert any(ring.view.owned)
-    ring.suspect(())
-    assert not any(ring.view.owned)
     ring.applied(then(others_missing, member(1, boot=BOOT + 1, synced_boot=BOOT)))
     assert any(ring.view.owned)
 
@@ -211,17 +184,3 @@ def test_founder_owns_all_slots_until_the_first_state() -> None:
     assert all(ring.view.owned)
     ring.applied(FIVE)
     assert not all(ring.view.owned)
-
-
-def test_refusing_node_shows_no_primaries_until_it_serves_again() -> None:
-    ring = RingView(1, BOOT)
-    ring.applied(FIVE)
-    before = ring.view
-    seen: list[bool] = []
-    ring.changed.append(lambda old, new: seen.append(NO_NODE in new.primaries))
-    ring.refuse(refusing=True)
-    assert set(ring.view.primaries) == {NO_NODE}
-    assert ring.committed is before
-    ring.refuse(refusing=False)
-    assert ring.view is before
-    assert seen == [True, False]

@@ -59,15 +59,6 @@ def test_the_last_of_three_nodes_is_ready_only_if_it_serves_every_store(command:
     cluster.wait(lambda: probes(cluster, 1) == (True, True), step=0.1)
 
 
-def test_the_survivor_of_two_nodes_stays_ready_with_an_unsharded_store() -> None:
-    cluster = SimulatedCluster(2)
-    cluster.set_sharding("off")
-    cluster.kill(2)
-    cluster.run(READY_NO_LEADER_SECONDS + 2)
-    assert cluster.ask(1, "SET", "key", "value") == b"OK"
-    assert probes(cluster, 1) == (True, False)
-
-
 @pytest.mark.medium
 def test_a_node_that_gains_its_first_slots_names_the_failed_node_for_which_it_waits() -> None:
     cluster = SimulatedCluster(4)

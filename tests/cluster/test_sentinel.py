@@ -246,12 +246,12 @@ def test_a_node_that_is_cut_off_names_no_primary(cluster, unsharded):
     assert node_redis.run("SENTINEL", "master", "mymaster").startswith("NOQUORUM")
 
 
-def test_the_survivor_of_two_nodes_names_itself():
+def test_the_survivor_of_two_nodes_names_no_primary():
     cluster = Sentinels(2)
     primary, other = cluster.roles()
     cluster.kill(primary)
     cluster.run(6)
-    assert cluster.named(other) == other
+    assert cluster.node(other).server.sentinel.cluster.primary("default") is None
 
 
 @pytest.mark.medium

@@ -125,7 +125,7 @@ def test_a_quorum_slot_stays_if_its_takeover_could_not_be_written(net: Network) 
 def test_a_failover_does_not_wait_for_a_replica_that_cannot_write_its_raft_log(net: Network, fault: str, victim: int) -> None:
     nodes, keys = start(net, 5, levels=("async",))
     ids = [node.identity.node_id for node in nodes]
-    orders = nodes[0].parts.data.sharding.ring.committed.table.orders
+    orders = nodes[0].parts.data.sharding.ring.view.table.orders
     sick = nodes[next(ids.index(each[2]) for each in orders if each[0] == ids[victim] and each[2] != ids[0])]
     break_disk(sick, fault, "raft")
     nodes.pop(victim).kill()

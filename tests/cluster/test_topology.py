@@ -48,7 +48,7 @@ def test_nodes_are_reported_with_addresses_and_state() -> None:
         member(5, "off"),
         links=(link(2),),
     )
-    cluster.ring.suspect({2})
+    cluster.ring.suspects = frozenset({2})
     nodes = [
         (node.node_id, node.host, node.port, node.is_self, node.is_down, node.is_suspected, node.is_linked)
         for node in cluster.topology.nodes()
@@ -124,10 +124,10 @@ def test_every_change_invalidates_cached_replies() -> None:
     topology = cluster.topology
     topology.reply_cache["slots", 2] = b"x"
     assert topology.reply_cache == {("slots", 2): b"x"}
-    cluster.ring.suspect({2})
+    cluster.ring.suspects = frozenset({2})
     assert topology.reply_cache == {}
     topology.reply_cache["slots", 2] = b"y"
     cluster.state = ControlState(ring_version=4, members=cluster.state.members)
     assert topology.reply_cache == {}
     assert topology.version == 4
-    assert set(topology.primaries) == {1}
+    assert set(topology.primaries) == {0}

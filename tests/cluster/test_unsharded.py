@@ -267,9 +267,8 @@ def test_a_restarted_node_that_has_forgotten_the_switch_does_not_refuse_a_cross_
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("on_partition", ["serve", "refuse"])
-def test_an_unsharded_store_is_never_served_on_both_sides_of_a_partition(on_partition: str) -> None:
-    cluster = SimulatedCluster(3, "cluster.sharding=off", f"cluster.on_partition={on_partition}")
+def test_an_unsharded_store_is_never_served_on_both_sides_of_a_partition() -> None:
+    cluster = SimulatedCluster(3, "cluster.sharding=off")
     old = cluster.primary()
     others = [number for number in (1, 2, 3) if number != old]
     cluster.partition([old], others)
@@ -277,7 +276,6 @@ def test_an_unsharded_store_is_never_served_on_both_sides_of_a_partition(on_part
         cluster.run(0.05)
         assert len(cluster.serving()) <= 1
     assert cluster.serving() == [cluster.primary()] != [old]
-    assert cluster.node(old).sharding.ring.primary_of("default") == 0
     assert cluster.ask(others[0], "SET", "k", "majority") == b"OK"
     cluster.heal()
     cluster.wait(lambda: old in cluster.serving())
@@ -304,15 +302,3 @@ def test_a_stalled_primary_without_a_leader_does_not_resume_an_unsharded_store()
     for _ in range(int(20 * (STALL_CONFIRM_SECONDS + 1))):
         cluster.run(0.05)
         assert old not in cluster.serving()
-
-
-@pytest.mark.parametrize(("on_partition", "fails_over"), [("serve", True), ("refuse", False)])
-def test_two_nodes_fail_over_only_if_they_may_serve_without_a_majority(on_partition: str, fails_over: bool) -> None:
-    cluster = SimulatedCluster(2, "cluster.sharding=off", f"cluster.on_partition={on_partition}")
-    cluster.fill()
-    cluster.run(0.1)
-    old = cluster.primary()
-    cluster.kill(old)
-    cluster.run(4.0)
-    assert cluster.serving() == ([3 - old] if fails_over else [])
-    assert not fails_over or cluster.is_filled(3 - old)

@@ -85,6 +85,21 @@ def test_line_of_a_setting_is_found_in_each_toml_form(text: str, line: int) -> N
     assert f"line {line}: memory.samples = 0" in refusal(text)
 
 
+@pytest.mark.parametrize("value", ["serve", "refuse"])
+def test_a_removed_setting_is_ignored_with_one_remark(tmp_path: Path, value: str) -> None:
+    file = tmp_path / "node.toml"
+    file.write_text(f'[cluster]\non_partition = "{value}"\n')
+    readings = {
+        f"{file}:2": read_settings(str(file)),
+        "--set": read_settings(None, [f"cluster.on_partition={value}"]),
+        "HYPERCACHE_CLUSTER_ON_PARTITION": read_settings(None, environment={"HYPERCACHE_CLUSTER_ON_PARTITION": value}),
+    }
+    for place, reading in readings.items():
+        (remark,) = reading.remarks
+        assert remark.startswith(f"{place}: cluster.on_partition no longer exists, and is ignored: a node that is cut off")
+        assert (reading.faults, reading.settings) == ((), load_settings())
+
+
 def test_all_invalid_values_are_reported_at_once() -> None:
     text = "[memory]\nmaxmemory = 'lots'\nsamples = 0\n[rsep]\nlisten = 5\n[resp]\ndatabases = 'x'\nvalue_max = 1\n"
     lines = refusal(text, "memory.maxmemry=1").splitlines()

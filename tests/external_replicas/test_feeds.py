@@ -24,7 +24,7 @@ def drain(cluster, number):
 
 
 def primary_of(cluster, key, number=1):
-    return cluster.node(number).sharding.ring.committed.primaries[slot_of(key)]
+    return cluster.node(number).sharding.ring.view.primaries[slot_of(key)]
 
 
 def store_of(cluster, number):

@@ -317,7 +317,7 @@ def test_failed_primary_causes_a_full_copy(fault):
 
 
 def test_write_that_a_failover_discards_leaves_the_replica():
-    cluster = sharded(3, "cluster.on_partition=refuse")
+    cluster = sharded(3)
     replica, key = following(cluster), cluster.key_of(1)
     cluster.partition([1], [2, 3])
     cluster.ask(1, "SET", key, "lost")

@@ -184,7 +184,7 @@ class SimulatedCluster(Cluster):
     def primary(self, store: str = "default") -> int:
         """Return a store's primary in the committed state."""
         ring = self.node(self.world.log.leader or self.running()[0]).sharding.ring
-        return ring.committed.of(store).primaries[ring.anchor_of(store)]
+        return ring.view.of(store).primaries[ring.anchor_of(store)]
 
     def serving(self, store: str = "default") -> list[int]:
         """Return the running nodes that would run a command on some slot of a store."""

@@ -98,16 +98,3 @@ def test_leader_ends_the_mode_of_a_killed_import_only_when_no_member_has_an_impo
         time.sleep(2 * IMPORT_FLUSHED_SECONDS)  # lets the importer's presence last
         assert is_mode_on(nodes[2].resp_at)
     wait_until(lambda: not any(is_mode_on(each.resp_at) for each in cluster.members), what="the end of import mode")
-
-
-@pytest.mark.parametrize("kind", ["rdb", "aof"])
-def test_survivor_of_two_nodes_accepts_an_import(tmp_path: Path, kind: str) -> None:
-    with ProcessCluster(tmp_path) as cluster:
-        survivor, other, path = cluster.add(), cluster.add(), tmp_path / f"data.{kind}"
-        wait_until(lambda: len(survivor.page("/status")["voters"]) == 2, what="two voters")
-        path.write_bytes(pack("SET", "key", "value") if kind == "aof" else b"REDIS0009\x00\x03key\x05value\xff" + bytes(8))
-        other.kill()
-        wait_until(lambda: not survivor.page("/status")["majority"], what="the loss of the majority")
-        hypercache(survivor.resp_at, "import", path)
-        assert survivor.client().get("key") == b"value"
-        assert not is_mode_on(survivor.resp_at)

@@ -8,7 +8,6 @@ import struct
 import subprocess
 import sys
 import threading
-import time
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -387,7 +386,7 @@ class Relay:
 
 
 @pytest.mark.trial
-def test_a_link_that_was_cut_heals_and_both_sides_converge(start_node: Callable[..., NodeProcess]) -> None:
+def test_a_link_that_was_cut_heals_and_both_nodes_serve_again(start_node: Callable[..., NodeProcess]) -> None:
     first = start_node()
     relay = Relay(first.cluster_port)
     # The first node cannot dial the second: everything goes through the relay.
@@ -399,17 +398,16 @@ def test_a_link_that_was_cut_heals_and_both_sides_converge(start_node: Callable[
         relay.cut()
         wait_until(lambda: one.info("replication")["hypercache_linked_members"] == 0, what="the cut")
         wait_until(lambda: two.info("replication")["hypercache_linked_members"] == 0, what="the cut")
-        one.set("one", "1")
-        two.set("two", "2")
-        one.set("k", "1")
-        # Writes in the same millisecond are ordered by counter and node id, so either could win.
-        written = time.time()
-        wait_until(lambda: time.time() > written + 0.005, what="a later millisecond")
-        two.set("k", "2")
-        two.set("gone", "1")
+
+        def is_served(client: redis.Redis) -> bool:
+            try:
+                return client.get("k") == b"0"
+            except redis.RedisError:
+                return False
+
+        wait_until(lambda: not (is_served(one) or is_served(two)), what="the refusal on both sides")
         relay.open = True
-        wait_until(lambda: one.get("two") == b"2" and two.get("one") == b"1", what="the healing")
-        wait_until(lambda: one.get("k") == two.get("k") == b"2", what="the later write on both sides")
+        wait_until(lambda: is_served(one) and is_served(two), what="the healing")
     relay.close()
 
 

@@ -253,16 +253,15 @@ def test_node_that_answers_clusterdown_is_live_but_not_ready(start: Callable[...
     assert probe(port, "/health")[0] == 200
 
 
-def test_a_node_that_is_cut_off_and_refuses_is_not_ready_until_others_are_back(start: Callable[..., NodeProcess]) -> None:
-    refusing = ("--set", "cluster.on_partition=refuse")
-    one = start(*PORTS, *refusing).wait_ready()
+def test_a_node_that_is_cut_off_is_not_ready_until_others_are_back(start: Callable[..., NodeProcess]) -> None:
+    one = start(*PORTS).wait_ready()
     port = int(one.admin.rpartition(":")[2])
-    two = start(*PORTS, *refusing, "--join", one.cluster).wait_ready()
+    two = start(*PORTS, "--join", one.cluster).wait_ready()
     wait_until(lambda: len(probe(port, "/status")[1]["voters"]) == 2, what="two voters")
     wait_until(lambda: probe(port, "/health/ready")[0] == 200, what="a node that serves")
     two.kill()
     wait_until(lambda: probe(port, "/health/ready")[0] == 503, what="a node that knows that it is cut off")
-    assert "it answers CLUSTERDOWN" in probe(port, "/health/ready")[1]["reason"]
+    assert "a majority of the voters" in probe(port, "/health/ready")[1]["reason"]
     assert probe(port, "/health/live")[0] == 200
     two.start()
     wait_until(lambda: probe(port, "/health/ready")[0] == 200, what="a node that serves again")

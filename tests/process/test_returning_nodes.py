@@ -59,9 +59,8 @@ def settle(cluster: ProcessCluster) -> None:
     wait_in_sync(cluster, *NODES)
 
 
-def wait_serving_alone(cluster: ProcessCluster, number: int, db: int = 0) -> None:
+def wait_cut_off(cluster: ProcessCluster, number: int) -> None:
     wait_until(lambda: (page := status(cluster, number)) and page.get("majority") is False, what="a node without a majority")
-    wait_until(lambda: isinstance(run(cluster, number, [("EXISTS", *KEYS)], db)[0], int), what="a node that serves all slots")
 
 
 def cut_off(cluster: ProcessCluster, number: int) -> None:
@@ -129,12 +128,11 @@ def test_a_node_that_has_restarted_empty_overwrites_no_key(cluster: ProcessClust
     cut_off(cluster, 3)
     cluster.kill(3)
     cluster.start(3)
-    wait_serving_alone(cluster, 3)
-    assert set(run(cluster, 3, for_keys("INCR") + for_keys("RPUSH", "stale", keys=queues))) == {1}
+    wait_cut_off(cluster, 3)
+    assert isinstance(run(cluster, 3, [("INCR", KEYS[0])])[0], Exception)
     settle(cluster)
     assert_copies(cluster, for_keys("GET"), b"1000")
     assert_copies(cluster, for_keys("LRANGE", 0, -1, keys=queues), jobs)
-    assert any("they are discarded" in node.log.read_text() for node in cluster.nodes)
 
 
 @pytest.mark.parametrize("cut", [1, 3])
@@ -147,9 +145,9 @@ def test_a_partition_during_a_handover_loses_no_confirmed_write(cluster: Process
     cluster.start(2)
     wait_until(lambda: "has caught up on all its slots" in cluster.node(2).log.read_text(), what="the end of the catch-up")
     cut_off(cluster, cut)
-    wait_serving_alone(cluster, cut)
+    wait_cut_off(cluster, cut)
     assert set(confirm(cluster, 2, for_keys("RPUSH", "confirmed", keys=tagged), replicas=1)) == {2}
-    assert set(run(cluster, cut, for_keys("RPUSH", "stale", keys=tagged))) == {2}
+    assert isinstance(run(cluster, cut, [("RPUSH", tagged[0], "stale")])[0], Exception)
     settle(cluster)
     assert_copies(cluster, for_keys("LRANGE", 0, -1, keys=tagged), [b"first", b"confirmed"])
 
@@ -164,8 +162,7 @@ def test_an_outage_of_all_links_tears_no_transaction(cluster: ProcessCluster, is
         assert cluster.ask(primary, "SAVE") == b"OK"
         cluster.kill(primary)
     for number in (second, third):
-        wait_serving_alone(cluster, number, db=1)
-        assert set(run(cluster, number, for_keys("SET", number), db=1)) == {b"OK"}
+        wait_cut_off(cluster, number)
     # `heal` would also deliver the transfer.
     assert cluster._relays is not None
     cluster._relays.set([(second, third), (third, second)], FAIR)
@@ -180,7 +177,7 @@ def test_an_outage_of_all_links_tears_no_transaction(cluster: ProcessCluster, is
 def test_a_node_that_is_cut_off_refuses_to_flush_an_unsharded_store(cluster: ProcessCluster) -> None:
     replica = others(form_bank(cluster))[-1]
     cut_off(cluster, replica)
-    wait_serving_alone(cluster, replica, db=1)
+    wait_cut_off(cluster, replica)
     for flush, db in (("FLUSHDB", 0), ("FLUSHALL", 0), ("FLUSHALL", 1)):
         (reply,) = run(cluster, replica, [(flush,)], db)
         assert str(reply).startswith(("CLUSTERDOWN", "the connection is closed"))
@@ -208,8 +205,8 @@ def test_a_flush_of_a_dropped_store_erases_no_key_of_a_new_store_with_its_name(c
     assert cluster.ask(1, "HYPERCACHE.STORE", "DROP", "named") == b"OK"
     create_store(cluster, "quorum")
     assert set(run(cluster, 1, for_keys("SET", "new"))) == {b"OK"}
-    wait_serving_alone(cluster, 3)
-    assert cluster.ask(3, "FLUSHDB") == b"OK"
+    wait_cut_off(cluster, 3)
+    assert isinstance(run(cluster, 3, [("FLUSHDB",)])[0], Exception)
     settle(cluster)
     assert_copies(cluster, for_keys("GET"), b"new")
 
@@ -229,17 +226,6 @@ def test_a_frozen_node_of_a_full_cache_revives_no_key_and_displaces_no_recent_on
     settle(cluster)
     assert_copies(cluster, for_keys("GET", keys=sessions), None)
     assert cluster.ask(1, "EXISTS", *recent) > 0.95 * cached
-
-
-def test_expire_at_a_node_that_is_cut_off_revives_no_key(cluster: ProcessCluster) -> None:
-    form(cluster)
-    confirm(cluster, 1, for_keys("SET", "valid", "EX", 1000))
-    cut_off(cluster, 3)
-    wait_serving_alone(cluster, 3)
-    assert set(confirm(cluster, 1, for_keys("DEL"), replicas=1)) == {1}
-    assert set(run(cluster, 3, for_keys("EXPIRE", 2000))) == {1}
-    settle(cluster)
-    assert_copies(cluster, for_keys("GET"), None)
 
 
 @pytest.mark.alone

@@ -152,7 +152,10 @@ def test_a_configuration_means_what_it_did_and_a_node_starts_with_it(data: Path,
     run = CliRunner().invoke(main, ["config", "show", "--config", str(file), "--json", "--no-mask-secrets"])
     assert run.exit_code == 0, run.output
     means = json.loads(run.output)
-    for section, settings in tomllib.loads(file.read_text()).items():
+    written = tomllib.loads(file.read_text())
+    # It is ignored, and its value "refuse" is now the only behavior.
+    del written["cluster"]["on_partition"]
+    for section, settings in written.items():
         assert {key: means[section].get(key) for key in settings} == {key: EXPECTED["config"][section][key] for key in settings}
     node = Node(tmp_path / "node", arguments=["--config", str(file)])
     start(node)

@@ -7,22 +7,18 @@ settings, messages, options, metrics and figures that it had.
 import json
 import os
 import re
-import select
 import shutil
 import socket
 import struct
 import subprocess
-import threading
 import urllib.request
 import zlib
-from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import pytest
 from click.testing import CliRunner
 
 from hypercache.cli import main
-from tests.conftest import free_port
 from tests.released.nodes import BIN, HERE, Client, Node, ReplyError, stop, until
 
 if TYPE_CHECKING:
@@ -259,6 +255,7 @@ def test_a_cluster_with_plugins_serves_and_its_tools_and_names_are_those_of_the_
         then["commands"]["hello"][1] = ["allow_busy", "fast", "loading", "no_auth", "noscript", "stale"]
         then["commands"]["save"][1] = ["admin", "no_multi", "noscript"]
         then["commands"]["wait"][1] = []
+        del then["settings"]["cluster"]["on_partition"]
         assert not gone_from(then, surface_of(one, client))
         start(proxy)
         with proxy.client() as through:
@@ -305,83 +302,3 @@ def test_the_storage_backend_of_a_plugin_gives_back_what_it_was_given(tmp_path: 
     with one.client() as client:
         assert [answer(client, "GET", key) for key in keys] == [key.encode() for key in keys]
     assert tier.json("/stats")["storage"]["backend"] == "released-memory"
-
-
-class Relay:
-    """Passes connections on to a node until it is cut.
-
-    Attributes:
-        listen: where it listens, as a node does.
-        open: whether it takes new connections.
-    """
-
-    def __init__(self, node: Node) -> None:
-        self._node = node
-        self._door = socket.create_server(("127.0.0.1", free_port()))
-        self.listen = self._door.getsockname()[1]
-        self.open = True
-        self._sockets: list[socket.socket] = []
-        threading.Thread(target=self._serve, daemon=True).start()
-
-    def _serve(self) -> None:
-        with suppress(OSError):
-            while True:
-                here, _ = self._door.accept()
-                if not self.open:
-                    here.close()
-                    continue
-                try:
-                    there = socket.create_connection(("127.0.0.1", self._node.listen))
-                except OSError:
-                    here.close()
-                    continue
-                self._sockets += [here, there]
-                threading.Thread(target=self._pass_on, args=(here, there), daemon=True).start()
-
-    def _pass_on(self, here: socket.socket, there: socket.socket) -> None:
-        with here, there, suppress(OSError, ValueError):
-            while True:
-                for ready in select.select([here, there], [], [])[0]:
-                    data = ready.recv(65536)
-                    if not data:
-                        return
-                    (there if ready is here else here).sendall(data)
-
-    def cut(self) -> None:
-        """End all connections, and take no more."""
-        self.open = False
-        for each in self._sockets:
-            with suppress(OSError):
-                each.shutdown(socket.SHUT_RDWR)
-
-    def close(self) -> None:
-        self.cut()
-        with suppress(OSError):
-            self._door.shutdown(socket.SHUT_RDWR)
-        self._door.close()
-
-
-@pytest.mark.trial
-def test_the_resolver_of_a_plugin_merges_what_both_sides_of_a_partition_wrote(tmp_path: Path, start: Start) -> None:
-    nodes = [with_plugins(tmp_path / name, settings=["cluster.on_partition=serve"]) for name in ("one", "two")]
-    relays = [Relay(node) for node in nodes]
-    for node, relay in zip(nodes, relays, strict=True):
-        node.arguments = ["--advertise", f"127.0.0.1:{relay.listen}"]
-    nodes[1].arguments += ["--join", f"127.0.0.1:{relays[0].listen}"]
-    start(*nodes)
-    until(lambda: len(nodes[0].json("/status")["ring"]) == 2)
-    with nodes[0].client() as one, nodes[1].client() as two:
-        one("HYPERCACHE.STORE", "CREATE", "carts", "CONFLICT", "version-vector", "RESOLVER", "released-lines")
-        for client in (one, two):
-            client("SELECT", "carts")
-        answer(one, "SET", "cart", "apples")
-        until(lambda: two.ask("GET", "cart") == b"apples")
-        for relay in relays:
-            relay.cut()
-        answer(one, "SET", "cart", "apples\nbread")
-        answer(two, "SET", "cart", "apples\nwine")
-        for relay in relays:
-            relay.open = True
-        until(lambda: [one.ask("GET", "cart"), two.ask("GET", "cart")] == [b"apples\nbread\nwine"] * 2)
-    for relay in relays:
-        relay.close()

@@ -266,7 +266,7 @@ def test_a_node_that_serves_before_it_is_in_sync_evicts_without_tombstones():
     cluster.start(1, 2, 3)
 
     def elected():
-        rings = {number: cluster.node(number).sharding.ring.committed for number in cluster.running()}
+        rings = {number: cluster.node(number).sharding.ring.view for number in cluster.running()}
         return [number for number, ring in rings.items() if number in ring.syncing and 1 in ring.owned and not ring.live]
 
     cluster.wait(elected, step=0.001)

@@ -335,7 +335,7 @@ def test_lost_swap_deletes_nothing_if_its_node_returns_after_sharding():
     reply = cluster.send(others[0], "HYPERCACHE.STORE", "SET", "default", "SHARDING", "on")
     cluster.run(30)
     assert reply == [b"OK"]
-    assert not cluster.node(others[0]).sharding.ring.committed.of("default").unsharded
+    assert not cluster.node(others[0]).sharding.ring.view.of("default").unsharded
     assert cluster.ask(others[0], "GET", "k") == b"0"
     cluster.start(cluster.first)
     cluster.run(10)
@@ -359,7 +359,7 @@ def test_node_gets_in_sync_while_swaps_are_frequent_on_a_slow_link():
     cluster.start(down)
     for step in range(1000):
         cluster.send_commands("SWAPDB 0 1", seconds=0.02)
-        if step > 50 and down in cluster.node(cluster.first).sharding.ring.committed.live:
+        if step > 50 and down in cluster.node(cluster.first).sharding.ring.view.live:
             return
     pytest.fail("not in sync after 20 s")
 
@@ -383,18 +383,3 @@ def test_swap_is_whole_after_all_nodes_restart(size, delay, primary_first):
     cluster.run(12)
     found = [cluster.values(each) for each in cluster.running()]
     assert found in ([before] * size, [after] * size), [[sorted(db) for db in each] for each in found]
-
-
-@pytest.mark.parametrize("at_primary", [False, True])
-def test_swap_in_a_partition_of_two_nodes_is_whole(at_primary):
-    cluster = Unsharded(2)
-    before, (other,) = cluster.values(cluster.first), cluster.replicas
-    cluster.partition([cluster.first], [other])
-    cluster.run(8)
-    node = cluster.first if at_primary else other
-    assert cluster.client(node).ask("SWAPDB", 0, 1) == b"OK"
-    after = cluster.values(node)
-    cluster.heal()
-    cluster.run(20)
-    found = [cluster.values(each) for each in cluster.running()]
-    assert found in ([before] * 2, [after] * 2), [[{k: v[:1] for k, v in db.items()} for db in each] for each in found]

@@ -194,17 +194,6 @@ def test_slot_sets_match_per_slot_lookups(view: View, count: int, other: int) ->
         assert differing(list(slots_in(found)), list(filter(holds, range(SLOTS)))) == []
 
 
-@pytest.mark.parametrize("nodes", [5, 11])
-def test_slots_are_grouped_by_the_first_of_some_nodes(nodes: int) -> None:
-    view, some = View(table_of(*range(1, nodes + 1)), 1, range(1, nodes + 1)), range(0, SLOTS, 3)
-    expected: dict[int, list[int]] = {}
-    for slot in some:
-        for node in [node for node in view.holders(slot, 3) if node in (2, 4)][:1]:
-            expected.setdefault(node, []).append(slot)
-    assert 0 < sum(map(len, expected.values())) < len(some)
-    assert view.by_first_of(flags_of(some), {2, 4}) == {node: flags_of(slots) for node, slots in expected.items()}
-
-
 def test_unsharded_stores_with_the_same_replicas_share_a_table() -> None:
     table = table_of(1, 2, 3)
     anchored = [table.anchored_at(slot, count) for slot in SOME_SLOTS for count in (3, 4)]

@@ -30,15 +30,10 @@ class Ring:
     """Ring stub whose view the test sets."""
 
     is_provisional = False
+    suspects: frozenset[int] = frozenset()
 
     def __init__(self, view: View) -> None:
         self.view = view
-        # The committed view, if it differs because this node excludes suspected peers.
-        self.committed_view: View | None = None
-
-    @property
-    def committed(self) -> View:
-        return self.committed_view or self.view
 
 
 class Context:

@@ -62,22 +62,6 @@ def test_read_that_times_out_is_retried_at_the_new_primary() -> None:
     assert client.raw(b"") == bulk(b"v")
 
 
-def test_commands_wait_for_an_election_but_not_for_a_lasting_partition() -> None:
-    net = RouterNet(3, replicas=3)
-    ring, client = net.nodes[1].ring, net.nodes[1].client()
-    ring.committed_view, ring.view = ring.view, View(ring.view.table, 1, (), version=1)
-    client.send(request("SET", "k", 1))
-    net.clock.pump([0.1] * 20)
-    assert client.replies() == b""
-    ring.view = ring.committed_view
-    assert client.raw(b"") == OK
-    ring.view = View(ring.view.table, 1, (), version=1)
-    assert client.run("SET", "k", 2).startswith(b"-CLUSTERDOWN ")
-    began = net.clock.seconds()
-    assert client.run("SET", "k", 2).startswith(b"-CLUSTERDOWN ")
-    assert net.clock.seconds() == began
-
-
 @pytest.mark.parametrize("entry", [1, 2])
 def test_read_that_ran_without_a_lease_is_repeated(entry: int) -> None:
     net = RouterNet(2)
@@ -96,11 +80,11 @@ def test_read_that_ran_without_a_lease_is_repeated(entry: int) -> None:
     assert not failures
 
 
-def test_pop_of_a_client_that_leaves_during_an_election_is_dropped() -> None:
+def test_pop_of_a_client_that_leaves_before_the_first_ring_is_dropped() -> None:
     net = RouterNet(3, replicas=3)
     node = net.nodes[1]
     client = node.client()
-    node.ring.committed_view, node.ring.view = node.ring.view, View(node.ring.view.table, 1, (), version=1)
+    node.ring.view = View(node.ring.view.table, 1, ())
     client.send(request("BLPOP", "jobs", 0))
     client.session.closing = True
     net.clock.pump([0.1] * 5)

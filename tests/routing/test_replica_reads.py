@@ -230,9 +230,5 @@ def test_event_loop_notices_each_change_between_two_reads(routed):
         assert ask("GET", key) == b"-CLUSTERDOWN halted\r\n"
         replica.node.router.halted = ""
         assert ask("GET", key) == bulk(b"1")
-        # Without a leader, the read waits for the election.
-        replica.node.ring.committed_view = replica.node.ring.view
-        served.net.change(gone=(1, 2), version=1, nodes=[1])
-        assert ask("GET", key) == b""
     finally:
         served.close()

@@ -13,14 +13,14 @@ from tests.resp.exchange import request
 from tests.routing.routes import RouterNet
 
 
-def test_the_end_of_an_election_releases_the_waiting_clients_in_slices() -> None:
+def test_the_first_ring_releases_the_waiting_clients_in_slices() -> None:
     net = RouterNet(3, replicas=3)
     node, key = net.nodes[1], net.key_of(1)
     clients = [node.client() for _ in range(2 * FORWARD_RETRY_SLICE_COUNT)]
-    node.ring.committed_view, node.ring.view = node.ring.view, View(node.ring.view.table, 1, (), version=1)
+    view, node.ring.view = node.ring.view, View(node.ring.view.table, 1, ())
     for client in clients:
         client.send(request("APPEND", key, "x"))
-    node.ring.view = node.ring.committed_view
+    node.ring.view = view
     node.router.on_ring_changed()
     net.clock.advance(NEXT_ITERATION_SECONDS)
     assert len(node.store.peek(key)) == FORWARD_RETRY_SLICE_COUNT

@@ -147,7 +147,7 @@ def test_scatter_gather_finds_the_primaries_without_a_pass_over_all_slots(
 
 
 @pytest.mark.medium
-def test_node_that_suspects_a_peer_returns_no_partial_key_listing() -> None:
+def test_node_with_a_provisional_ring_returns_no_partial_key_listing() -> None:
     net = RouterNet(3, replicas=2)
     client = net.nodes[1].client()
     keys = [net.key_of(node, number) for number in range(9) for node in (1, 2, 3)]
@@ -157,11 +157,11 @@ def test_node_that_suspects_a_peer_returns_no_partial_key_listing() -> None:
         for key in keys:
             node.store.put(key, b"x")
     doubter = net.nodes[1]
-    doubter.ring.committed_view, doubter.ring.view = doubter.ring.view, net.view(1, gone=(3,))
+    doubter.ring.is_provisional, doubter.ring.view = True, net.view(1, gone=(3,))
     for command in (("KEYS", "*"), ("DBSIZE",), ("SCAN", "0", "COUNT", "100000")):
         assert client.run(*command).startswith(b"-TRYAGAIN"), command
-    # Soon others suspect it, too.
-    net.clock.callLater(0.5, setattr, net.nodes[2].ring, "committed_view", net.nodes[2].ring.view)
+    # Soon the others have the same ring.
+    net.clock.callLater(0.5, setattr, net.nodes[2].ring, "is_provisional", True)
     net.clock.callLater(0.5, setattr, net.nodes[2].ring, "view", net.view(2, gone=(3,)))
     assert set(elements(client.run("KEYS", "*"))) == set(map(bulk, keys))
     assert client.run("DBSIZE") == integer(27)

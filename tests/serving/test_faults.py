@@ -20,12 +20,6 @@ def others_of(number):
     return [each for each in (1, 2, 3) if each != number]
 
 
-def cut_off(cluster, number):
-    cluster.partition([number], [each for each in cluster.running() if each != number])
-    cluster.wait(lambda: number in cluster.serving() and not cluster.state.members[number].is_alive, step=0.1)
-    cluster.run(1.0)
-
-
 def scripted_cluster(*settings):
     cluster = SimulatedCluster(3, *settings)
     assert cluster.ask(1, "EVAL", LOCK, 1, "earlier", 1) == 1
@@ -33,50 +27,7 @@ def scripted_cluster(*settings):
     return cluster
 
 
-# Scripts in a partition
-
-
-@pytest.mark.medium
-@pytest.mark.parametrize("is_primary", [True, False])
-def test_a_node_without_a_majority_refuses_only_the_scripts_that_write(is_primary):
-    cluster = scripted_cluster()
-    library = "#!lua name=locks\nredis.register_function('lock', function(k, a) return redis.call('SETNX', k[1], a[1]) end)"
-    assert cluster.ask(1, "FUNCTION", "LOAD", library) == b"locks"
-    alone = cluster.primary() if is_primary else cluster.primary() % 3 + 1
-    cut_off(cluster, alone)
-    client = cluster.client(alone)
-    assert cluster.ask(others_of(alone)[0], "EVAL", LOCK, 1, "lock", "majority") == 1
-    replies = [client.ask(*each, 1, "lock", "minority") for each in [("EVAL", LOCK), ("EVAL", CAUGHT), ("FCALL", "lock")]]
-    replies += [client.ask(*each) for each in [("MULTI",), ("EVAL", LOCK, 1, "lock", "minority"), ("EXEC",)]][-1]
-    assert [str(each).split()[0] for each in replies] == ["READONLY"] * 4
-    assert [client.ask("SET", "plain", 1), client.ask("EVAL", "return redis.call('GET', KEYS[1])", 1, "plain")] == [b"OK", b"1"]
-    assert cluster.is_ready(alone)
-    cluster.heal()
-    cluster.wait(lambda: cluster.state.members[alone].may_be_primary, step=0.1)
-    assert [client.ask("GET", "lock"), client.ask("EVAL", LOCK, 1, "next", 1)] == [b"majority", 1]
-
-
-def test_the_primary_stops_running_scripts_before_it_is_replaced():
-    cluster = scripted_cluster()
-    primary = cluster.primary()
-    client = cluster.client(primary)
-    cluster.partition([primary], others_of(primary))
-    cluster.wait(lambda: cluster.primary() != primary)
-    assert str(client.ask("EVAL", LOCK, 1, "lock", 1)).startswith("READONLY this node does not reach a majority")
-
-
-def test_sharding_on_keeps_scripts_available_without_a_majority():
-    cluster = scripted_cluster("cluster.sharding=on")
-    cut_off(cluster, 3)
-    assert cluster.ask(3, "EVAL", LOCK, 1, "lock", 1) == 1
-
-
-def test_the_survivor_of_two_nodes_runs_scripts():
-    cluster = SimulatedCluster(2)
-    assert cluster.ask(1, "EVAL", LOCK, 1, "earlier", 1) == 1
-    cluster.kill(2)
-    cluster.run(6.0)
-    assert cluster.ask(1, "EVAL", LOCK, 1, "lock", 1) == 1
+# Clocks
 
 
 def test_a_script_cannot_write_on_a_node_whose_clock_is_ahead():

@@ -17,12 +17,11 @@ ENDS = {
     Event.SCRIPT_OVERDUE: (Event.SCRIPT_ENDED,),
     Event.LOG_BLOCKED: (Event.LOG_WRITABLE,),
     Event.STALLED: (Event.VIEW_CONFIRMED, Event.REJOINED),
-    Event.VIEW_DOUBTED: (Event.VIEW_REGAINED,),
+    Event.VIEW_DOUBTED: (Event.VIEW_CONFIRMED,),
     Event.CONFIRMATION_FAILED: (Event.LEADER_FOUND,),
     Event.MAJORITY_LATE: (Event.MAJORITY_CONFIRMED,),
     Event.MAJORITY_SILENT: (Event.MAJORITY_CONFIRMED,),
     Event.CUT_OFF: (Event.RECONNECTED,),
-    Event.MINORITY_WRITES_FOUND: (Event.MINORITY_WRITES_SETTLED,),
     Event.LEADER_LOST: (Event.LEADER_FOUND,),
     Event.ELECTION_OVERDUE: (Event.LEADER_FOUND,),
     Event.CLOCK_AHEAD: (Event.CLOCK_AGREES,),
@@ -31,8 +30,8 @@ ENDS = {
 PERMANENT = {Event.DUPLICATE_FOUND, Event.DUPLICATE_MEMBER_FOUND, Event.FORK_FOUND, Event.STOPPING}
 
 
-def after(*events, serves_alone=True):
-    serving = Serving(serves_alone=serves_alone)
+def after(*events):
+    serving = Serving()
     for now, event in enumerate(events, 1):
         serving.record(event, now)
     return serving
@@ -48,7 +47,7 @@ def test_no_reason_stays_set_once_its_cause_has_ended(seed):
     events = rng.choices([each for each in Event if each not in PERMANENT], k=rng.randrange(1, 20))
     causes = [each for each in ENDS if each in events]
     rng.shuffle(causes)
-    serving = after(*events, *(end for cause in causes for end in ENDS[cause]), serves_alone=rng.random() < 0.5)
+    serving = after(*events, *(end for cause in causes for end in ENDS[cause]))
     assert serving.texts() == {}
     assert {serving.decide(*each).verdict for each in product(StoreKind, Request)} == {Verdict.SERVE}
 
@@ -66,13 +65,12 @@ def test_every_event_but_two_sets_or_clears_a_reason():
 
 def test_a_refusal_precedes_a_hold_which_still_applies():
     serving = after(Event.MAJORITY_SILENT, Event.CUT_OFF)
-    assert serving.decide(StoreKind.EXCLUSIVE, Request.READ).verdict is Verdict.REFUSE
-    assert serving.holds(StoreKind.EXCLUSIVE, Request.READ)
+    assert serving.decide(StoreKind.ASYNC, Request.READ).verdict is Verdict.REFUSE
+    assert serving.holds(StoreKind.ASYNC, Request.READ)
 
 
-@pytest.mark.parametrize(("serves_alone", "verdict"), [(True, Verdict.SERVE), (False, Verdict.REFUSE)])
-def test_the_policy_decides_on_a_node_without_a_leader(serves_alone, verdict):
-    assert after(Event.LEADER_LOST, serves_alone=serves_alone).decide(StoreKind.SHARDED, Request.WRITE).verdict is verdict
+def test_an_election_alone_refuses_nothing():
+    assert {after(Event.LEADER_LOST).decide(*each).verdict for each in product(StoreKind, Request)} == {Verdict.SERVE}
 
 
 def test_listeners_hear_only_of_changes():

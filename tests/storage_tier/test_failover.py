@@ -16,7 +16,7 @@ ACCOUNTS = (b"{bank}a", b"{bank}b", b"{bank}c")
 
 
 def primary_of(cluster: TierCluster, key: bytes, asked: int = 1, store: str = "default") -> int:
-    return cluster.node(asked).sharding.ring.committed.of(store).primaries[slot_of(key)]
+    return cluster.node(asked).sharding.ring.view.of(store).primaries[slot_of(key)]
 
 
 def cut_off(cluster: TierCluster, number: int) -> list[int]:
@@ -386,7 +386,7 @@ def test_a_flush_that_only_a_node_without_the_store_has_received_does_not_reach_
     cluster.run(2.0)
     assert cluster.ask(1, "SET", "k", "old") == b"OK"
     cluster.drain()
-    old, *replicas = cluster.node(1).sharding.ring.committed.of("default").holders(0, 3)
+    old, *replicas = cluster.node(1).sharding.ring.view.of("default").holders(0, 3)
     cluster.partition([old], replicas)
     cluster.client(old).send_all(["MULTI"], ["FLUSHDB"], ["SET", "k", "new"], ["EXEC"])
     cluster.run(0.1)
@@ -437,36 +437,6 @@ def test_the_primary_queues_an_independent_key_that_it_merges() -> None:
     cluster.wait(cluster.world.is_healthy)
     cluster.run(1.0)
     assert cluster.stored(b"k") == b"merged"
-
-
-@pytest.mark.parametrize("restarts", [False, True])
-def test_one_of_two_nodes_drains_its_queue_alone(restarts: bool) -> None:
-    cluster = TierCluster(2)
-    cluster.kill(2)
-    if restarts:
-        cluster.kill(1, durable=True)
-        # Its disk must have the entry that added the storage node.
-        cluster.world.hosts[1].applied = cluster.world.log.last
-        cluster.start(1)
-    cluster.run(15.0)
-    cluster.fill()
-    cluster.drain()
-    assert cluster.stored(b"key:0") == b"key:0"
-
-
-def test_a_merge_of_two_nodes_through_the_tier_is_reported() -> None:
-    cluster = TierCluster(2)
-    key, merged = cluster.key_of(1), list[str]()
-    assert cluster.ask(1, "SET", key, "old") == b"OK"
-    cluster.drain()
-    cluster.tier(2).backfill.merging.subscribe(lambda store, slots: merged.append(store))
-    cluster.pause(2)
-    cut_off(cluster, 1)
-    assert cluster.ask(1, "SET", key, "new") == b"OK"
-    cluster.drain(1)
-    cluster.resume(2)
-    cluster.run(20.0)
-    assert (cluster.ask(2, "GET", key), merged) == (b"new", ["default"])
 
 
 @pytest.mark.medium
@@ -629,13 +599,6 @@ def test_a_queued_value_with_a_deadline_replaces_that_of_a_former_primary_after_
     recover(cluster)
     assert (cluster.stored(b"k"), cluster.ask(old, "GET", "k")) == (b"new", b"new")
     assert 900 < cluster.ask(old, "TTL", "k") <= 1000
-
-
-def test_the_queue_marks_a_change_of_a_deadline() -> None:
-    cluster, primary = with_confirmed(b"k")
-    cluster.partition([primary], [cluster.storage.number])
-    assert cluster.ask(primary, "EXPIRE", "k", 1000) == 1
-    assert [each.value_stamp for each in cluster.world.hosts[primary].queue_file.open()] == [0]
 
 
 def test_a_store_at_its_own_limit_does_not_wait_for_evictions_in_other_stores() -> None:

@@ -277,21 +277,6 @@ def test_flushall_spares_the_entries_of_stores_that_it_does_not_flush(net: Netwo
     assert (entries(nodes), entries(nodes, "s")) == ([{}], [ENTRY])
 
 
-@pytest.mark.medium
-def test_only_a_flush_of_stores_with_entries_needs_a_majority(net: Network) -> None:
-    node, *others = cluster(net, 3, "cluster.sharding=on", "cluster.on_partition=serve")
-    change(node, None, b"v")
-    for each in others:
-        each.kill()
-    net.run(5)
-    assert change(node, b"v", b"w").startswith(("CLUSTERDOWN", "UNKNOWN"))
-    assert flush(Client(node, 1), "FLUSHDB")
-    client = Client(node)
-    assert client.ask("SET", "key", 1) == b"OK"
-    assert str(client.ask("FLUSHDB")).startswith("ERR the keys are deleted, but plug-in metadata")
-    assert (client.ask("DBSIZE"), entries([node])) == (0, [ENTRY])
-
-
 @pytest.mark.parametrize("level", ["async", "raft"])
 def test_a_new_store_has_no_entries_of_a_dropped_one(net: Network, level: str) -> None:
     nodes = with_entries(net, 1, f"LEVEL {level}")

@@ -19,7 +19,6 @@ from hypercache.proxy.any_node import AnyNode
 from hypercache.proxy.stall_monitor import StallMonitor
 from hypercache.raft_stores.read_barrier import ReadBarrier
 from hypercache.replication._copies import starting_data
-from hypercache.replication._copies.branches import BranchWatch
 from hypercache.replication.quorum.model.leases import Durations, Ledger
 from hypercache.replication.quorum.replica import QuorumReplica
 from hypercache.replication.stream._ring_member import RingMember
@@ -34,10 +33,10 @@ from hypercache.replication.sync.repair import Repair
 from hypercache.replication.wait import ReplicaAcks
 from hypercache.replication.write_history import WriteHistory
 from hypercache.resp.commands.cluster import shard_queries
-from hypercache.resp.state.admission import CommandAdmission
 from hypercache.resp.wait import service as wait_service
 from hypercache.resp.wait.queries import Queries
 from hypercache.roles.wiring.routing import RoutingWiring
+from hypercache.roles.wiring.sharding import ShardingWiring
 from hypercache.routing.command_handler import CommandHandler
 from hypercache.serving import Serving, Verdict
 from hypercache.slots import SLOTS
@@ -212,13 +211,8 @@ def wait_orders_failures_by_the_wall_clock() -> list[Any]:
 
 
 @mutant
-def scripts_write_without_a_majority() -> list[Any]:
-    return [patch.object(CommandAdmission, "check_script_writes", lambda *given: None)]
-
-
-@mutant
-def minority_writes_are_merged() -> list[Any]:
-    return [patch.object(BranchWatch, "changed", lambda *given: None)]
+def a_node_serves_without_a_majority() -> list[Any]:
+    return [patch.object(MajorityFence, "_is_needed", lambda _: False), patch.object(ShardingWiring, "suspects_changed")]
 
 
 @mutant

@@ -4,13 +4,9 @@ from typing import Any
 from unittest.mock import patch
 
 from hypercache.changes.stamps import origin_of
-from hypercache.replication._branch_notices import BranchNotices
 from hypercache.replication._copies import copies, gate
-from hypercache.replication._copies.copies import Copies
 from hypercache.replication._copies.rule import Copy
-from hypercache.replication.sync._screening import IndependentKeys
-from hypercache.roles.wiring.sharding import ShardingWiring
-from hypercache.slots import has_hash_tag
+from hypercache.replication.sync import _screening
 from hypercache.storage_tier.write_behind._replica_gate import ReplicaGate, Standing
 
 from .planting import Mutants
@@ -25,7 +21,7 @@ def _only_the_senders_stamps_are_judged() -> list[Any]:
         return real(self, node_id, report, name, [each for each in versions if origin_of(each[1]) == node_id], **named)
 
     # The gate sees such versions only if the replaced copy sends them.
-    return [patch.object(gate.CopyGate, "_accepts", accepts), patch.object(Copies, "is_one_way", lambda *_: False)]
+    return [patch.object(gate.CopyGate, "_accepts", accepts), patch.object(copies, "is_replaceable", lambda _: False)]
 
 
 @mutant
@@ -34,23 +30,13 @@ def stale_writes_are_merged_key_by_key() -> list[Any]:
 
 
 @mutant
-def only_keys_with_braces_share_a_transaction() -> list[Any]:
-    return [patch.object(IndependentKeys, "__contains__", lambda self, key: not has_hash_tag(key))]
-
-
-@mutant
 def the_expiry_of_a_stale_write_is_merged() -> list[Any]:
     return _only_the_senders_stamps_are_judged()
 
 
 @mutant
-def wait_misses_a_second_outage() -> list[Any]:
-    return [patch.object(BranchNotices, "announce", lambda self: None), patch.object(ShardingWiring, "is_branch", lambda *_: False)]
-
-
-@mutant
 def a_store_with_a_tier_merges_all_writes() -> list[Any]:
-    return [patch.object(each, "merges_all_writes", lambda store: store.backing is not None) for each in (copies, gate)]
+    return [patch.object(each, "merges_all_writes", lambda store: store.backing is not None) for each in (_screening, gate)]
 
 
 @mutant

@@ -17,9 +17,7 @@ _PARTITIONS: Final = CopiesScenario(mode=Mode.ON, faults={"cut_off": 1.0}, every
 
 SCENARIOS: Final = {
     "stale_writes_are_merged_key_by_key": _PARTITIONS,
-    "only_keys_with_braces_share_a_transaction": replace(_PARTITIONS, has_plain_names=True),
     "the_expiry_of_a_stale_write_is_merged": replace(_PARTITIONS, removals=("expire",), has_expired_events=True),
-    "wait_misses_a_second_outage": replace(_PARTITIONS, faults={"flap": 1.0}),
     "a_store_with_a_tier_merges_all_writes": replace(_PARTITIONS, mode=Mode.OFF, has_tier=True),
     "the_tier_gets_writes_that_no_replica_has": replace(_PARTITIONS, has_tier=True),
     "the_writes_of_a_former_source_are_merged": replace(_PARTITIONS, source_nodes=3),

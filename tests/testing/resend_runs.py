@@ -74,7 +74,7 @@ class Writer:
 
 
 class ResendRun(Preset[Outcome]):
-    """One seed. It draws the size of the cluster, the sharding of the store and the behavior in a partition.
+    """One seed. It draws the size of the cluster and the sharding of the store.
 
     Attributes:
         resent: how often a primary has agreed to run lost commands again.
@@ -83,15 +83,11 @@ class ResendRun(Preset[Outcome]):
 
     def __init__(self, seed: int, seconds: float = 15.0) -> None:
         size, is_sharded = (3, 3, 4, 5)[seed % 4], seed % 3 > 0
-        partition = "refuse" if seed % 5 == 4 else "serve"
         self.world = World(
             seed,
             [128] * size,
             [0.0] * size,
-            (
-                SHARDED,
-                f"cluster.on_partition={partition}",
-            ),
+            (SHARDED,),
         )
         self.kinds = ("plain", "transaction") if is_sharded else ("plain", "transaction", "script")
         self.numbers = count()
@@ -146,7 +142,7 @@ class ResendRun(Preset[Outcome]):
             return
         world.clock.schedule(random.uniform(0.3, 1.0), self._silence_a_node)
         if world.is_healthy() and all(host.is_running for host in world.hosts.values()):
-            view = world.hosts[1].node.sharding.ring.committed.of("default")
+            view = world.hosts[1].node.sharding.ring.view.of("default")
             victim = world.hosts[view.primary(slot_of(random.choice(_SHARED_KEYS)))]
             others = [number for number in world.machines if number != victim.number]
             unreached = random.choice((others, random.sample(others, random.randint(1, len(others)))))

@@ -28,12 +28,10 @@ def owned_slots(cluster: SimulatedCluster) -> list[int]:
 
 @pytest.mark.medium
 @pytest.mark.parametrize("seconds", [4.0, 10.0], ids=["links stay", "links are cut"])
-@pytest.mark.parametrize(
-    ("size", "frozen", "on_partition"), [(3, 3, "serve"), (3, 3, "refuse"), (3, 1, "serve"), (3, 1, "refuse"), (2, 2, "serve")]
-)
-def test_a_frozen_node_overwrites_no_write_of_its_successor(size: int, frozen: int, on_partition: str, seconds: float) -> None:
-    cluster = settled(size, f"cluster.on_partition={on_partition}")
-    key, other = cluster.key_of(frozen), frozen % size + 1
+@pytest.mark.parametrize("frozen", [1, 3])
+def test_a_frozen_node_overwrites_no_write_of_its_successor(frozen: int, seconds: float) -> None:
+    cluster = settled(3)
+    key, other = cluster.key_of(frozen), frozen % 3 + 1
     assert cluster.ask(frozen, b"RPUSH", key, b"first") == 1
     cluster.run(0.1)
     cluster.pause(frozen)
@@ -103,9 +101,8 @@ def test_a_stalled_follower_does_not_wait_for_another_follower_that_is_busy() ->
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize(("on_partition", "serves"), [("serve", True), ("refuse", False)])
-def test_a_stalled_node_without_a_leader_follows_on_partition(on_partition: str, serves: bool) -> None:
-    cluster = settled(3, f"cluster.on_partition={on_partition}")
+def test_a_stalled_node_without_a_leader_refuses() -> None:
+    cluster = settled(3)
     key = cluster.key_of(3)
     cluster.pause(3)
     write = cluster.send(3, b"SET", key, b"v")
@@ -115,7 +112,7 @@ def test_a_stalled_node_without_a_leader_follows_on_partition(on_partition: str,
     cluster.resume(3)
     cluster.run(STALL_CONFIRM_SECONDS - 0.5)
     assert write != [b"OK"]
-    assert (cluster.wait_reply(write) == b"OK") is serves
+    assert isinstance(cluster.wait_reply(write), Exception)
 
 
 @pytest.mark.medium
@@ -141,7 +138,7 @@ def test_a_single_node_serves_at_once_after_a_stall() -> None:
 
 @pytest.mark.medium
 def test_refusing_node_catches_up_before_serving_after_a_partition() -> None:
-    cluster = settled(3, "cluster.on_partition=refuse")
+    cluster = settled(3)
     key = cluster.key_of(3)
     cluster.partition([3], [1, 2])
     cluster.run(10.0)

@@ -117,13 +117,9 @@ def test_a_node_that_is_cut_off_during_a_command_closes_the_connection() -> None
     assert client.outcome == (b"", True)
 
 
-@pytest.mark.parametrize(("size", "dead"), [(1, ()), (2, (1,)), (3, (1, 2))])
-def test_a_node_that_serves_alone_replies_at_once(size: int, dead: tuple[int, ...]) -> None:
-    cluster = settled(size)
-    client, key = Client(cluster, size), own_key(cluster, size)
-    for number in dead:
-        cluster.kill(number)
-    cluster.run(10.0)
+def test_a_single_node_replies_at_once() -> None:
+    cluster = settled(1)
+    client, key = Client(cluster, 1), own_key(cluster, 1)
     client.send(("SLOWSET", key, FAILOVER_SECONDS))
     assert client.outcome == (OK, False)
 
@@ -157,7 +153,7 @@ def test_a_forwarded_reply_that_was_queued_before_a_failover_does_not_reach_the_
         client.send(("SET", own_key(cluster, 3), "v"))
         cluster.run(0.1)
     assert host.is_asleep
-    while 3 in cluster.node(1).sharding.ring.committed.live:
+    while 3 in cluster.node(1).sharding.ring.view.live:
         cluster.run(0.01)
     # If the node woke during the failover, the replicas could still get its write.
     cluster.run(0.5)

@@ -20,7 +20,7 @@ from hypercache.testing._swarm.workloads.base import Workload
 from hypercache.testing.checker.histories import Outcome
 
 NODES = frozenset((1, 2, 3))
-SHARDED, EXCLUSIVE, QUORUM = StoreSpec("a"), StoreSpec("b", sharding="off"), StoreSpec("c", Level.QUORUM)
+SHARDED, UNSHARDED, QUORUM = StoreSpec("a"), StoreSpec("b", sharding="off"), StoreSpec("c", Level.QUORUM)
 ALL_LINKS = set(permutations(NODES, 2))
 CUT_OFF = (10, 20, "cut", {each for each in ALL_LINKS if 1 in each})
 ALL_DEAD = (10, 20, "dead", NODES)
@@ -44,9 +44,8 @@ def read(reply: Any, time: float = 35.0, **fields: Any) -> Request:
     return request("read", time, reply=reply, **fields)
 
 
-def group_of(name: str, requests: list[Request], losses: Losses, store: StoreSpec = SHARDED, *, is_plain: bool = False) -> Workload:
+def group_of(name: str, requests: list[Request], losses: Losses, store: StoreSpec = SHARDED) -> Workload:
     group = WORKLOADS[name]("g", store, random.Random(0), losses)
-    group.is_plain = is_plain
     for each in requests:
         (group.reads if each.kind == "read" else group.writes).append(each)
     return group
@@ -79,7 +78,7 @@ EXCUSES = {
         9.9,
         1,
         1,
-        Reason.NONE_IN_SYNC,
+        None,
     ),
     "not synced before all nodes fail": ([ALL_DEAD], 9, 1, 2, Reason.NONE_IN_SYNC),
     "synced before all nodes fail": ([ALL_DEAD], 5, 1, 0, None),
@@ -149,20 +148,15 @@ def test_only_an_async_read_at_the_minority_may_be_stale(store: StoreSpec, machi
     assert verdict("Appends", [request("push", 13, 7), read([], 15, machine=machine)], losses_after(CUT_OFF), store) == expected
 
 
-@pytest.mark.parametrize(("time", "is_plain", "expected"), [(14, True, ""), (14, False, "lost"), (5, True, "lost")])
-def test_a_minority_overwrites_only_the_partitions_writes_to_plain_keys(time: int, is_plain: bool, expected: str) -> None:
-    requests = [request("push", time, 7, confirmed=1), request("push", 15, 8, machine=1), read([b"8"])]
-    assert verdict("Appends", requests, losses_after(CUT_OFF), is_plain=is_plain) == expected
-
-
-@pytest.mark.parametrize(("faults", "expected"), [([CUT_OFF], "lost"), ([CUT_OFF, (17, 18, "dead", {1})], "")])
-def test_a_minoritys_plain_key_survives_unless_a_node_restarts(faults: list[Any], expected: str) -> None:
-    assert verdict("Register", [request("set", 15, 7, machine=1), read([None])], losses_after(*faults), is_plain=True) == expected
+def test_a_minority_overwrites_no_confirmed_write() -> None:
+    requests = [request("push", 11, 7, confirmed=1), request("push", 10.5, 8, machine=1), read([b"8"])]
+    assert verdict("Appends", requests, losses_after(CUT_OFF)) == "lost"
 
 
 @pytest.mark.parametrize(("time", "expected"), [(10.5, ""), (15, "accepted by a minority")])
-def test_a_minority_must_soon_refuse_writes_to_an_exclusive_store(time: float, expected: str) -> None:
-    assert verdict("Appends", [request("push", time, 7, machine=1)], losses_after(CUT_OFF), EXCLUSIVE) == expected
+@pytest.mark.parametrize("store", [SHARDED, UNSHARDED])
+def test_a_minority_must_soon_refuse_writes(store: StoreSpec, time: float, expected: str) -> None:
+    assert verdict("Appends", [request("push", time, 7, machine=1)], losses_after(CUT_OFF), store) == expected
 
 
 @pytest.mark.parametrize(("fault", "expected"), [(ALL_DEAD, ""), ((10, 20, "cut", ALL_LINKS), "torn"), (CUT_OFF, "torn")])
@@ -218,35 +212,9 @@ def test_a_slot_election_needs_an_outage_of_all_replicas(fault: Any, time: int, 
     assert losses_after(fault).may_elect(SHARDED, time) is expected
 
 
-@pytest.mark.parametrize(("first_outage", "expected"), [((8, 10), True), ((1, 3), False)])
-def test_a_successor_with_a_branch_stays_behind_during_another_outage_of_all_links(first_outage, expected):
-    first, second = ({each for each in ALL_LINKS if node in each} for node in (1, 2))
-    cuts = (*first_outage, ALL_LINKS), (10, 11, first), (11, 16, ALL_LINKS), (16, 20, second)
-    losses = losses_after(*((start, end, "cut", links) for start, end, links in cuts))
-    assert losses.may_elect(SHARDED, 17) is expected
-
-
-@pytest.mark.parametrize(("first_outage", "expected"), [((8, 10), True), ((1, 2), False)])
-def test_a_successor_with_a_branch_steps_down_between_the_failovers_of_two_nodes(first_outage, expected):
-    nodes, timeline = frozenset(range(1, 6)), Timeline()
-    links = frozenset(permutations(nodes, 2))
-    for time, cut in zip((*first_outage, 10.01), (links, (), {each for each in links if max(each) > 3}), strict=True):
-        timeline.record(time, Conditions(nodes, nodes, cut=frozenset(cut)))
-    assert Losses(SwarmScenario(), timeline).may_elect(SHARDED, 11) is expected
-
-
-@pytest.mark.parametrize(("plan_ended_at", "expected"), [(9.9, True), (8.0, False)])
-def test_a_successor_steps_down_if_an_outage_of_all_links_interrupts_its_handover(plan_ended_at, expected):
-    timeline = Timeline()
-    timeline.plan_ended_at = plan_ended_at
-    for time, cut in ((10, ALL_LINKS), (14, CUT_OFF[3])):
-        timeline.record(time, Conditions(NODES, NODES, cut=frozenset(cut)))
-    assert Losses(SwarmScenario(), timeline).may_elect(StoreSpec("a", replicas=2), 15) is expected
-
-
 def test_a_minoritys_flush_has_no_excuse_with_a_tier():
     requests = [request("flush", 5, 7, confirmed=2), request("flush", 10.5, 8, machine=1), read([None] * 3)]
-    assert verdict("Flushes", requests, losses_after(CUT_OFF, persistence="storage"), EXCLUSIVE) == "lost"
+    assert verdict("Flushes", requests, losses_after(CUT_OFF, persistence="storage"), UNSHARDED) == "lost"
 
 
 @pytest.mark.parametrize(("out_after", "paused_at", "expected"), [(3, 15, True), (3, 17, False), (inf, 15, False)])
@@ -255,18 +223,12 @@ def test_a_node_that_was_out_recovers_only_once_the_next_failed_node_is_out(out_
     assert losses.may_elect(SHARDED, 21) is expected
 
 
-@pytest.mark.parametrize(("machine", "prolonged_at", "expected"), [(1, 16, ""), (1, 13, "lost"), (1, 26, "lost"), (2, 16, "lost")])
-def test_only_a_minoritys_value_loses_to_a_later_expire(machine: int, prolonged_at: int, expected: str) -> None:
-    requests = [SET, request("set", 15, 8, machine=machine), request("prolong", prolonged_at), read([b"7"])]
-    assert verdict("Sessions", requests, losses_after(CUT_OFF), is_plain=True) == expected
-
-
 @pytest.mark.parametrize(("has_resolver", "emptied", "expected"), [(True, {1}, ""), (True, set(), "lost"), (False, {1}, "lost")])
 def test_only_a_resolver_may_prefer_the_write_of_an_empty_node(has_resolver: bool, emptied: set[int], expected: str) -> None:
     losses = losses_after(CUT_OFF)
     losses.timeline.outages[0].emptied = emptied
-    requests = [request("push", 5, 7, confirmed=2), request("push", 15, 8, machine=1), read([b"8"])]
-    assert verdict("Appends", requests, losses, StoreSpec("a", has_resolver=has_resolver), is_plain=True) == expected
+    requests = [request("push", 5, 7, confirmed=2), request("push", 10.5, 8, machine=1), read([b"8"])]
+    assert verdict("Appends", requests, losses, StoreSpec("a", has_resolver=has_resolver)) == expected
 
 
 @pytest.mark.parametrize(("has_resolver", "has_few_tombstones"), [(True, True), (True, False), (False, True)])
@@ -285,48 +247,17 @@ def test_a_revived_key_may_undo_only_the_writes_before_a_missed_deletion(deleted
     assert verdict("Register", requests, losses, StoreSpec("a", has_resolver=True)) == expected
 
 
-@pytest.mark.parametrize("difference", [None, "at the majority", "tagged", "evictable", "all tombstones"])
-def test_only_a_minoritys_plain_key_may_return_without_a_tombstone(difference: str | None) -> None:
-    losses = losses_after(CUT_OFF, has_few_tombstones=difference != "all tombstones", memory=Memory.EVICTING)
-    write = request("set", 14, 7, machine=2 if difference == "at the majority" else 1)
-    requests = [write, request("delete", 15, confirmed=1), read([b"7"])]
-    found = verdict("Sessions" if difference == "evictable" else "Register", requests, losses, is_plain=difference != "tagged")
-    assert found == ("deleted key is back" if difference else "")
-
-
-@pytest.mark.parametrize(("has_few_tombstones", "expected"), [(True, ""), (False, "lost")])
-def test_a_minoritys_write_is_lost_with_the_tombstone_of_its_deletion(has_few_tombstones: bool, expected: str) -> None:
-    requests = [SET, request("set", 14, 8, machine=1), request("delete", 15, machine=1), read([b"7"])]
-    assert verdict("Register", requests, losses_after(CUT_OFF, has_few_tombstones=has_few_tombstones), is_plain=True) == expected
-
-
-@pytest.mark.parametrize(
-    ("store", "cut", "dead", "machine", "expected"),
-    [
-        (SHARDED, ALL_LINKS, {1}, 3, ""),
-        (EXCLUSIVE, ALL_LINKS, {1}, 3, "torn"),
-        (SHARDED, CUT_OFF[3], {1}, 3, "torn"),
-        (SHARDED, ALL_LINKS, set(), 3, "torn"),
-        (SHARDED, ALL_LINKS, {1}, 2, "torn"),
-    ],
-)
-def test_transactions_may_mix_only_if_all_replicas_have_served_alone_and_one_fails(store, cut, dead, machine, expected):
-    losses = losses_after((10, 20, "cut", cut), (20, 30, "dead", dead))
-    requests = [request("rename", 11, 1), request("rename", 11.5, 2, machine=machine), read([b"2", b"1"], 39)]
-    assert verdict("Renames", requests, losses, store) == expected
-
-
 @pytest.mark.parametrize(
     ("has_resolver", "machine", "expected"), [(True, 1, ""), (True, 2, "deleted key is back"), (False, 1, "deleted key is back")]
 )
 def test_only_a_resolver_may_prefer_the_expire_of_a_minority_to_a_deletion(has_resolver, machine, expected):
-    requests = [request("set", 1, 7), request("delete", 14), request("prolong", 16, machine=machine), read([b"7"])]
+    requests = [request("set", 1, 7), request("delete", 11.5), request("prolong", 12, machine=machine), read([b"7"])]
     assert verdict("Sessions", requests, losses_after(CUT_OFF), StoreSpec("a", has_resolver=has_resolver)) == expected
 
 
 def test_the_expire_of_a_minority_writes_no_plain_value():
-    requests = [SET, request("set", 14, 8, confirmed=1), request("prolong", 16, machine=1), read([b"7"])]
-    assert verdict("Sessions", requests, losses_after(CUT_OFF), is_plain=True) == "lost"
+    requests = [SET, request("set", 11.5, 8, confirmed=1), request("prolong", 12, machine=1), read([b"7"])]
+    assert verdict("Sessions", requests, losses_after(CUT_OFF)) == "lost"
 
 
 @pytest.mark.parametrize("has_quorum_store", [False, True])

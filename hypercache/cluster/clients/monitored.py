@@ -70,7 +70,7 @@ class MonitoredCluster:
     @property
     def epoch(self) -> int:
         """The ring version."""
-        return self._ring.committed.version
+        return self._ring.view.version
 
     def stores(self) -> Collection[str]:
         """Return the names of the named stores."""
@@ -82,8 +82,7 @@ class MonitoredCluster:
         While a failover is pending, that is the successor: its clients wait for the failover instead of failing to connect.
         """
         quorum = self.quorum()
-        # The survivor of two nodes has no majority, and serves if `cluster.on_partition` allows it.
-        if quorum.reachable < quorum.majority and len(self._cache_nodes()) > 2:
+        if quorum.reachable < quorum.majority:
             return None
         view = self._view(store)
         first = view.primaries_by(self._control.state.replicas_of(store))[self._ring.anchor_of(store)]
@@ -155,7 +154,7 @@ class MonitoredCluster:
         It prefers slots with the same replicas, so that no data moves, and then those where the present primary comes second.
         redis-py sends SENTINEL FAILOVER to all three nodes in turn, and a rotation would end where it began.
         """
-        view, count = self._ring.committed, self._control.state.replicas_of(store)
+        view, count = self._ring.view, self._control.state.replicas_of(store)
         holders, primary = self._holders(store), self.primary(store)
         successors = {each.node_id for each in self.holders(store) if each.is_up and each != primary and each.node_id in view.live}
         orders = [order for order in view.table.orders if order and order[0] in successors]
@@ -169,7 +168,7 @@ class MonitoredCluster:
         return node == self.own_id or (received is not None and self._clock.seconds() - received <= self._silence)
 
     def _view(self, store: str) -> View:
-        return self._ring.view.of(store) if is_async(self._control.state, store) else self._ring.committed
+        return self._ring.view.of(store) if is_async(self._control.state, store) else self._ring.view
 
     def _holders(self, store: str) -> Collection[int]:
         return self._view(store).holders(self._ring.anchor_of(store), self._control.state.replicas_of(store))

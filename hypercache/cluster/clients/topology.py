@@ -7,6 +7,7 @@ from hypercache.errors import ConfigurationError
 from hypercache.net.addresses import ANYWHERE, parse_address
 from hypercache.resp.topology import TopologyLink, TopologyNode
 from hypercache.ring import NO_NODE
+from hypercache.slots import SLOTS
 from hypercache.store import DEFAULT_STORE
 
 if TYPE_CHECKING:
@@ -56,14 +57,15 @@ class ClusterTopology:
     @property
     def primaries(self) -> Sequence[int]:
         """The primary of each slot; 0 for none."""
-        return self._ring.view.of(self._store).primaries
+        # A node that is cut off from the majority knows none.
+        return (NO_NODE,) * SLOTS if self._ring.suspects else self._ring.view.of(self._store).primaries
 
     @property
     def reply_cache(self) -> MutableMapping[tuple[str, int], bytes]:
-        """Cache of encoded replies, cleared when the view, the state or an address changes."""
-        view, state, moved = self._ring.view, self._state(), self._moved()
-        if self._replies_for[0] is not view or self._replies_for[1] is not state or self._replies_for[2] != moved:
-            self._replies, self._replies_for = {}, (view, state, moved)
+        """Cache of encoded replies, cleared when the view, the state, an address or a suspect changes."""
+        view, state, others = self._ring.view, self._state(), (self._moved(), self._ring.suspects)
+        if self._replies_for[0] is not view or self._replies_for[1] is not state or self._replies_for[2] != others:
+            self._replies, self._replies_for = {}, (view, state, others)
         return self._replies
 
     def of(self, store: str) -> ClusterTopology:

@@ -115,13 +115,13 @@ class DiskMonitor:
         """Return the command that takes the slots from a member with a sick disk, if others can take them."""
         state = self._control.state
         for node_id in filter(self._is_confirmed_sick, sorted(self._known.keys() & state.members.keys())):
-            if self._control.reaches(node_id) and may_step_down(state, self._ring.committed.table.orders, self._disks(), node_id):
+            if self._control.reaches(node_id) and may_step_down(state, self._ring.view.table.orders, self._disks(), node_id):
                 return MemberLevel(node_id, state.members[node_id].boot, level=False)
         return None
 
     def stays_out_of_sync(self) -> bool:
         """Return whether this node must not take its slots back yet."""
-        return bool(self._faults) and not is_needed(self._control.state, self._ring.committed.table.orders, self._own_id)
+        return bool(self._faults) and not is_needed(self._control.state, self._ring.view.table.orders, self._own_id)
 
     @property
     def is_log_blocked(self) -> bool:

@@ -95,7 +95,7 @@ class LossMonitor:
         return replace(report, findings=findings, was_empty=copies.began_empty and not self._was_in_sync)
 
     def _on_elected(self, store: str, slots: int, empty: int) -> None:
-        view = self._ring.committed
+        view = self._ring.view
         # The cluster state itself records what a plan gives a node that is in sync.
         if empty and not self._ring.is_in_sync:
             reached = {view.own_id, *filter(self._is_linked, view.live | view.syncing)}
@@ -119,7 +119,7 @@ class LossMonitor:
             self.report_due()
 
     def _groups(self, state: ControlState) -> dict[Holders, list[str]]:
-        view = self._ring.committed
+        view = self._ring.view
         return by_holders(state, async_stores(state, self._keyspace.databases), lambda name: view.of(name).table)
 
     # Reports to the operator
@@ -140,7 +140,7 @@ class LossMonitor:
 
     def _log_new_losses(self, since: float) -> None:
         now = self._wall()
-        if self._ring.committed.syncing & self._state().absences.keys() and 0 <= now - since < _LOG_DELAY_MAX_SECONDS:
+        if self._ring.view.syncing & self._state().absences.keys() and 0 <= now - since < _LOG_DELAY_MAX_SECONDS:
             return
         messages = [each for each in loss_messages(self.stats()) if not each.at or each.at > now - LOSS_WARNING_SECONDS]
         logged, self._logged, self._unlogged_since = self._logged, set(messages), None

@@ -266,8 +266,7 @@ class ControlPlane:
             is_drained=lambda: self._drained,
             suspects_changed=self._suspects_changed,
             closed_ports=lambda: (each.node_id for each in membership.members if each.is_port_closed),
-            # With "refuse", sharded stores stop when the leader is lost, which takes up to two election timeouts.
-            failover_after=cluster.failover_seconds if cluster.on_partition == "serve" else 0.0,
+            failover_after=cluster.failover_seconds,
             lease=settings.replication.lease,
         )
         membership.port_closed.subscribe(reconciler.report_closed_port)
@@ -704,10 +703,9 @@ class ControlPlane:
             self._report_suspects()
 
     def _report_suspects(self) -> None:
-        """Let this node act on its own suspicion only if the log cannot decide for it (consistency.md, rule 6).
+        """Tell the data plane whether this node is cut off from the majority.
 
-        A node that reaches a leader, or a majority that can elect one, may only have lost its link to the suspect. The suspect then
-        still serves its slots, and taking them over would give them two primaries.
+        A node that reaches a leader, or a majority that can elect one, may only have lost its link to the suspect.
         """
         assert self._reconciler is not None
         suspects, voters = self._reconciler.suspects, set(self.state.voters)

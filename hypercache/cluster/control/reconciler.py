@@ -248,7 +248,7 @@ class Reconciler:
     def traffic_resumed(self, node_id: int) -> None:
         """Stop suspecting a member at once, so that no leader marks it down for an outage that has ended.
 
-        The promises to an unfenced member must end. But a node that is cut off would run its commands on the minority's data.
+        The promises to an unfenced member must end. But a node that is cut off would refuse commands for too long.
         """
         member = self._state().members.get(node_id)
         if node_id in self.suspects and (self._is_cut_off or member is None or not member.unfenced_since):
@@ -278,8 +278,7 @@ class Reconciler:
         raft = self._group.raft
         log = raft.log
         configuration = raft.configuration
-        # One of two voters serves alone, so the other one must catch up in any case.
-        may_mark_down = now >= self._suspicions_count_from and not (len(state.voters) > 2 and self._lacks_majority(state))
+        may_mark_down = now >= self._suspicions_count_from and not self._lacks_majority(state)
         return GroupView(
             node_id=raft.node_id,
             voters=configuration.voters,

@@ -5,9 +5,7 @@ unsharded store serves only while the promises of a majority hold, so a queue do
 (docs/internals/failover.md). For other nodes, any traffic counts. The node resumes after a linearizable read of the Raft log, which
 shows whether it is still the primary. Busy voters make no promises, so that wait begins as a pause without errors.
 
-The node watches the majority only while an unsharded, ``quorum`` or ``raft`` store exists. During a pause the primary stays
-ready. It holds all commands on an exclusive store, and only the scripts that may write on a store that is unsharded for its
-scripts. It sends Busy while scripts wait, so that forwarded scripts do not time out.
+During a pause the node stays ready, and holds all commands on ``async`` stores. The only voter of a cluster needs no other node.
 
 A primary that follows the log keeps serving during a change of the voters, because its earlier promises stay valid. One that cannot
 apply the change stops until it can.
@@ -19,7 +17,6 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from twisted.logger import Logger
 
-from hypercache.cluster_state.sharding import needs_leader
 from hypercache.errors import HyperCacheError
 from hypercache.serving import Event
 from hypercache.serving.reasons import MAJORITY_LATE, NO_MAJORITY
@@ -63,7 +60,7 @@ class Group(Protocol):
 
 
 class MajorityFence:
-    """Sets the reason `MAJORITY_LATE` after ``silence`` seconds without support from a majority, if some store needs one.
+    """Sets the reason `MAJORITY_LATE` after ``silence`` seconds without support from a majority.
 
     That becomes `NO_MAJORITY` at once if the majority is silent, and otherwise after another ``silence``. ``grace_period`` returns
     by how many seconds busy members postpone it. ``request_promise`` is that of `hypercache.cluster.links.heartbeats.Heartbeats`.
@@ -129,8 +126,8 @@ class MajorityFence:
 
     def _is_primary(self) -> bool:
         ring = self._ring
-        views = ring.committed.stores.values()
-        return ring.needs_majority and any(view.unsharded and view.primaries[0] == ring.own_id for view in views)
+        views = ring.view.stores.values()
+        return self._is_needed() and any(view.unsharded and view.primaries[0] == ring.own_id for view in views)
 
     def _others_needed(self) -> int:
         voters = self._group.state.voters
@@ -162,15 +159,12 @@ class MajorityFence:
             self._refuse()
 
     def _refuse(self) -> None:
-        _log.warn("no contact with a majority of the voters: this node stops serving what needs one")
+        _log.warn("no contact with a majority of the voters: this node stops serving")
         self.valid_until = inf
         self._serving.record(Event.MAJORITY_SILENT, self._clock.seconds())
 
     def _is_needed(self) -> bool:
-        ring = self._ring
-        return ring.needs_majority and (
-            any(view.unsharded for view in ring.committed.stores.values()) or needs_leader(self._group.state)
-        )
+        return any(node != self._ring.own_id for node in self._group.state.voters)
 
     def _supported_until(self) -> float:
         """Return the time from which a majority may replace this node; infinity if that does not matter."""

@@ -81,9 +81,6 @@ class ServingMonitor:
         serving = self._serving
         if self._control.leader:
             if serving.is_set(NO_LEADER):
-                if not serving.serves_alone:
-                    # The node sees the leader before it has applied the entries that reassigned its slots.
-                    self._stalls.confirm()
                 self._record(Event.LEADER_FOUND)
         elif not serving.is_set(NO_LEADER):
             # While the view is being confirmed, the stall fence gives the node time to find the leader.
@@ -100,7 +97,7 @@ class ServingMonitor:
         own, members = self._identity.node_id, self._control.state.members
         live = [node for node, member in members.items() if member.is_alive]
         is_back = own in live and all(node == own or self._control.last_received(node) is not None for node in live)
-        if is_back or self._clock.seconds() - serving.last(Event.VIEW_CONFIRMED, Event.VIEW_REGAINED) > REJOIN_MAX_SECONDS:
+        if is_back or self._clock.seconds() - serving.last(Event.VIEW_CONFIRMED) > REJOIN_MAX_SECONDS:
             self._record(Event.REJOINED)
 
     def _record(self, event: Event, detail: str = "") -> None:

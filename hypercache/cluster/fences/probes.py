@@ -69,8 +69,7 @@ class Probes:
             return f"it answers CLUSTERDOWN: {missing} of the {SLOTS} slots have no primary"
         if not self._is_founder and ring.boot_of(self._identity.node_id) != self._identity.boot:
             return _NOT_JOINED
-        kinds = [*map(ring.kind_of, ring.committed.stores), *([StoreKind.RAFT] if needs_leader(self._state()) else [])]
-        return next(filter(None, (self._serving.decide(kind, Request.PROBE).text for kind in kinds)), "")
+        return self._serving.decide(StoreKind.RAFT, Request.PROBE).text if needs_leader(self._state()) else ""
 
     def _missing_replicas(self) -> str:
         """Return why this node, which has joined, does not hold its replicas yet; empty if it does."""

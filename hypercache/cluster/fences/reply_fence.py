@@ -81,11 +81,11 @@ class ReplyFence:
     def is_in_doubt(self, session: Session, since_ms: int) -> bool:
         """Return whether the replies to commands that began at a time, in Unix milliseconds, must be confirmed."""
         is_async = session.store.level == ASYNC and session.store.log is None
-        if (not is_async and session.selected_ms < since_ms) or not self._ring.committed.other_nodes():
+        if (not is_async and session.selected_ms < since_ms) or not self._ring.view.other_nodes():
             return False
         since = self._clock_time(since_ms)
         interrupted_at = max(self._stalls.stalled_at, self._serving.last(Event.LONG_SCRIPT_ENDED))
-        # A node that was cut off before serves by the rules for partitions.
+        # A node that was cut off before has run no data command.
         return since <= self._serving.since(CUT_OFF) and interrupted_at > since + REPLY_DELAY_MS / 1000
 
     def confirm(self, since_ms: int, done: Callable[[bool], None]) -> None:
@@ -114,8 +114,7 @@ class ReplyFence:
                 waiting, self._waiting = self._waiting, []
                 if self._stalls.stalled_at > min(since for since, _ in waiting):
                     await self._wait_for_acks()
-                # Without a majority of the other nodes, nobody can have marked this one down.
-                is_current = await self._read() or not self._ring.needs_majority
+                is_current = await self._read()
                 for since, done in waiting:
                     try:
                         done(is_current and self._serving.last(Event.REPLACED) < since)

@@ -42,10 +42,6 @@ class Log(Protocol):
     def leader(self) -> int:
         """The id of the leader as far as this node knows; 0 for none."""
 
-    @property
-    def term(self) -> int:
-        """The current term as far as this node knows."""
-
     def read(self) -> Deferred[None]:
         """Fire once this node has applied every entry that was committed before the call."""
 
@@ -81,14 +77,12 @@ class StallFence:
         self._grace_period = grace_period
         self._ticked_at: float = clock.seconds()
         self._has_ticked = False  # the time until then is spent on loading the stores
-        # The term at the last check, and at the last one before the stall.
-        self._term = self._term_before = 0
         # Numbers the confirmations: a read that began before the latest stall proves nothing.
         self._round = 0
         self._give_up_at = 0.0
         self._reading = False
         self._retry: IDelayedCall | None = None
-        ring.committed_changed.subscribe(self._committed_changed)
+        ring.changing.subscribe(self._ring_changed)
 
     @property
     def stalled_at(self) -> float:
@@ -112,7 +106,7 @@ class StallFence:
         """Detect a stall: one long pause, or many commands with no `tick` between them. Call it before commands run."""
         now = self._clock.seconds()
         gap = now - self._ticked_at
-        if gap > self.seconds and self._has_stalled(now) and self._ring.committed.other_nodes():
+        if gap > self.seconds and self._has_stalled(now) and self._ring.view.other_nodes():
             self._ticked_at = now
             if self._has_ticked:
                 self.stalls += 1
@@ -120,14 +114,11 @@ class StallFence:
             self.confirm(Event.STALLED)
         elif now > self._majority.valid_until and not self.serving.is_set(VIEW_UNCONFIRMED):
             self._majority.check()
-        self._term = self._log.term
 
     def confirm(self, cause: Event = Event.VIEW_DOUBTED) -> None:
         """Leave this node's view unconfirmed until a read of the log that begins now has finished."""
         self._round += 1
         self._reading = False
-        if not self.serving.is_set(VIEW_UNCONFIRMED):
-            self._term_before = self._term
         self._give_up_at = self._clock.seconds() + STALL_CONFIRM_SECONDS
         self.serving.record(cause, self._clock.seconds())
         self._schedule(0)
@@ -161,9 +152,7 @@ class StallFence:
     def _confirmed(self, _: None, number: int) -> None:
         self.check()
         if number == self._round:
-            # Only a node without a leader serves on its own suspicion, and another node that has led all along rules that out.
-            led_by_another = self._log.term == self._term_before and self._log.leader not in (0, self._ring.own_id)
-            self._end(Event.VIEW_CONFIRMED if led_by_another else Event.VIEW_REGAINED)
+            self._end(Event.VIEW_CONFIRMED)
 
     def _failed(self, failure: Failure, number: int) -> None:
         failure.trap(HyperCacheError)
@@ -174,7 +163,7 @@ class StallFence:
         self.stop()
         self.serving.record(outcome, self._clock.seconds())
 
-    def _committed_changed(self, old: View, new: View) -> None:
+    def _ring_changed(self, old: View, new: View) -> None:
         own = new.own_id
         was_marked_down = own in old.live | old.syncing and own not in new.live | new.syncing
         # A node that steps down in order hands its writes over. After a gap in the versions, it may have been down instead.

@@ -8,8 +8,7 @@ A member that has recorded its `cluster.failover_after` is suspected after exact
 been received.
 
 Other members are suspected after about 2 s, or after 3.5 s until four intervals have been measured. Proxies and storage nodes
-record nothing. Neither does a node with ``on_partition = "refuse"``, because it stops its sharded stores only when it has lost
-its leader.
+record nothing.
 """
 
 import math

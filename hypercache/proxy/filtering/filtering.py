@@ -27,7 +27,7 @@ class Filtering:
         self, ring: RingView, *, clock: IReactorTime, keyspace: Keyspace | None = None, changes: Changes | None = None
     ) -> None:
         self.view = FilterView(clock)
-        self.view.version = ring.committed.version
+        self.view.version = ring.view.version
         self.pusher: FilterPusher | None = None  # sends the local filters to proxies; None on a proxy
         self._filters: StoreFilters | None = None
         self._changes: Changes | None = None
@@ -38,12 +38,12 @@ class Filtering:
             self.pusher = FilterPusher(
                 self._filters,
                 clock=clock,
-                version=lambda: ring.committed.version,
+                version=lambda: ring.view.version,
                 drain=changes.drain,
                 wants=_is_proxy,
                 script_suspended=lambda: changes.script_suspended(),
             )
-        ring.committed_changed.subscribe(self._ring_changed)
+        ring.changing.subscribe(self._ring_changed)
 
     def handler(self) -> OneWayHandler:
         """Return the handler for FilterUpdate messages."""

@@ -163,8 +163,11 @@ class Invalidator(Sink):
 
     def ring_changed(self, before: View, after: View) -> None:
         """Invalidate everything if any slot's primary has changed."""
-        if after.has_same_primaries(before):
-            return
+        if not after.has_same_primaries(before):
+            self.invalidate_all()
+
+    def invalidate_all(self) -> None:
+        """Invalidate everything that the subscribers have read here."""
         for by_store in self._subscribers.values():
             for state in by_store.values():
                 self._invalidate_store(state)

@@ -132,7 +132,7 @@ class Sender:
 
     def follow(self, remote: Remote, equal_stores: Container[str] = ()) -> None:
         """Follow a change of the cluster state. It must be called before commands run under a new ring."""
-        cluster, state, version = self._cluster, self._cluster.state(), self._cluster.ring.committed.version
+        cluster, state, version = self._cluster, self._cluster.state(), self._cluster.ring.view.version
         identities = {name: store_identity(state, name) for name in covered_stores(state, remote, cluster.keyspace.databases)}
         is_moved = version != self._ring_version or identities != {name: each.identity for name, each in self._stores.items()}
         if is_moved or remote.addresses != self.remote.addresses:

@@ -44,7 +44,7 @@ class Gateway:
     def receive(self, link: PeerLink, unit: Unit) -> Receipt | Deferred[Receipt]:
         """Have a unit applied. Raises RemoteError, and so refuses the rest of its session."""
         cluster, session = self._cluster, self._sessions.pop(link, None)
-        remote, version = accepting_remote(cluster, unit), cluster.ring.committed.version
+        remote, version = accepting_remote(cluster, unit), cluster.ring.view.version
         if unit.number == 1:
             if unit.checkpoint < remote.checkpoint:
                 raise RemoteError("the cluster state of a source node is outdated")
@@ -83,7 +83,7 @@ class Gateway:
 
     def _interrupted(self, remote: Remote, then: Incarnation, now: Incarnation) -> tuple[str, ...]:
         """Return the stores with a slot whose last replica in sync has failed between two incarnations."""
-        state, view = self._cluster.state(), self._cluster.ring.committed
+        state, view = self._cluster.state(), self._cluster.ring.view
         failed = {node_id for node_id, boot in then.boots.items() if boot not in (0, now.boots.get(node_id, boot))}
         names = covered_stores(state, remote, self._cluster.keyspace.databases) if failed else []
         if then.placement != now.placement:

@@ -118,7 +118,7 @@ class Receiver:
     def _may_wait(self, ring_version: int, since: float) -> bool:
         cluster = self._cluster
         is_overdue = cluster.clock.seconds() > since + REMOTE_REPLICAS_SECONDS
-        return cluster.is_current and cluster.ring.committed.version == ring_version and not is_overdue
+        return cluster.is_current and cluster.ring.view.version == ring_version and not is_overdue
 
     def _apply(self, part: Part, changes: list[tuple[Section, list[Change]]]) -> Deferred[Receipt]:
         unit, keyspace, now_ms = part.unit, self._cluster.keyspace, self._cluster.now_ms()
@@ -146,7 +146,7 @@ class Receiver:
             self._source, self._ring_version, self._positions = source, unit.ring_version, {}
         position = self._positions.get(unit.node_id, (0, 0))
         is_next = position == (unit.session, part.previous) if part.previous else position[0] < unit.session
-        if not is_next or part.ring_version != cluster.ring.committed.version:
+        if not is_next or part.ring_version != cluster.ring.view.version:
             raise RemoteError("the standby's ring is changing")
         for each in unit.sections:
             if not covers(state, remote, each.store) or store_identity(state, each.store) != each.identity:
@@ -191,7 +191,7 @@ class Receiver:
         store = max(stores, key=acks.max_replicas, default=None)
         if store is None:
             return succeed(None)
-        refusals, began, ring_version = eviction.refusals, clock.seconds(), self._cluster.ring.committed.version
+        refusals, began, ring_version = eviction.refusals, clock.seconds(), self._cluster.ring.view.version
 
         def ask(wanted: int) -> None:
             acks.count(store, wanted, _CHECK_SECONDS, partial(counted, wanted, clock.seconds()), token=result)

@@ -9,8 +9,7 @@ from typing import TYPE_CHECKING
 
 from twisted.logger import Logger
 
-from hypercache.cluster_state.sharding import has_majority_side, is_async
-from hypercache.levels import ASYNC
+from hypercache.cluster_state.sharding import is_async
 from hypercache.listeners import Listeners
 from hypercache.releases import COPY_HISTORIES_LEVEL
 from hypercache.replication._copies.placement import Placement
@@ -21,7 +20,7 @@ from hypercache.replication._copies.starting_data import StartingData
 from hypercache.replication._copies.step_downs import StepDowns
 from hypercache.replication._copies.store_copies import StoreCopies
 from hypercache.replication._copies.table import OTHER_STORES, SlotCopies, encode
-from hypercache.replication.sync._screening import merges_all_writes
+from hypercache.replication.sync._screening import is_replaceable
 from hypercache.slots import ALL_SLOTS, without
 from hypercache.store import DEFAULT_STORE
 
@@ -54,7 +53,7 @@ class Copies:
             separate sync group share one entry while their copies are equal.
         is_settled: whether this node is in sync, and all its copies are attached; also true until the histories begin.
         began_empty: whether this boot has started without any data or history.
-        changed: called after the copies, the ring or the result of `must_step_down` or `must_hold` have changed.
+        changed: called after the copies or the ring have changed.
         elected: called with a store, the slots that this node begins to serve without an agreed history, and those of them of
             which no reachable copy had any history.
         unclean: called with a store and slots whose transactions may be torn, after an election or a merge was logged.
@@ -89,7 +88,7 @@ class Copies:
         self._boot = boot
         self._is_former_self: Callable[[], bool] = bool
         self._startup = StartingData(anti_entropy.keyspace, level)
-        self._committed = ring.committed
+        self._committed = ring.view
         self._failing: dict[int, View] = {}  # `Failover.pending_views`
         self._agreed = 0  # the last epoch of the latest failover that has ended in agreement
         self._invalid: dict[SyncJob, int] = {}  # by running job, the slots whose comparison proves nothing
@@ -101,7 +100,6 @@ class Copies:
         groups.changed.subscribe(self.refresh)
         groups.handed_over.subscribe(self._on_handed_over)
         failover.begun.subscribe(lambda node_id: self.refresh())
-        failover.on_behind.subscribe(self.refresh)
         # The groups begin to serve in their own callback.
         failover.finished.insert(0, self._on_failover)
         anti_entropy.completed.subscribe(self._on_compared)
@@ -113,7 +111,7 @@ class Copies:
 
     def follow_raise(self, before: ControlState, after: ControlState) -> None:
         """Pass each change of the cluster state to `StartingData.follow_raise`, also in a replay."""
-        self._startup.follow_raise(before, after, self._ring.committed.own_id)
+        self._startup.follow_raise(before, after, self._ring.view.own_id)
 
     def ignore_while(self, is_former_self: Callable[[], bool]) -> None:
         """Ignore the replayed states in which an earlier node with this id and boot number was in sync. Its data is gone."""
@@ -121,19 +119,10 @@ class Copies:
 
     # Queries
 
-    @property
-    def replaces_one_way(self) -> bool:
-        """Whether a copy that is replaced drops what its primary lacks. Otherwise the primary overwrites that."""
-        return has_majority_side(self._state())
-
-    def is_one_way(self, store: Store) -> bool:
-        """Return whether `replaces_one_way` applies to a store."""
-        return store.level == ASYNC and not merges_all_writes(store) and self.replaces_one_way
-
     def replaced_by(self, node_id: int, store: Store) -> int:
         """Return the slots of a store in which this node must drop what a member lacks, because that is their primary."""
-        report, committed = self.reports.by_node.get(node_id), self._ring.committed
-        if self.is_settled or report is None or self._ring.view is not committed or not self.is_one_way(store):
+        report = self.reports.by_node.get(node_id)
+        if self.is_settled or report is None or not is_replaceable(store):
             return 0
         return self.of(store.name).replaced_by(node_id, report.copies.of(store.name))
 
@@ -156,37 +145,12 @@ class Copies:
 
     def has_failed(self) -> bool:
         """Return True if this node has been in sync, and has not caught up since."""
-        own = self._state().members.get(self._ring.committed.own_id)
+        own = self._state().members.get(self._ring.view.own_id)
         return own is not None and bool(own.synced_until)
-
-    def is_branch(self, node_id: int) -> bool:
-        """Return True if a node, which may be this one, is known to have a branch."""
-        if node_id == self._committed.own_id:
-            return not self.is_settled and self.has_branch()
-        report = self.reports.by_node.get(node_id)
-        return report is not None and not report.is_settled and report.copies.has(_is_branch)
-
-    def has_branch(self) -> bool:
-        """Return True if one of this node's copies is a branch."""
-        return any(copy.role is Role.BRANCH for each in self.stores.values() for copy in each.table.entries)
-
-    def has_branched_replica(self) -> bool:
-        """Return True if a member in sync has yet to replace its branch of a slot that this node serves."""
-        reports = [each for node_id, each in self.reports.by_node.items() if node_id in self._committed.live]
-        return any(
-            slots & copies.with_role(Role.PRIMARY)
-            for report in reports
-            for name, copies in self.stores.items()
-            for _, slots in report.copies.select(name, _is_branch)
-        )
-
-    def branches_of(self, store: str) -> int:
-        """Return the slots of a store whose copies here are branches."""
-        return self.of(store).with_role(Role.BRANCH) if self.stores else 0
 
     def copying(self, store: str) -> int:
         """Return the detached slots of a store that this node, while it is in sync, receives for a plan."""
-        committed = self._ring.committed
+        committed = self._ring.view
         if self.is_settled or committed.own_id not in committed.live:
             return 0
         copies = self.of(store)
@@ -200,17 +164,6 @@ class Copies:
         """Return True if this node serves all slots whose primary it is. Catch-up covers the others."""
         return bool(self.stores) and not any(each.unserved for each in self.stores.values())
 
-    def must_step_down(self) -> bool:
-        """Return True if this node has a branch that it cannot compare while it is in sync."""
-        is_current = self._ring.view is self._ring.committed and not self._failover.pending
-        return is_current and any(self._blocked(name) or each.former_branches for name, each in self.stores.items())
-
-    def must_hold(self) -> bool:
-        """Return True if this node must step down, or is the primary of a branch that no running failover keeps from clients."""
-        if not self._failing or self._ring.view is not self._ring.committed:
-            return self.must_step_down()
-        return any(without(each.own_branches, self._in_failover(name, each)) for name, each in self.stores.items())
-
     def unmet(self, group: str) -> int:
         """Return the slots that the stores of a sync group must compare with their primaries."""
         return reduce(or_, (each.unattached & each.placement.comparable for _, each in self._of_group(group)), 0)
@@ -218,7 +171,7 @@ class Copies:
     def unready(self, group: str, node_id: int) -> int:
         """Return the slots that it is too early to compare with a member, because that would not attach them."""
         report = self.reports.by_node.get(node_id)
-        if not self.stores or report is None or self._ring.view is not self._ring.committed:
+        if not self.stores or report is None:
             return ALL_SLOTS
         found = 0
         for name, each in self._of_group(group):
@@ -229,8 +182,7 @@ class Copies:
     def not_awaited(self, node_id: int, store: str, slots: int) -> int:
         """Return those of a store's slots in which a handover needs nothing from a member."""
         if node_id in self._failing:
-            # A node that is behind steps down after the others have replaced their branches of its slots, so it must serve those.
-            return slots & self.of(store).with_role(Role.PRIMARY) if self._failover.is_behind else 0
+            return 0
         report, handover = self.reports.by_node.get(node_id), self._groups.of(store).handover
         if report is None or report.is_settled or report.version < self._committed.version:
             return 0
@@ -238,13 +190,6 @@ class Copies:
             return 0
         others = [each.copies.of(store) for each in self.reports.reachable()]
         return self.of(store).not_awaited(report.copies.of(store), others, slots)
-
-    def awaits_branch(self, group: str, node_id: int) -> bool:
-        """Return `StoreCopies.awaits_branch` for any store of a sync group."""
-        report = self.reports.by_node.get(node_id)
-        if report is None or report.is_settled:
-            return False
-        return any(each.awaits_branch(node_id, report.copies.of(name)) for name, each in self._of_group(group))
 
     def names_of(self, entry: str) -> list[str]:
         """Return the stores that an entry of `stores` stands for."""
@@ -257,36 +202,11 @@ class Copies:
 
     # Events
 
-    def branch(self, slots: dict[str, int]) -> None:
-        """Make the copies of some slots branches, by entry of `stores`. No member gets their changes before it knows that."""
-        for name, some in slots.items():
-            if name in self.stores:
-                self.stores[name].update(some, Copy.branched)
-        self._failover.on_branch()
-        self._invalidate(ALL_SLOTS)
-        self.refresh()
-        self.reports.require()
-
-    def on_cut_off_write(self, store: str, slots: Iterable[int]) -> None:
-        """Record writes on this node's side of a partition. A running comparison may have passed their slots already."""
-        if self.stores and any(self._anti_entropy.jobs.values()):
-            table = self.of(store).table
-            if not all(table.at(slot).is_attached for slot in slots):
-                self._invalidate(ALL_SLOTS)
-
     def update(self, store: str, slots: int, change: Callable[[Copy], Copy]) -> None:
         """Change the copies of some slots of a store."""
         self._unshare(self.entry_of(store))
         self.of(store).update(slots, change)
         self.refresh(is_urgent=False)
-
-    def serve_alone(self, slots: dict[str, int]) -> None:
-        """Log that one of two nodes has written to the other's slots, by entry of `stores`."""
-        _log.warn("this node serves the slots of the other one; if that node serves them too, their writes are merged by stamp")
-        self._startup.has_served_alone = True
-        for entry, some in slots.items():
-            for name in self.names_of(entry):
-                self.unclean(name, some)
 
     def _on_failover(self, node_id: int, is_agreed: bool) -> None:
         view = self._failing.pop(node_id, None)
@@ -300,19 +220,8 @@ class Copies:
             if is_agreed:
                 each.failed_over(node_id, slots, without(slots, self._in_failover(name, each)), self._agreed)
             else:
-                each.update(slots, Copy.diverged)
+                each.update(slots, Copy.detached)
         self.refresh()
-
-    def _blocked(self, name: str) -> int:
-        """Return the branches that this node must not serve as their primary, because a replica in sync has a better copy."""
-        copies, found = self.stores[name], 0
-        if not copies.own_branches:
-            return 0
-        for node_id in self._committed.live - {self._committed.own_id}:
-            if not self._failover.has_stepped_back(node_id):
-                report = self.reports.by_node.get(node_id)
-                found |= copies.yielding_to(node_id, SlotCopies() if report is None else report.copies.of(name))
-        return found
 
     def _on_handed_over(self, handover: Handover, node_id: int, slots: int) -> None:
         for name, each in self.stores.items():
@@ -321,7 +230,7 @@ class Copies:
 
     def _on_compared(self, job: SyncJob) -> None:
         report, invalid = self.reports.by_node.get(job.node_id), self._invalid.pop(job, 0)
-        if report is None or not job.slot_set or self._ring.view is not self._ring.committed:
+        if report is None or not job.slot_set:
             return
         slots, omitted = without(job.slot_set, invalid), set(self._anti_entropy.store_names()).difference(job.stores)
         self._split_off(report.copies.names)
@@ -363,7 +272,7 @@ class Copies:
 
     def _begin(self) -> bool:
         """Begin the histories if the cluster has recorded this boot, and has the feature level. Return whether it has."""
-        state, committed = self._state(), self._ring.committed
+        state, committed = self._state(), self._ring.view
         own = state.members.get(committed.own_id)
         if own is None or own.boot != self._boot or self._failover.boot_of(own.node_id) != self._boot:
             self._startup.save_empty_history(state)
@@ -394,7 +303,7 @@ class Copies:
         """Give each store with a placement or a sync group of its own an entry, and drop the entries that say nothing more."""
         state, shared = self._state(), self.stores[OTHER_STORES]
         named = (name for name in state.stores if state.replicas_of(name) != state.replicas)
-        special = {*named, *self._ring.committed.stores, *self._groups.separate_stores}
+        special = {*named, *self._ring.view.stores, *self._groups.separate_stores}
         self._split_off(special)
         for name in self.stores.keys() - {OTHER_STORES}:
             if not is_async(state, name) or (name not in special and self.stores[name].table.entries == shared.table.entries):
@@ -413,7 +322,7 @@ class Copies:
 
     def _inputs_of(self, name: str) -> tuple[object, ...]:
         """Return what the events of a store's copies depend on. It is equal for the stores that may share an entry."""
-        view = self._ring.committed.stores.get(name)
+        view = self._ring.view.stores.get(name)
         if view is None or name not in self._groups.separate_stores:
             return (name,)
         reported = (each.copies.position_of(name) for each in self.reports.by_node.values())
@@ -433,7 +342,7 @@ class Copies:
 
     def _check_sharing(self) -> None:
         """End the sharing of the entries whose stores no longer get the same events."""
-        current = self._ring.committed, self._groups.is_current, *(each.copies for each in self.reports.by_node.values())
+        current = self._ring.view, self._groups.is_current, *(each.copies for each in self.reports.by_node.values())
         if current == self._sharing_checked:
             return
         self._sharing_checked, inputs = current, {name: self._inputs_of(name) for name in self.listed}
@@ -448,32 +357,26 @@ class Copies:
     def _follow_ring(self) -> None:
         self._add_entries()
         self._share_entries()
-        self.step_downs.follow(self._ring.committed)
+        self.step_downs.follow(self._ring.view)
         self._failing |= self._failover.pending_views()
-        if self._ring.committed is not self._committed:
-            self._committed = self._ring.committed
+        if self._ring.view is not self._committed:
+            self._committed = self._ring.view
             for name, each in self.stores.items():
                 self._invalidate(each.ring_changed(self._placement(name)))
                 each.forget(ALL_SLOTS ^ reduce(or_, map(self._anti_entropy.slots_of, self.names_of(name)), 0))
-        for each in self.stores.values():
-            each.update(each.own_branches, Copy.nominated)
 
     def _serve(self) -> None:
-        """Serve the slots whose handover or failover has ended. A node that is cut off waits for neither."""
-        if self._ring.view is not self._ring.committed or not self._groups.is_current:
+        """Serve the slots whose handover or failover has ended."""
+        if not self._groups.is_current:
             return
         for name, each in self.stores.items():
             if each.unserved:
-                if not self._failing and (branches := without(each.own_branches, self._blocked(name))):
-                    # The old primary's last changes may have reached a branch after its own.
-                    self._log_unclean(name, each, branches)
-                    each.adopt(branches)
                 self._check_old_primaries(each)
             self._excuse(name)
         for name, each in self.stores.items():
             awaited = self._groups.of(name).handover.awaited
             slots = 0 if awaited and each.placement.view.unsharded else without(each.unserved, awaited)
-            if slots and (slots := without(slots, each.own_branches | self._in_failover(name, each))):
+            if slots and (slots := without(slots, self._in_failover(name, each))):
                 self._log_election(name, each, *each.serve(slots))
             if not each.unserved:
                 self._logged.discard(name)
@@ -504,13 +407,6 @@ class Copies:
         if not elected:
             return
         self._has_elected = True
-        self._log_unclean(entry, copies, elected)
-        for name in self.names_of(entry):
-            self.elected(name, elected, empty)
-
-    def _log_unclean(self, entry: str, copies: StoreCopies, slots: int) -> None:
-        if not slots:
-            return
         if copies.placement.has_replicas and entry not in self._logged:
             self._logged.add(entry)
             names = self.names_of(entry)
@@ -522,18 +418,19 @@ class Copies:
                 stores=stores,
             )
         for name in self.names_of(entry):
-            self.unclean(name, slots)
+            self.unclean(name, elected)
+            self.elected(name, elected, empty)
 
     def _publish(self, *, is_urgent: bool) -> None:
         committed = self._committed
         tables = (each.table for each in self.stores.values())
-        current = (committed, self._ring.view, self.must_step_down(), self.must_hold(), *tables)
+        current = (committed, *tables)
         if current == self._published:
             return
         self._published, self._encoded = current, b""
         if self._startup.files is not None:
             save_tables(self._startup.files, self._state(), self._encode())
-        self.is_settled = committed.own_id in committed.live and not self.has_branch() and not self.is_unattached()
+        self.is_settled = committed.own_id in committed.live and not self.is_unattached()
         self.reports.publish(is_settled=self.is_settled, is_news=self._has_elected, is_urgent=is_urgent or self._has_elected)
         self._has_elected = False
         self._groups.recheck()
@@ -550,7 +447,3 @@ def _has_history(tables: Iterable[SlotCopies]) -> bool:
 
 def _is_primary(copy: Copy) -> bool:
     return copy.role is Role.PRIMARY
-
-
-def _is_branch(copy: Copy) -> bool:
-    return copy.role is Role.BRANCH

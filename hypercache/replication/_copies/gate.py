@@ -2,7 +2,7 @@
 
 Invariants:
 - No data is exchanged with a member until its failover has ended here, and it has reported its copies since.
-- A version of a replaced copy is applied only if it is of an independent key. With `Copies.is_one_way`, it also needs an offer.
+- No version of a replaced copy is applied.
 - A unit or batch is accepted as a whole, and only if no version in it is both stale and later than the local one.
 - The primary replicates each version that it takes from a diverged copy (`Relay`).
 """
@@ -13,20 +13,16 @@ from typing import TYPE_CHECKING, Final
 from twisted.logger import Logger
 
 from hypercache.changes.record_codec import SETS
-from hypercache.cluster_state.sharding import has_majority_side
 from hypercache.listeners import Listeners
 from hypercache.replication._copies.rule import NO_COPY, Role, Verdict, judge
 from hypercache.replication._copies.stale_floors import StaleFloors
 from hypercache.replication.sync._screening import (
-    IndependentKeys,
-    discard,
     floors_in,
-    has_unscreened,
     merges_all_writes,
     take_floor,
     versions_by_store,
 )
-from hypercache.slots import SLOTS, flags_of, hash_tag_of, slot_of
+from hypercache.slots import SLOTS, flags_of, slot_of
 from hypercache.store._relocation import is_swap_floor
 from hypercache.wire import Operation
 
@@ -36,7 +32,6 @@ if TYPE_CHECKING:
     from hypercache.changes.units import Part
     from hypercache.cluster_state.state import ControlState
     from hypercache.net.peers.protocol import PeerLink
-    from hypercache.replication._copies.branches import BranchWatch
     from hypercache.replication._copies.copies import Copies
     from hypercache.replication._copies.relay import Relay
     from hypercache.replication._copies.reports import Report
@@ -49,7 +44,7 @@ if TYPE_CHECKING:
     from hypercache.wire.messages import ReplicateData
 
 _log = Logger()
-_DISCARDED: Final = "node {node} has writes to store {store} from before its failover, or from a partition; they are discarded"
+_DISCARDED: Final = "node {node} has writes to store {store} from before its failover; they are discarded"
 _MERGED: Final = (
     "node {node} has writes to store {store} that no failover has covered; they are merged by stamp, so a transaction may be "
     "partly overwritten"
@@ -61,12 +56,11 @@ class CopyGate:
 
     Args:
         is_skewed: returns whether a stamp is too far in the future to be accepted.
-        merges_partitions: whether both sides of a partition may write (``on_partition = "serve"``).
 
     Attributes:
         discarded: number of stale writes discarded.
         merged: number of writes taken from copies that had diverged.
-        on_merge: called when versions are taken by their stamps, also those of independent keys.
+        on_merge: called when versions are taken by their stamps.
         arriving: called with a member, a store and the versions that this node, while not settled, is about to apply outside units.
     """
 
@@ -79,12 +73,10 @@ class CopyGate:
         failover: Failover,
         groups: SyncGroups,
         inbound: InboundStreams,
-        branches: BranchWatch,
         relay: Relay,
         dropped_stores: DroppedStores,
         state: Callable[[], ControlState],
         is_skewed: Callable[[int], bool],
-        merges_partitions: bool,
     ) -> None:
         self.discarded = self.merged = 0
         self.on_merge: Listeners[[]] = Listeners()
@@ -97,16 +89,12 @@ class CopyGate:
         self._failover = failover
         self._groups = groups
         self._inbound = inbound
-        self._branches = branches
         self._relay = relay
         self._dropped_stores = dropped_stores
         self._stale_floors = StaleFloors(replicator)
         self._state = state
         self._is_skewed = is_skewed
-        self._merges_partitions = merges_partitions
         self._logged: set[tuple[int, str, str]] = set()  # the member, store and text of each warning, until the member is settled
-        self._admitted: dict[int, dict[tuple[str, bytes], int]] = {}  # by member, the stamps of the offered writes that are due
-        replicator.unlinked.subscribe(lambda node_id: self._admitted.pop(node_id, None))
         copies.changed.subscribe(self._screen_all)
         failover.begun.subscribe(self._screen)
         copies.reports.received.subscribe(self._screen)
@@ -123,9 +111,8 @@ class CopyGate:
         stream = self._inbound.by_node.get(node_id)
         if stream is None:
             return
-        stream.screened = node_id not in self._ring.committed.live or self._is_early(node_id) or self._judged(node_id) is not None
-        if (self._logged or self._admitted) and not stream.screened:
-            self._admitted.pop(node_id, None)
+        stream.screened = node_id not in self._ring.view.live or self._is_early(node_id) or self._judged(node_id) is not None
+        if self._logged and not stream.screened:
             self._logged = {each for each in self._logged if each[0] != node_id}
 
     def is_unannounced(self, link: PeerLink) -> bool:
@@ -134,8 +121,8 @@ class CopyGate:
         return has_restarted or self._is_early(link.node_id)
 
     def _is_early(self, node_id: int) -> bool:
-        """Return True if a member's failover is running, or one of the two nodes has yet to learn of its own failure."""
-        committed, report = self._ring.committed, self._reports.get(node_id)
+        """Return True if a member's failover is running, or it or this node has yet to learn of its own failure."""
+        committed, report = self._ring.view, self._reports.get(node_id)
         if not self._copies.stores or node_id in self._failover.pending:
             return True
         if report is not None and report.version > committed.version and not report.is_recipient_in_sync:
@@ -146,7 +133,7 @@ class CopyGate:
     def _has_failed(self, node_id: int) -> bool:
         """Return True if a member is neither in sync nor handing its slots over."""
         is_handing_over = node_id in self._copies.step_downs and node_id not in self._failover.failed
-        return node_id not in self._ring.committed.live and not is_handing_over
+        return node_id not in self._ring.view.live and not is_handing_over
 
     def _is_unknowing(self, node_id: int) -> bool:
         """Return True if a member has failed, and has not reported its copies since."""
@@ -161,47 +148,33 @@ class CopyGate:
     def keeps_back(self, node_id: int, store: Store, key: bytes, is_unit: bool) -> bool:
         """Return True if this node must not send a queued key to a member. The comparison with the primary sends it instead.
 
-        A replica refuses the writes of a branch until the primary has decided, and this node's other changes would wait behind
-        them. Outside a unit, a key could be taken for independent: the comparison first sends those with its name as their tag.
+        The member would refuse the key, and this node's other changes would wait behind it.
         """
         if is_unit and self._copies.is_settled:
             return False
-        if not self._copies.stores or self._branches.is_cut_off or merges_all_writes(store):
+        if not self._copies.stores or merges_all_writes(store):
             return False
         copies, slot = self._copies.of(store.name), slot_of(key)
         own, primary = copies.table.at(slot), copies.placement.primary(slot)
-        if own.role is Role.BRANCH and (node_id != primary or self._failover.pending):
-            return True
-        own_id = self._ring.committed.own_id
+        own_id = self._ring.view.own_id
         if own.is_attached:
             # A missing key may have been dropped. Members would refuse its deletion, and all changes behind it.
-            return own.role is Role.FOLLOWER and own_id not in self._ring.committed.live and not store.last_stamp(key)
+            return own.role is Role.FOLLOWER and own_id not in self._ring.view.live and not store.last_stamp(key)
         report = self._reports.get(primary)
         theirs = NO_COPY if report is None else report.copies.of(store.name).at(slot)
-        # After a failure of this node, the primary's report may be from before the failover.
-        has_failed = self._has_failed(own_id)
-        is_refused = has_failed or own.role is Role.BRANCH or (report is not None and not theirs.accepts_writes_of(own))
-        if theirs.role is Role.PRIMARY and theirs.replaces(own) and not self._copies.is_settled and self._copies.is_one_way(store):
-            # A missing key may have been dropped.
-            return is_refused or not store.last_stamp(key)
-        return is_refused and not is_unit and not hash_tag_of(key) and key not in IndependentKeys(store)
+        if theirs.role is not Role.PRIMARY or not theirs.replaces(own) or self._copies.is_settled:
+            return False
+        # After a failure of this node, the primary's report may be from before the failover. A missing key may have been dropped.
+        return self._has_failed(own_id) or not theirs.accepts_writes_of(own) or not store.last_stamp(key)
 
-    # Offers
-
-    def merges_keys_of(self, store: Store) -> bool:
-        """Return True if a store's independent keys survive a failover: both sides may write them, or they are queued on disk."""
-        return (self._merges_partitions or store.backing is not None) and not self._copies.of(store.name).placement.view.exclusive
+    # Replacement
 
     def trusts(self, node_id: int) -> bool:
         """Return True if a member has not reported that it has copies which may be replaced."""
         return self._judged(node_id) is None
 
-    def admit(self, node_id: int, name: str, versions: Mapping[bytes, int]) -> None:
-        """Accept some offered versions, once, when a member sends them."""
-        self._admitted.setdefault(node_id, {}).update({(name, key): stamp for key, stamp in versions.items()})
-
     def decide_on_floor(self, node_id: int, store: Store, floor: int) -> None:
-        """Apply an offered floor, unless it is discarded."""
+        """Apply the floor of a member's replaced copy, unless it is discarded."""
         if self._screen_floor(node_id, self._judged(node_id), store.name, floor) and not self._is_skewed(floor):
             take_floor(self._replicator, store, floor)
         else:
@@ -252,14 +225,9 @@ class CopyGate:
             return False
         if report is None:
             return True
-        by_store = versions_by_store(changes, self._overwriting).items()
+        by_store = versions_by_store(changes).items()
         accepted = [self._accepts(node_id, report, name, versions, is_own_write=True) for name, versions in by_store]
         return all(accepted)
-
-    def _overwriting(self, name: str) -> Store | None:
-        """Return a store unless its replaced copies only receive."""
-        store = self._keyspace.stores.get(name)
-        return None if store is None or self._copies.is_one_way(store) else store
 
     def _screen_floor(self, node_id: int, report: Report | None, name: str, floor: int) -> bool:
         """Judge the floor of a flush or a swap, and return False if it must be refused. A stale one must delete nothing."""
@@ -268,18 +236,19 @@ class CopyGate:
             return True
         view, count = self._copies.of(name).placement.view, self._copies.of(name).placement.count
         is_swap = is_swap_floor(floor)
-        if not is_swap and (report is None or self._keeps_flush(report, store)):
+        # A sharded store has no one primary that could discard a flush.
+        if not is_swap and (report is None or not view.unsharded):
             return True
         slot = next((each for each in (() if view.unsharded else range(SLOTS)) if self._is_primary(name, each)), 0)
         # A node that holds no slot would pass a flush on.
         verdict, unheld = Verdict.ACCEPT, Verdict.ACCEPT if is_swap else Verdict.REFUSE
         if report is not None:
             verdict = self._verdict(node_id, report, name, slot, is_own_write=True, unheld=unheld)
-        if verdict is Verdict.DISCARD and view.unsharded and self._copies.is_one_way(store):
+        if verdict is Verdict.DISCARD and view.unsharded:
             return False
         serves = self.serves(name, slot)
         is_planned = view.unsharded and node_id in view.targets(slot, count) and node_id not in view.holders(slot, count)
-        if verdict is Verdict.ACCEPT and is_swap and (is_planned or (serves and has_majority_side(self._state()))):
+        if verdict is Verdict.ACCEPT and is_swap and (is_planned or serves):
             # Only the node that serves a store swaps it. So this member has passed on a swap that a failover has lost.
             verdict = Verdict.DISCARD
         if verdict is Verdict.ACCEPT:
@@ -293,16 +262,8 @@ class CopyGate:
         take_floor(self._replicator, store, floor)
         return True
 
-    def _keeps_flush(self, report: Report, store: Store) -> bool:
-        """Return True if a member's flush counts although its copy is replaced, as a write to an independent key does.
-
-        A sharded store has no one primary that could discard a flush.
-        """
-        is_sharded = not self._copies.of(store.name).placement.view.unsharded
-        return is_sharded or not has_majority_side(self._state()) or self._merges_if_independent(report, store, b"")
-
     def _accepts(self, node_id: int, report: Report, name: str, versions: list[tuple[bytes, int]], *, is_own_write: bool) -> bool:
-        """Discard the stale ones of some versions. Return False if any remain, so that none may be applied."""
+        """Return False if one of some versions is stale, so that none may be applied."""
         store = self._keyspace.by_name(name, create=True)
         if store is None or store.write_refusal:
             return True
@@ -311,32 +272,12 @@ class CopyGate:
             self._replicate(node_id, store, later)
             return True
         verdict_in = cache(lambda slot: self._verdict(node_id, report, name, slot, is_own_write=is_own_write))
-        independent, stale, taken, merged = IndependentKeys(store, later), {}, {}, []
-        admitted, is_one_way, is_refused = self._admitted.get(node_id, {}), self._copies.is_one_way(store), False
-        for key, stamp in later.items():
-            verdict = verdict_in(slot_of(key))
-            if verdict is Verdict.ACCEPT:
-                continue
-            if verdict is Verdict.MERGE:
-                merged.append(key)
-            if verdict is Verdict.MERGE or admitted.pop((name, key), 0) == stamp:
-                taken[key] = stamp
-            elif is_one_way:
-                is_refused = True
-            elif self._merges_if_independent(report, store, key) and key in independent:
-                taken[key] = stamp
-            elif verdict is Verdict.DISCARD and not self._is_skewed(stamp):
-                stale[key] = stamp
-            else:
-                is_refused = True
-        discarded = discard(self._replicator, store, stale, lambda key: self.serves(name, slot_of(key))) if stale else 0
-        self.count_discarded(node_id, name, discarded)
-        if is_refused or discarded < len(stale) or (stale and has_unscreened(store, versions, later)):
+        if any(verdict_in(slot_of(key)) in (Verdict.DISCARD, Verdict.REFUSE) for key in later):
             return False
+        taken = {key: stamp for key, stamp in later.items() if verdict_in(slot_of(key)) is Verdict.MERGE}
         if taken:
             self.on_merge()
-        if merged:
-            self._log_merge(node_id, name, merged)
+            self._log_merge(node_id, name, list(taken))
         if not is_own_write and store.latest_lost_tombstone:
             # No comparison lists the recent removals, so a copy that is merged would keep these keys.
             taken |= {key: own for key, stamp in versions if (own := store.tombstone(key)) > stamp}
@@ -351,36 +292,19 @@ class CopyGate:
         self, node_id: int, report: Report, name: str, slot: int, *, is_own_write: bool, unheld: Verdict = Verdict.ACCEPT
     ) -> Verdict:
         """Judge a member's later versions in a slot. ``unheld`` is the result if this node has no copy to judge by."""
-        copies, committed = self._copies.of(name), self._ring.committed
+        copies, committed = self._copies.of(name), self._ring.view
         placement, own, sender = copies.placement, copies.table.at(slot), report.copies.of(name).at(slot)
         if sender.open.last > committed.version and own.role is Role.PRIMARY:
             # This node may have been replaced.
             return Verdict.REFUSE
-        if sender.role is Role.BRANCH:
-            if self._branches.admits(name, slot, node_id):
-                return Verdict.ACCEPT
-        elif node_id == placement.primary(slot) or (sender.is_attached and node_id in committed.live):
+        if node_id == placement.primary(slot) or (sender.is_attached and node_id in committed.live):
             return Verdict.ACCEPT
         if not placement.view.holds(slot, placement.count):
             return unheld
-        has_followed = own.role in (Role.FOLLOWER, Role.BRANCH)
-        if sender.role is Role.BRANCH and has_followed and not self._groups.of(name).handover.waits_for(node_id, slot):
-            # It may have served the slot long ago. Only the old primary's branch continues the last writes.
-            return Verdict.REFUSE
         # A failure ends the stream of a former primary, also in the slots that it had yet to hand over.
         is_own_write = is_own_write and not self._has_failed(node_id)
         known = (each.copies.of(name).at(slot) for each in self._copies.reports.reachable())
         return judge(own, sender, is_primary=placement.primary(slot) == committed.own_id, is_own_write=is_own_write, known=known)
-
-    def _merges_if_independent(self, report: Report, store: Store, key: bytes) -> bool:
-        """Return True if a member's version of a key is merged by stamp if the key is independent."""
-        if self._copies.of(store.name).placement.view.exclusive:
-            return False
-        if store.backing is not None:
-            return True
-        # One of two nodes cannot tell whether it has missed a few writes or was cut off for hours before it restarted.
-        is_pair = not has_majority_side(self._state())
-        return self._merges_partitions and (is_pair or not report.copies.of(store.name).at(slot_of(key)).is_incomplete)
 
     def _is_primary(self, name: str, slot: int) -> bool:
         return self._copies.of(name).table.at(slot).role is Role.PRIMARY
@@ -388,8 +312,7 @@ class CopyGate:
     def serves(self, name: str, slot: int) -> bool:
         """Return True if this node is a slot's primary, and has no reason to doubt that."""
         self._keyspace.before_advance()
-        is_certain = self._ring.view is self._ring.committed and not self._groups.is_in_doubt(name)
-        return is_certain and self._is_primary(name, slot)
+        return not self._groups.holding and self._is_primary(name, slot)
 
     def _log_merge(self, node_id: int, name: str, keys: list[bytes]) -> None:
         self.merged += len(keys)

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from xxhash import xxh64_intdigest
 
 from hypercache.replication._copies.rule import Role
+from hypercache.replication.sync._screening import is_replaceable
 from hypercache.replication.sync.diff import keys_of
 from hypercache.slots import flags_of, slots_in, without
 
@@ -25,7 +26,6 @@ class Leftovers:
     """Both sides of that rule. The two nodes must have the same ring version."""
 
     def __init__(self, replicator: RingReplicator, copies: Copies) -> None:
-        self._ring = replicator.ring
         self._changes = replicator.changes
         self._copies = copies
         self._served: dict[str, int] = {}  # by `Copies.listed` store, the slots that this node served when it last owned them
@@ -34,17 +34,17 @@ class Leftovers:
     def _copies_changed(self) -> None:
         @cache
         def updated(each: StoreCopies, served: int) -> int:
-            return without(served | each.with_role(Role.PRIMARY), each.unserved | each.with_role(Role.BRANCH))
+            return without(served | each.with_role(Role.PRIMARY), each.unserved)
 
         self._served = {name: updated(self._copies.of(name), self._served.get(name, 0)) for name in self._copies.listed}
 
     def may_exist(self, store: Store) -> bool:
         """Return whether this node has removed keys of a store of which it can show no tombstones."""
-        return store.latest_lost_tombstone > 0 and bool(self._copies.stores) and self._copies.is_one_way(store)
+        return store.latest_lost_tombstone > 0 and bool(self._copies.stores) and is_replaceable(store)
 
     def vouches(self, store: Store, slots: Sequence[int], *, is_handover: bool = False) -> bool:
         """Return whether followers must drop their leftovers in this node's primary slots among some, or in a handover in all."""
-        if not self.may_exist(store) or self._ring.view is not self._ring.committed:
+        if not self.may_exist(store):
             return False
         if is_handover:
             return not without(flags_of(slots), self._served.get(store.name, self._served.get("", 0)))
@@ -57,7 +57,7 @@ class Leftovers:
 
         No script may be suspended.
         """
-        if not (versions and self._copies.stores and self._copies.is_one_way(store)):
+        if not (versions and self._copies.stores and is_replaceable(store)):
             return
         copies = self._copies.of(store.name)
         followed = copies.with_role(Role.FOLLOWER) | (~copies.placement.held if self._copies.is_settled else 0)

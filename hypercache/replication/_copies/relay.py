@@ -16,7 +16,6 @@ if TYPE_CHECKING:
 
     from twisted.internet.interfaces import IReactorTime
 
-    from hypercache.replication._copies.copies import Copies
     from hypercache.replication.sync.anti_entropy import AntiEntropy
     from hypercache.store import Store
 
@@ -24,8 +23,7 @@ if TYPE_CHECKING:
 class Relay:
     """Replicates merged writes, and delays the requests of the members that they came from."""
 
-    def __init__(self, anti_entropy: AntiEntropy, copies: Copies, clock: IReactorTime) -> None:
-        self._copies = copies
+    def __init__(self, anti_entropy: AntiEntropy, clock: IReactorTime) -> None:
         self._anti_entropy = anti_entropy
         self._replicator = anti_entropy.replicator
         self._clock = clock
@@ -54,7 +52,7 @@ class Relay:
         acks = ReplicaAcks(self._anti_entropy)
 
         def is_confirmed() -> bool:
-            return all(map(self._waits_for_a_branch, acks.missing() - {node_id}))
+            return not acks.missing() - {node_id}
 
         def on_end() -> None:
             if not is_confirmed():
@@ -66,13 +64,6 @@ class Relay:
 
         replicator.progress.wait(is_confirmed, on_end, HANDOVER_MAX_SECONDS)
         return response
-
-    def _waits_for_a_branch(self, node_id: int) -> bool:
-        """Return True if the sync with a member cannot end before a branch is replaced, which may in turn wait for this node.
-
-        The first change that arrives during that sync tears the member, and then no failover closes an epoch with its copy.
-        """
-        return self._replicator.is_resyncing(node_id) and (self._copies.has_branch() or self._copies.is_branch(node_id))
 
     def _journal(self) -> None:
         admitted, self._admitted = self._admitted, []

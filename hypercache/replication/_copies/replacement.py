@@ -1,12 +1,11 @@
 """The replaced node's side of a comparison with a primary (docs/internals/copies.md).
 
-It offers its own writes. It then pulls the other keys that the primary does not have in its version, as if it lacked them, and
-keeps each until the primary's version has arrived or there is none.
+It pulls the keys that the primary does not have in its version, as if it lacked them, and keeps each until the primary's version
+has arrived or there is none.
 
 A full node drops its versions first, so that no primary evicts for them. Its copy is then *incomplete*, and has no closed epochs.
 """
 
-import math
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -14,17 +13,15 @@ import msgspec
 from twisted.internet.defer import Deferred, ensureDeferred
 from xxhash import xxh64_intdigest
 
-from hypercache.changes.stamps import halves, origin_of
+from hypercache.changes.stamps import origin_of
 from hypercache.errors import HyperCacheError, LinkLostError
 from hypercache.replication._copies.rule import Copy
-from hypercache.replication.sync._limits import ANTI_ENTROPY_SLICE_COUNT
 from hypercache.replication.sync._packed_pull import KnownRecords
-from hypercache.replication.sync._screening import IndependentKeys
+from hypercache.replication.sync._screening import is_replaceable
 from hypercache.replication.sync.diff import keys_of, listed_records, slot_pull
-from hypercache.replication.sync.transfer import RecordTransfer
 from hypercache.slots import ALL_SLOTS, SLOTS, flags_of, slot_of, without
 from hypercache.wire import Extension, Message, More, Status
-from hypercache.wire.messages import Offer, OfferedWrite, OfferResponse, SlotPullResponse
+from hypercache.wire.messages import ReplaceRequest, ReplaceResponse, SlotPullResponse
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Coroutine, Iterable, Sequence
@@ -32,7 +29,6 @@ if TYPE_CHECKING:
     from twisted.python.failure import Failure
 
     from hypercache.replication._copies.copies import Copies
-    from hypercache.replication._copies.own_writes import OwnWrites
     from hypercache.replication.sync.anti_entropy import AntiEntropy
     from hypercache.replication.sync.job import SyncJob
     from hypercache.store import Store
@@ -57,21 +53,17 @@ class _Overwrite(msgspec.Struct, eq=False):
 class Replacement:
     """Replaces this node's copies by those of their primaries (`hypercache.replication.sync.job.Replacer`)."""
 
-    def __init__(self, anti_entropy: AntiEntropy, copies: Copies, own_writes: OwnWrites) -> None:
+    def __init__(self, anti_entropy: AntiEntropy, copies: Copies) -> None:
         self._anti_entropy = anti_entropy
         self._replicator = anti_entropy.replicator
         self._changes = anti_entropy.replicator.changes
         self._keyspace = anti_entropy.keyspace
         self._copies = copies
-        self._own_writes = own_writes
         self._overwrites: list[_Overwrite] = []
-        # By primary and store. A later floor comes from that primary, unless the ring or this node's suspicions change.
+        # By primary and store. A later floor comes from that primary, unless the ring changes.
         self._confirmed_floors: set[tuple[int, str]] = set()
         self._floor_checks: set[tuple[int, str]] = set()
-        # These last until this node is settled.
-        self._sweeps: dict[tuple[int, str], SyncJob] = {}
-        self._first_drops: dict[str, int] = {}  # by store, its stamp when it first dropped records
-        self._has_settled = False
+        self._sweeps: dict[tuple[int, str], SyncJob] = {}  # they last until this node is settled
         copies.changed.subscribe(self._copies_changed)
         copies.reports.received.subscribe(self.check_floors)
         self._was_in_sync = False
@@ -79,17 +71,15 @@ class Replacement:
 
     def _ring_changed(self) -> None:
         self._confirmed_floors.clear()
-        committed = self._replicator.ring.committed
+        committed = self._replicator.ring.view
         was_in_sync, self._was_in_sync = self._was_in_sync, committed.own_id in committed.live
         if was_in_sync and committed.own_id not in committed.live | committed.syncing and not self._changes.script_suspended():
             # The failover has ended this node's stream. The comparisons send the writes that are not discarded.
-            self._replicator.forget_queued([name for name, each in self._keyspace.stores.items() if self._copies.is_one_way(each)])
+            self._replicator.forget_queued([name for name, each in self._keyspace.stores.items() if is_replaceable(each)])
 
     def _copies_changed(self) -> None:
         if self._copies.is_settled:
             self._sweeps.clear()
-            self._first_drops.clear()
-            self._has_settled = True
 
     def replaced_slots(self, node_id: int, name: str) -> int:
         """See `Replacer`."""
@@ -120,54 +110,21 @@ class Replacement:
         return len(stamps)
 
     async def _replace(self, node_id: int, store: Store, slots: Sequence[int], stamps: dict[bytes, int], *, at_once: bool) -> None:
-        writes, discarded = self._sort_out(store, stamps)
-        taken: list[bytes] = []
-        while writes or discarded:
-            some, writes = writes[:ANTI_ENTROPY_SLICE_COUNT], writes[ANTI_ENTROPY_SLICE_COUNT:]
-            response = await self._request(node_id, Offer(discarded, store.name, b"", tuple(some)), OfferResponse)
-            taken += [each.key for each, is_wanted in zip(some, response.wanted, strict=False) if is_wanted]
-            discarded = 0
-        if taken:
-            await self._send(node_id, store, taken)
-        for key in taken:
-            del stamps[key]
+        if discarded := self._count_unreplicated(store, stamps):
+            await self._request(node_id, ReplaceRequest(0, discarded, store.name, b""), ReplaceResponse)
         if at_once:
             self._mark_incomplete(store, self._drop(node_id, store, stamps))
         else:
-            # Also without keys: the response follows the replication of the offered writes.
             await self._overwrite(_Overwrite(node_id, store, stamps), slots)
 
-    def _sort_out(self, store: Store, stamps: dict[bytes, int]) -> tuple[list[OfferedWrite], int]:
-        """Return the writes to offer, and the number of those that are discarded. Older keys were deleted at the primary."""
-        copies, independent = self._copies.of(store.name), IndependentKeys(store)
-        writes, discarded = [], 0
-        for key, stamp in stamps.items():
-            copy = copies.table.at(slot_of(key))
-            if store.backing is not None and not store.is_queued(key):
-                continue
-            # The queue also has the writes of an earlier boot.
-            is_own = store.backing is not None or self._own_writes.includes(store, stamp)
-            if is_own and not copies.placement.view.exclusive and key in independent:
-                writes.append(self._offer_of(store, key, copy))
-            elif not copy.is_attached and (not self._has_settled or self._own_writes.is_recent(store, stamp)):
-                discarded += 1
-        return writes, discarded
-
-    def _offer_of(self, store: Store, key: bytes, copy: Copy) -> OfferedWrite:
-        stamp = store.last_stamp(key)
-        was_complete = self._has_settled and stamp <= self._first_drops.get(store.name, math.inf)
-        value_hlc, _ = halves(self._own_writes.value_stamp(store, key))
-        deadline = store.table.deadline(key) or 0
-        # With a storage tier, a command has loaded the key that was missing.
-        is_blind = copy.is_incomplete and not was_complete and store.backing is None
-        return OfferedWrite(is_blind, value_hlc, *halves(stamp), deadline, key)
-
-    async def _send(self, node_id: int, store: Store, keys: list[bytes]) -> None:
-        sent: Deferred[bool] = Deferred()
-        RecordTransfer(self._anti_entropy, node_id, store.name, keys, lambda _, is_complete: sent.callback(is_complete))
-        if not await sent:
-            raise _InterruptedError("the primary has not taken all offered writes")
-        self._anti_entropy.records += len(keys)
+    def _count_unreplicated(self, store: Store, stamps: dict[bytes, int]) -> int:
+        """Return how many of some versions may be writes that no replica has. A full cache has evicted older ones there."""
+        table = self._copies.of(store.name).table
+        if store.backing is not None:
+            keys = list(filter(store.is_queued, stamps))
+        else:
+            keys = [key for key, stamp in stamps.items() if stamp > store.latest_lost_tombstone]
+        return sum(not table.at(slot_of(key)).is_attached for key in keys)
 
     async def _overwrite(self, overwrite: _Overwrite, slots: Sequence[int]) -> None:
         node_id, store, omitted = overwrite.node_id, overwrite.store, set(map(xxh64_intdigest, overwrite.stamps))
@@ -208,7 +165,7 @@ class Replacement:
         replaced = self.replaced_slots(node_id, store.name).to_bytes(SLOTS)
         # One by the member itself has only overtaken the record.
         store.forget_removals([key for key, stamp in removed.items() if replaced[slot_of(key)] and origin_of(stamp) != node_id])
-        if store.backing is None and self._copies.is_one_way(store):
+        if store.backing is None and is_replaceable(store):
             merged = [key for key in removed if not replaced[slot_of(key)]]
             for key in merged:
                 store.add_tombstone(key, removed[key])
@@ -228,7 +185,6 @@ class Replacement:
     def _mark_incomplete(self, store: Store, slots: int) -> None:
         """Record that keys of some slots were dropped before the primary's versions have arrived."""
         if slots:
-            self._first_drops.setdefault(store.name, store.stamp)
             for job in self._jobs_of(store):
                 job.pull_again(store.name, slots)
             self._copies.update(store.name, slots, Copy.half_replaced)
@@ -251,14 +207,13 @@ class Replacement:
         return is_waiting
 
     async def _check_floor(self, node_id: int, store: Store) -> None:
-        offered = store.floor
-        response = await self._request(node_id, Offer(0, store.name, offered.to_bytes(16), ()), OfferResponse)
+        own = store.floor
+        response = await self._request(node_id, ReplaceRequest(0, 0, store.name, own.to_bytes(16)), ReplaceResponse)
         floor = int.from_bytes(response.floor)
-        if floor >= offered:
+        if floor >= own:
             self._confirmed_floors.add((node_id, store.name))
-        elif offered == store.floor:
+        elif own == store.floor:
             self._require_replaced(node_id, store, flags_of((0,)))
-            self._first_drops.setdefault(store.name, store.stamp)
             self._changes.reset(store, floor)
             for job in self._jobs_of(store):
                 job.abort()
@@ -305,7 +260,7 @@ class Replacement:
 
     async def _request(self, node_id: int, request: Message, expected: type[_Response]) -> _Response:
         link, answered = self._replicator.link_to(node_id), Deferred[list[Any]]()
-        if link is None or self._replicator.withholds(node_id):
+        if link is None:
             raise LinkLostError(f"node {node_id} is away")
         timeout, extension = link.factory.settings.bulk_timeout, Extension(more=More(view=self._replicator.ring.view.version))
         link.ask(request, lambda _, response: answered.callback([response]), timeout=timeout, extension=extension)

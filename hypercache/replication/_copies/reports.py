@@ -52,9 +52,8 @@ class Reports:
         self._encoded = encoded
         self._clock = clock
         self._is_settled = True
-        # Each state of this node's copies has a number. These are the latest, the latest that all members need, and the one that a
-        # member must have before it gets any data.
-        self._latest = self._announced = self._required = 0
+        # Each state of this node's copies has a number. These are the latest, and the latest that all members need.
+        self._latest = self._announced = 0
         self._sent: dict[int, int] = {}
         self._acknowledged: dict[int, int] = {}
         self._timer: Any = None
@@ -72,20 +71,7 @@ class Reports:
         if is_news or not (is_settled and self._is_settled and self._announced):
             self._announced = self._latest
         self._is_settled = is_settled
-        if is_settled and self._required:
-            self._required = 0
-            self._replicator.poke()
         self._send_after(0 if is_urgent or is_settled else _PROGRESS_SECONDS)
-
-    def require(self) -> None:
-        """Send no member any data until it has the latest report."""
-        self._required = self._announced = self._latest
-        self._send_after(0)
-        self._replicator.poke()
-
-    def withholds(self, node_id: int) -> bool:
-        """Return True if a member would judge this node's changes by an outdated report."""
-        return self._acknowledged.get(node_id, 0) < self._required
 
     def handle(self, context: PeerContext, message: CopyReport) -> CopyReportResponse:
         """Record a member's report. Raises MalformedMessageError."""
@@ -125,7 +111,7 @@ class Reports:
 
     def _send(self, node_id: int) -> None:
         """Send a member the latest report if it needs it. One is in flight at a time, because a large one can be overtaken."""
-        link, committed, report = self._replicator.link_to(node_id), self._replicator.ring.committed, self.by_node.get(node_id)
+        link, committed, report = self._replicator.link_to(node_id), self._replicator.ring.view, self.by_node.get(node_id)
         is_live, sent = node_id in committed.live, self._sent.get(node_id, 0)
         needed = self._announced if is_live and (report is None or report.is_settled) else self._latest
         if link is None or not link.extended or not self._latest or sent >= needed or sent > self._acknowledged.get(node_id, 0):
@@ -145,8 +131,5 @@ class Reports:
             self._sent[node_id] = self._acknowledged.get(node_id, 0)
             self._send_after(ANTI_ENTROPY_RETRY_FIRST_SECONDS)
             return
-        was_withheld = self.withholds(node_id)
         self._acknowledged[node_id] = sent
-        if was_withheld:
-            self._replicator.poke()
         self._send(node_id)

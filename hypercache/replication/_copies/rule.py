@@ -3,12 +3,8 @@
 Each copy has two sets of epochs. It may have any write of its *open* epochs, and it has the agreed end of its *closed* ones. A copy
 replaces another if it has all that counts of the other's open epochs. Otherwise the two are merged by stamp.
 
-Epoch 0 has the data without a history: the writes of one of two nodes that has restarted alone. A node with a storage tier saves no
-history, and its write-behind queue is in the last epoch in which it was in sync.
-
-A node steps down if it loses a slot of which it has a branch, or becomes its primary while a replica in sync has a better copy:
-no branch, or the old primary's. Otherwise it serves the branch as a follower's copy, and logs that. A follower in a handover
-takes the old primary's branch, and no other.
+Epoch 0 has the data without a history. A node with a storage tier saves no history, and its write-behind queue is in the last
+epoch in which it was in sync.
 """
 
 from enum import Enum, IntEnum, auto
@@ -36,7 +32,7 @@ class Role(IntEnum):
     PRIMARY = 2
     """Its node is the committed primary, and serves it."""
     BRANCH = 3
-    """It was a follower, and has got writes of a node that was cut off and was not the committed primary."""
+    """Only in the files and reports of 0.7.0. It is read as `DETACHED` (`Copy.decoded`)."""
 
 
 class Copy(msgspec.Struct, frozen=True, array_like=True, cache_hash=True):
@@ -46,7 +42,6 @@ class Copy(msgspec.Struct, frozen=True, array_like=True, cache_hash=True):
     closed: Epochs = Epochs()
     role: Role = Role.DETACHED
     served: int = 0  # the last epoch in which it was `Role.PRIMARY` in this boot; 0 if it has been compared with a primary since
-    is_incomplete: bool = False  # whether it has not been attached since its node has started, or since it has dropped records
 
     @property
     def is_attached(self) -> bool:
@@ -69,13 +64,9 @@ class Copy(msgspec.Struct, frozen=True, array_like=True, cache_hash=True):
         """Return True if another copy has been the primary's, and no failover has ended its writes."""
         return bool(other.served) and other.served not in self.closed
 
-    def yields_to(self, other: Copy) -> bool:
-        """Return True if a branch must not be served while the node of another copy is in sync."""
-        return other.role is not Role.BRANCH or self.accepts_writes_of(other)
-
     def awaits(self, other: Copy, known: Iterable[Copy]) -> bool:
         """Return True if this copy needs another one's writes before it serves. ``known`` are all copies that it can reach."""
-        if self.role in (Role.FOLLOWER, Role.BRANCH):
+        if self.role is Role.FOLLOWER:
             return self.accepts_writes_of(other)
         if self.role is Role.PRIMARY:
             return not self.replaces(other)
@@ -96,14 +87,11 @@ class Copy(msgspec.Struct, frozen=True, array_like=True, cache_hash=True):
     def reported_by(self, primary: Copy) -> Copy:
         """Return it after a report of a primary. A follower may have writes that a primary lacks after its election."""
         has_diverged = self.role is not Role.PRIMARY and not primary.history.includes(self.open.until(primary.served))
-        return (self.diverged() if has_diverged else self).written_in(primary.served)
+        return (self.detached() if has_diverged else self).written_in(primary.served)
 
     def agreed(self, epoch: int) -> Copy:
         """Return it after the replicas have agreed on the last write of a primary whose last epoch this was."""
         closed = (self.closed | self.open.until(epoch)).trimmed()
-        if self.role is Role.BRANCH:
-            # Its own writes are in those epochs too.
-            return replace(self, closed=closed)
         return replace(self, open=self.open.after(epoch), closed=closed) if self.is_attached else self
 
     def promoted(self, epoch: int) -> Copy:
@@ -122,23 +110,9 @@ class Copy(msgspec.Struct, frozen=True, array_like=True, cache_hash=True):
         """Return it after it may have missed changes."""
         return replace(self, role=Role.DETACHED) if self.is_attached else self
 
-    def branched(self) -> Copy:
-        """Return it after a write by a node that is not the committed primary."""
-        if self.role is Role.DETACHED:
-            return replace(self, served=0)
-        return replace(self, role=Role.BRANCH) if self.role is Role.FOLLOWER else self
-
-    def nominated(self) -> Copy:
-        """Return a branch whose node has become the primary. Its successor must not take it for the last copy that has served."""
-        return replace(self, served=0)
-
-    def abandoned(self) -> Copy:
-        """Return a branch once it can no longer take the place of a follower."""
-        return replace(self, role=Role.DETACHED, served=0)
-
-    def diverged(self) -> Copy:
-        """Return it after the slot has lost its agreed history."""
-        return self.abandoned() if self.role is Role.BRANCH else self.detached()
+    def decoded(self) -> Copy:
+        """Return it as read from a file or a report."""
+        return replace(self, role=Role.DETACHED, served=0) if self.role is Role.BRANCH else self
 
     def following(self, primary: Copy, epoch: int) -> Copy:
         """Return it after it has become equal to the primary's copy, and the replicas in sync have what was merged from it."""
@@ -152,11 +126,11 @@ class Copy(msgspec.Struct, frozen=True, array_like=True, cache_hash=True):
 
     def half_replaced(self) -> Copy:
         """Return it after it has dropped records whose older versions have yet to arrive. It can then replace no other copy."""
-        return self if self.is_attached else replace(self, closed=Epochs(), is_incomplete=True)
+        return self if self.is_attached else replace(self, closed=Epochs())
 
     def loaded(self) -> Copy:
         """Return it after a restart."""
-        return Copy(self.open, self.closed, is_incomplete=True)
+        return Copy(self.open, self.closed)
 
 
 NO_COPY: Final = Copy()
@@ -181,7 +155,7 @@ def judge(own: Copy, sender: Copy, *, is_primary: bool, is_own_write: bool, know
         is_own_write: whether the version comes in the sender's stream of changes, and not from a comparison.
         known: the other copies that the receiver can reach.
     """
-    if is_own_write and sender.role is not Role.BRANCH and own.accepts_writes_of(sender):
+    if is_own_write and own.accepts_writes_of(sender):
         return Verdict.ACCEPT
     if own.role is Role.PRIMARY:
         return Verdict.DISCARD if own.replaces(sender) else Verdict.MERGE

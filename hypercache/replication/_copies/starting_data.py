@@ -1,4 +1,4 @@
-"""Decides with which histories a boot begins, from its files and from what it has done before the cluster recorded it."""
+"""Decides with which histories a boot begins."""
 
 from functools import reduce
 from operator import or_
@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from hypercache.cluster_state.sharding import has_majority_side
 from hypercache.releases import COPY_HISTORIES_LEVEL
 from hypercache.replication._copies.epochs import Epochs
 from hypercache.replication._copies.rule import UNKNOWN_EPOCH, Copy
@@ -28,12 +27,10 @@ class StartingData:
 
     Attributes:
         files: where the histories are saved; None until `load`.
-        has_served_alone: whether this node, as one of two, has written to the other's slots.
     """
 
     def __init__(self, keyspace: Keyspace, level: int) -> None:
         self.files: CopyFiles | None = None
-        self.has_served_alone = False
         self._keyspace = keyspace
         self._level = level
         self._has_queue = False
@@ -68,7 +65,7 @@ class StartingData:
         if self.files is not None:
             saved = load_tables(self.files, state, version)
             tables |= saved
-            if saved and own.synced_until and has_majority_side(state):
+            if saved and own.synced_until:
                 # The tables cover all data. Where they have no history, an earlier boot has written to an empty copy on its own.
                 self._unknown = {}
         return tables
@@ -77,7 +74,7 @@ class StartingData:
         """Begin the history that some stores share, on a node that is not in sync. Call it after `load_tables`."""
         # The queue has only writes that this node has made as a primary. A node that has missed the raise of the feature level
         # could save no history. In both cases, a failover after its last epoch in sync covers its data.
-        has_missed_raise = self._level < COPY_HISTORIES_LEVEL and has_majority_side(state)
+        has_missed_raise = self._level < COPY_HISTORIES_LEVEL
         epoch = own.synced_until - 1 if (self._has_queue or has_missed_raise) and own.synced_until else UNKNOWN_EPOCH
         if has_missed_raise and own.node_id in state.absences and not state.absences[own.node_id].index:
             epoch = _FAILED_EPOCH
@@ -94,7 +91,6 @@ class StartingData:
             copies.update(
                 copies.placement.view.has(copies.placement.count), lambda copy: replace(copy, closed=Epochs.of(_FAILED_EPOCH))
             )
-        copies.add_unknown(copies.placement.held if self.has_served_alone else 0)
 
     def release(self) -> None:
         """Forget which slots had data, once all histories have begun."""

@@ -4,7 +4,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from hypercache.replication._copies.epochs import Epochs
-from hypercache.replication._copies.rule import NO_COPY, UNKNOWN_EPOCH, Copy, Role
+from hypercache.replication._copies.rule import NO_COPY, Copy, Role
 from hypercache.replication._copies.table import SlotCopies
 from hypercache.slots import ALL_SLOTS, without
 
@@ -43,23 +43,12 @@ class StoreCopies:
     @property
     def unattached(self) -> int:
         """The slots that this node holds, and whose copies are neither the primary's nor follow it."""
-        return self.with_role(Role.DETACHED, Role.BRANCH) & self.placement.held
+        return self.with_role(Role.DETACHED) & self.placement.held
 
     @property
     def unserved(self) -> int:
         """The slots whose committed primary is this node, and that it does not serve yet."""
         return without(self.placement.owned, self.with_role(Role.PRIMARY))
-
-    @property
-    def own_branches(self) -> int:
-        """The branches whose committed primary is this node, if it is in sync. It must adopt them or step down."""
-        view = self.placement.view
-        return self.with_role(Role.BRANCH) & self.placement.owned if view.own_id in view.live else 0
-
-    @property
-    def former_branches(self) -> int:
-        """The branches of slots that this node no longer holds. It compares them only while it is not in sync."""
-        return without(self.with_role(Role.BRANCH), self.placement.held)
 
     def replaced_by(self, node_id: int, theirs: SlotCopies) -> int:
         """Return the slots whose primary is a member with these copies, and would discard the later versions of this node."""
@@ -77,13 +66,6 @@ class StoreCopies:
                 return True
         return False
 
-    def yielding_to(self, node_id: int, theirs: SlotCopies) -> int:
-        """Return those of `own_branches` of which a member in sync with these copies has a better one."""
-        found = 0
-        for other, shared in theirs.among(self.own_branches & self.placement.held_by(node_id)):
-            found |= shared & self.table.where(partial(Copy.yields_to, other=other))
-        return found
-
     def begin_in_sync(self) -> None:
         """Begin the history of a node that is in sync, as in a new cluster."""
         view, count = self.placement.view, self.placement.count
@@ -91,11 +73,7 @@ class StoreCopies:
 
     def begin_loaded(self, slots: int, epoch: int) -> None:
         """Begin the history of slots whose data was loaded without one."""
-        self.update(slots, lambda _: Copy(Epochs.of(epoch), is_incomplete=True))
-
-    def add_unknown(self, slots: int) -> None:
-        """Record writes without a history in the copies that are not attached."""
-        self.update(slots, lambda copy: copy.written_in(UNKNOWN_EPOCH))
+        self.update(slots, lambda _: Copy(Epochs.of(epoch)))
 
     def forget(self, slots: int) -> None:
         """Forget the histories of those of some empty slots that this node does not hold."""
@@ -118,8 +96,6 @@ class StoreCopies:
         cut |= ALL_SLOTS ^ after.held
         self.update(cut, Copy.detached)
         self.update(moved, Copy.demoted)
-        if own not in new.live:
-            self.update(self.former_branches | self.with_role(Role.BRANCH) & after.owned, Copy.abandoned)
         if new.version > old.version:
             self.update(ALL_SLOTS, lambda copy: copy.advanced(Epochs.of(old.version + 1, new.version)))
         for node_id in set(old.acting(after.count)) if moved & after.owned else ():
@@ -136,10 +112,6 @@ class StoreCopies:
         """Record the agreement on a failed primary's last write in its slots, and close the epochs up to one in ``closable``."""
         self.settle(node_id, slots)
         self.update(closable, lambda copy: copy.agreed(epoch))
-
-    def adopt(self, slots: int) -> None:
-        """Let some of `own_branches` take the place of followers, because no replica in sync has a better copy."""
-        self.update(slots, lambda copy: copy.following(copy, self.placement.view.version))
 
     def serve(self, slots: int) -> tuple[int, int]:
         """Begin to serve some slots. Return those that lack an agreed history, and those of them that have none at all."""
@@ -181,11 +153,6 @@ class StoreCopies:
     def give_up_on(self, node_id: int) -> None:
         """Detach the slots whose old primary has restarted before it could hand them over."""
         self.update(self.pending.get(node_id, 0), Copy.detached)
-
-    def awaits_branch(self, node_id: int, theirs: SlotCopies) -> bool:
-        """Return True if an old primary with these copies has made a branch of a slot before it could hand that over."""
-        branches = self.pending.get(node_id, 0) & theirs.where(lambda copy: copy.role is Role.BRANCH)
-        return any(some & self.table.where(partial(Copy.accepts_writes_of, other=other)) for other, some in theirs.among(branches))
 
     def not_awaited(self, theirs: SlotCopies, others: Sequence[SlotCopies], slots: int) -> int:
         """Return those of some slots that this node can serve without a member. ``others`` are the reachable copies."""

@@ -75,9 +75,10 @@ class EncodedCopies:
 
     def __init__(self, data: bytes) -> None:
         try:
-            self._tables = _DECODER.decode(data)
+            tables = _DECODER.decode(data)
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
             raise MalformedMessageError(f"the history of the copies is damaged: {error}") from None
+        self._tables = [(names, [(copy.decoded(), packed) for copy, packed in entries]) for names, entries in tables]
         self._positions = {name: position for position, (names, _) in enumerate(self._tables) for name in names}
         self._decoded: dict[int | None, SlotCopies] = {}
 

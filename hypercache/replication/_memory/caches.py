@@ -5,16 +5,15 @@ recent removals become tombstones after a slot election, at a follower before it
 a record in a merge.
 """
 
-from enum import IntEnum, auto
 from math import inf
 from typing import TYPE_CHECKING, Final
 
 from hypercache.changes.stamps import origin_of
 from hypercache.limits import TOMBSTONE_SETTLE_SECONDS
+from hypercache.replication.sync._screening import is_replaceable
 
 if TYPE_CHECKING:
     from hypercache.replication._copies.copies import Copies
-    from hypercache.replication._copies.own_writes import OwnWrites
     from hypercache.replication.sync.anti_entropy import AntiEntropy
     from hypercache.store import Keyspace, Store
 
@@ -22,23 +21,15 @@ _FREE_SHARE: Final = 16
 """Memory counts as full if less than 1/N of a limit is free."""
 
 
-class _Standing(IntEnum):
-    UNCERTAIN = auto()  # other nodes may have taken over this node's slots
-    CATCHING_UP = auto()
-    IN_SYNC = auto()
-
-
 class FullCaches:
-    """A store needs no tombstones if its old copies are replaced. Only a node that may have to offer its deletions keeps them."""
+    """A store needs no tombstones if its old copies are replaced."""
 
-    def __init__(self, anti_entropy: AntiEntropy, copies: Copies, own_writes: OwnWrites) -> None:
+    def __init__(self, anti_entropy: AntiEntropy, copies: Copies) -> None:
         self._keyspace = anti_entropy.keyspace
         self._clock = anti_entropy.clock
         self._ring = anti_entropy.replicator.ring
         self._copies = copies
-        self._own_writes = own_writes
         self._full_until: dict[str, float] = {}  # by `MemoryReport.store`
-        self._standing = _Standing.IN_SYNC
         self._merged_in: dict[str, int] = {}  # by store, the ring version of the last `_prepare_merge`
         self._expected_in: dict[str, int] = {}  # the same for `_on_report`
         copies.changed.subscribe(self.update)
@@ -57,28 +48,19 @@ class FullCaches:
     def update(self) -> None:
         """Set `Store.is_full_cache`. Call it several times per second."""
         view = self._ring.view
-        is_linked = not (self._own_writes.may_be_cut_off or self._copies.has_branch())
-        # A node that is catching up serves the slots that have no replica in sync.
-        standing = _Standing.UNCERTAIN
-        if is_linked and view.own_id in view.live | view.syncing:
-            standing = _Standing.IN_SYNC if view.own_id in view.live else _Standing.CATCHING_UP
-        before, self._standing = self._standing, standing
-        may_merge = standing is _Standing.IN_SYNC and not self._copies.is_settled
+        may_merge = view.own_id in view.live and not self._copies.is_settled
         is_node_full = self._is_full("", self._keyspace)
         for store in self._keyspace.stores.values():
-            if standing < before:
-                self._own_writes.keep_deletions(store)
-            elif may_merge and store.latest_lost_tombstone and self._has_diverged(store):
+            if may_merge and store.latest_lost_tombstone and self._has_diverged(store):
                 self._prepare_merge(store)
-            is_cache = store.backing is None and self._copies.is_one_way(store)
+            is_cache = store.backing is None and is_replaceable(store)
             is_full = is_cache and (is_node_full or self._is_full(store.name, store))
             if is_full or store.is_full_cache:
-                may_offer = standing is _Standing.UNCERTAIN and (store.owned is None or 1 in store.owned)
-                store.set_full(is_full=is_full and not may_offer)
+                store.set_full(is_full=is_full)
 
     def _prepare_merge(self, store: Store) -> None:
         """Give tombstones to the recent removals of failed primaries, because the replicas have not agreed on them."""
-        ring = self._ring.committed
+        ring = self._ring.view
         if self._merged_in.get(store.name) != ring.version:
             self._merged_in[store.name] = ring.version
             store.keep_removals(0, lambda stamp: origin_of(stamp) not in ring.live)
@@ -89,11 +71,11 @@ class FullCaches:
 
     def _on_report(self, node_id: int) -> None:
         """Give tombstones to the recent removals before a primary merges a member's copy. It may have forgotten its own."""
-        report, version = self._copies.reports.by_node.get(node_id), self._ring.committed.version
+        report, version = self._copies.reports.by_node.get(node_id), self._ring.view.version
         if report is None or report.is_settled or not self._copies.stores:
             return
         for name, store in self._keyspace.stores.items():
-            is_due = store.latest_lost_tombstone and self._copies.is_one_way(store) and self._expected_in.get(name) != version
+            is_due = store.latest_lost_tombstone and is_replaceable(store) and self._expected_in.get(name) != version
             if is_due and self._copies.of(name).expects_merge(report.copies.of(name)):
                 self._expected_in[name] = version
                 store.keep_removals(0, bool)
@@ -101,7 +83,7 @@ class FullCaches:
     def _has_diverged(self, store: Store) -> bool:
         """Return whether a slot election has detached a copy that this node has as a replica in sync."""
         copies = self._copies.of(store.name)
-        return bool(copies.unattached & copies.placement.held_by(self._ring.committed.own_id))
+        return bool(copies.unattached & copies.placement.held_by(self._ring.view.own_id))
 
     def _is_full(self, name: str, owner: Keyspace | Store) -> bool:
         if name in self._full_until and self._clock.seconds() < self._full_until[name]:

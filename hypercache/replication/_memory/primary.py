@@ -92,7 +92,7 @@ class FullReplicas:
                 if self._replicates(node_id, store):
                     caps[store.name] = min(caps.get(store.name, cap), cap)
         # Two replicas in sync must not raise each other's reserves while a larger primary keeps writing.
-        ring = self._replicator.ring.committed
+        ring = self._replicator.ring.view
         needed = ring.live - {ring.own_id} if ring.own_id in ring.live and ring.has(ring.table.length) else set()
         self._keyspace.members_bytes = {name: max(sizes.values()) for name, sizes in held.items() if needed <= sizes.keys()}
         self._keyspace.cap_writes(caps)

@@ -84,7 +84,7 @@ class MemoryReporter:
     def check(self) -> None:
         """Report the limits that are nearly reached. Call it several times per second."""
         self._withdraw()
-        keyspace, committed = self._keyspace, self._replicator.ring.committed
+        keyspace, committed = self._keyspace, self._replicator.ring.view
         owners: dict[str, Keyspace | Store] = {"": keyspace, **keyspace.stores}
         limited = {name: owner for name, owner in owners.items() if owner.maxmemory}
         if committed.own_id not in committed.live:

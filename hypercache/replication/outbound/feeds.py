@@ -64,7 +64,7 @@ class OutboundFeeds:
         self._leases: dict[bytes, Any] = {}  # the timer that closes a feed whose subscriber has gone
         self._is_stopped = False
         placement.keyspace.created.subscribe(self._store_created)
-        placement.ring.committed_changed.subscribe(self._ring_changed)
+        placement.ring.changing.subscribe(self._ring_changed)
         placement.groups.changed.subscribe(self._check_soon)
         placement.quorum.opened.subscribe(self._check_soon)
 
@@ -129,7 +129,7 @@ class OutboundFeeds:
         placement, wanted = self._placement, (subscription.ring_version, subscription.lineage)
         if len(self._feeds) >= FEEDS_MAX_COUNT:
             raise FeedError(f"the cluster already has {FEEDS_MAX_COUNT} replicas")
-        if subscription.ring_version and wanted != (placement.ring.committed.version, self._lineage()):
+        if subscription.ring_version and wanted != (placement.ring.view.version, self._lineage()):
             raise FeedError("the ring is changing")
         encoder = self._new_encoder(subscription.options)
         feed = OutboundFeed(subscription, placement, encoder, self._scripts, clock=self._clock, buffer_bytes=self._buffer_bytes)

@@ -64,11 +64,11 @@ class Placement:
 
     def assigned(self, name: str) -> int:
         """Return the slots whose primary is this node in the committed ring."""
-        return int.from_bytes(self.ring.committed.of(name).owned_by(self._replicas_of(name)))
+        return int.from_bytes(self.ring.view.of(name).owned_by(self._replicas_of(name)))
 
     def primaries(self, name: str) -> tuple[tuple[int, ...], frozenset[int]]:
         """Return the primary of each slot in the committed ring, and the set of those."""
-        view, count = self.ring.committed.of(name), self._replicas_of(name)
+        view, count = self.ring.view.of(name), self._replicas_of(name)
         return view.primaries_by(count), frozenset(view.acting(count))
 
     def _replicas_of(self, name: str) -> int:
@@ -88,7 +88,7 @@ class Placement:
 
     def are_running(self, boots: Mapping[int, int | None]) -> bool:
         """Return True unless one of these nodes has failed or restarted."""
-        view = self.ring.committed
+        view = self.ring.view
         return all(node_id in view.live | view.syncing and self.ring.boot_of(node_id) == boot for node_id, boot in boots.items())
 
     def is_quorum(self, name: str) -> bool:

@@ -167,7 +167,7 @@ class QuorumStores(Sink):
         if state.ring_version == self.version:
             return
         self._withdraw_plans()
-        view = self._ring.committed
+        view = self._ring.view
         seen = state.ring_version == self.version + 1
         was_registered = self.registered
         own = state.members.get(self.own_id)
@@ -280,13 +280,13 @@ class QuorumStores(Sink):
 
     def primaries(self, store: QuorumStore) -> tuple[int, ...]:
         """Return the committed primary of each slot of a store."""
-        return self._ring.committed.primaries_by(store.replicas)
+        return self._ring.view.primaries_by(store.replicas)
 
     def unserved(self, store: QuorumStore) -> bytearray:
         """Return 1 for each of this node's primary slots that it may not serve right now."""
         if self.holds_lease() and not self.pause.requests:
             return store.primary.unserved
-        return self._ring.committed.owned_by(store.replicas)
+        return self._ring.view.owned_by(store.replicas)
 
     def serves_all(self, store: Any) -> bool:
         """Return True if commands on any of this node's slots of the store may run right now without further checks."""
@@ -485,7 +485,7 @@ class QuorumStores(Sink):
             return
         now = self.seconds()
         self._check_links()
-        self._tombstones.update([each.store for each in self.stores.values()], self._ring.committed, now)
+        self._tombstones.update([each.store for each in self.stores.values()], self._ring.view, now)
         has_majorities, cut_off = self._reach()
         if has_majorities != self.has_majorities:
             self.has_majorities = has_majorities
@@ -529,7 +529,7 @@ class QuorumStores(Sink):
 
     def _reach(self) -> tuple[bool, bool]:
         """Return whether this node reaches every slot's majority, and whether others could serve a slot where it does not."""
-        view = self._ring.committed
+        view = self._ring.view
         up = view.live | view.syncing
         reached = {node_id for node_id in up if node_id == self.own_id or self.is_linked(node_id)}
         if reached.issuperset(view.other_nodes()):
@@ -541,7 +541,7 @@ class QuorumStores(Sink):
         return not lacking, any(self.own_id in nodes and is_majority(up - {self.own_id}, nodes) for nodes in lacking)
 
     def _check_links(self) -> None:
-        for node_id in self._ring.committed.other_nodes():
+        for node_id in self._ring.view.other_nodes():
             link = self._link_to(node_id)
             before = self._links.get(node_id)
             if link is before:
@@ -576,12 +576,12 @@ class QuorumStores(Sink):
 
     def missing_slots(self) -> int:
         """Return how many slots this node has yet to receive, summed over the stores."""
-        view = self._ring.committed
+        view = self._ring.view
         return sum(store.missing_slots(view) for store in self.stores.values())
 
     def unready(self, plan: int) -> int:
         """Return how many slots block the pending plan, as far as this node knows. ``plan`` is the index of its entry."""
-        view = self._ring.committed
+        view = self._ring.view
         return sum(store.unready(view, plan) for store in self.stores.values())
 
     def stats(self) -> dict[str, Any]:

@@ -24,9 +24,6 @@ UNIT_REFUSALS_MAX_COUNT: Final = 4
 UNIT_BACKLOG_MAX_BYTES: Final = 8 * MIB
 """Units that a node keeps because another replica may lack them, for all senders together. Beyond it, the oldest are dropped."""
 
-# Unacknowledged batches of deadline changes that a node remembers. An older change is offered as a write of the value.
-RETIMED_BATCHES_MAX_COUNT: Final = 4096
-
 
 # Moves and swaps that wait for one member. Further ones are sent as the changed keys.
 UNIT_RELOCATIONS_MAX_COUNT: Final = 1024

@@ -105,7 +105,7 @@ class StoreOperations:
             held = [store for store, nodes in holders.items() if node_id in (nodes or ())]
             if len(held) == len(holders) and feed.takes_relocations:
                 feed.swap(swap, total)
-            elif node_id in self._ring.committed.live or sum(swap.other(store).count for store in held) <= SWAP_HINTS_MAX_COUNT:
+            elif node_id in self._ring.view.live or sum(swap.other(store).count for store in held) <= SWAP_HINTS_MAX_COUNT:
                 feed.swap_in_full(swap, held)
             else:
                 feed.on_overflow()

@@ -36,7 +36,6 @@ class PeerFeed:
         schedule_flush: schedules a send by the replicator.
         settled: called with the feed after each success response, which may have opened the window.
         now_ms: returns Unix milliseconds.
-        withholds: returns whether the member must get no changes for now.
         encoder: encodes large values in steps. Without one, they are encoded at once.
 
     Attributes:
@@ -53,7 +52,6 @@ class PeerFeed:
         schedule_flush: Callable[[], None],
         settled: Callable[[Feed], None],
         now_ms: Callable[[], int],
-        withholds: Callable[[], bool] = lambda: False,
         encoder: WorkQueue | None = None,
     ) -> None:
         self.node_id = node_id
@@ -64,7 +62,6 @@ class PeerFeed:
         self._schedule_flush = schedule_flush
         self._settled = settled
         self._now_ms = now_ms
-        self._withholds = withholds
         self._encoder = encoder
         # The batches of requests that wait for a large value to be encoded, or behind one. They count as in flight.
         self._waiting_changes = self._waiting_background = 0
@@ -74,14 +71,9 @@ class PeerFeed:
         self._without_stream = False
 
     @property
-    def is_withheld(self) -> bool:
-        """Whether the member's changes are queued as if it were offline. Those of a base peer never are."""
-        return self._withholds() and self.feed.extended
-
-    @property
     def usable(self) -> bool:
         """Whether changes can be sent now."""
-        return self.link is not None and self.link.usable and self.link.writable and not self.is_withheld
+        return self.link is not None and self.link.usable and self.link.writable
 
     def follow(self, link: PeerLink) -> None:
         """Start sending over a link."""
@@ -166,7 +158,7 @@ class PeerFeed:
         """Whether the compiled core can send changes to this member."""
         link, feed = self.link, self.feed
         is_direct = link is not None and link.conn is not None and not link.factory.settings.batch.delay
-        return is_direct and isinstance(feed, UnitFeed) and feed.is_steady and not (self.is_withheld or self._waiting_changes)
+        return is_direct and isinstance(feed, UnitFeed) and feed.is_steady and not self._waiting_changes
 
     def _send_requests(self, link: PeerLink, first: int, payloads: Sequence[Payload], stream: Stream | None = None) -> None:
         """Send requests in order, each once its value is encoded."""
@@ -182,7 +174,7 @@ class PeerFeed:
         self._waiting_changes -= stream is None
         self._waiting_background -= stream is not None
         has_failed = any(each.record.has_failed for each in payloads if type(each) is FrozenPayload)
-        if link is self.link and (stream is None or stream is self._stream) and not (self.is_withheld or has_failed):
+        if link is self.link and (stream is None or stream is self._stream) and not has_failed:
             self._put(link, first, payloads, stream)
         else:
             for number in range(first, first + len(payloads)):

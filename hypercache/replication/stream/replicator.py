@@ -6,7 +6,6 @@ Large values, traced changes, and the deadline changes of values of `UNIT_DEADLI
 """
 
 import sys
-from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
@@ -31,7 +30,6 @@ from hypercache.replication.remote_eviction import RemoteEviction
 from hypercache.replication.stream._assumed_bases import AssumedBases
 from hypercache.replication.stream._begun_requests import BegunRequests
 from hypercache.replication.stream._limits import (
-    RETIMED_BATCHES_MAX_COUNT,
     SCRIPT_SENDS_BURST_COUNT,
     SCRIPT_SENDS_PER_SECOND,
 )
@@ -83,12 +81,7 @@ class Ring(Protocol):
 
     @property
     def view(self) -> View:
-        """The current ring, excluding the nodes that this node suspects."""
-        ...
-
-    @property
-    def committed(self) -> View:
-        """The committed ring, regardless of this node's suspicions."""
+        """The current ring."""
         ...
 
 
@@ -128,9 +121,6 @@ class RingReplicator(Sink):
         lost: called with such a member's id, the view until then, and that time.
         position: how far this node's stream of units has come.
         begun: the forwarded requests whose writes these units may have.
-        retimed: the latest batches of deadline changes: the store, its stamp after the batch, and each key's stamp before it.
-            `hypercache.replication._copies.own_writes` removes those that the replicas have.
-        withholds: returns whether this node sends a member no data for now, because it could not judge this node's writes.
         keeps_back: returns whether a member must not get a key that was queued under an earlier ring, in a unit or outside.
         is_settled: returns True only if `keeps_back` holds for no key of a unit.
         unsettled_keys: returns the keys of a member's latest units, which another replica may lack, by store.
@@ -148,7 +138,6 @@ class RingReplicator(Sink):
         replicas: int = REPLICAS_COUNT,
         skew_max_ms: int = _SKEW_MAX_MS,
         tracer: Tracer | None = None,
-        withholds: Callable[[int], bool] = lambda node_id: False,
         keeps_back: Callable[[int, Store, bytes, bool], bool] = lambda node_id, store, key, is_unit: False,
         is_settled: Callable[[], bool] = lambda: False,
         unsettled_keys: Callable[[int], Mapping[str, Collection[bytes]]] = lambda node_id: {},
@@ -161,7 +150,6 @@ class RingReplicator(Sink):
         self.on_link_lost: Listeners[[int]] = Listeners()
         self.unlinked: Listeners[[int]] = Listeners()
         self.resyncs: dict[int, set[Resync]] = {}
-        self.withholds = withholds
         self.keeps_back = keeps_back
         self.is_settled = is_settled
         self.unsettled_keys = unsettled_keys
@@ -191,7 +179,6 @@ class RingReplicator(Sink):
         # Positions start at the time, so that those of two boots differ.
         self.position = StreamPosition(self._now_ms() * _POSITIONS_PER_MS)
         self.begun = BegunRequests()
-        self.retimed: deque[tuple[Store, int, Mapping[bytes, int]]] = deque(maxlen=RETIMED_BATCHES_MAX_COUNT)
         self._script_sends = TokenBucket(SCRIPT_SENDS_PER_SECOND, SCRIPT_SENDS_BURST_COUNT, clock.seconds())
         self._settled_position = 0
         self._assumed_bases = AssumedBases(self._now_ms())
@@ -354,11 +341,11 @@ class RingReplicator(Sink):
         return {node_id for node_id, feed in self._promotable_feeds().items() if feed.is_delivering(positions.get(node_id, 0))}
 
     def _promotable_feeds(self) -> dict[int, UnitFeed]:
-        live = self.ring.committed.live
+        live = self.ring.view.live
         return {
             node_id: peer.feed
             for node_id, peer in self._peers.items()
-            if peer.link is not None and node_id in live and isinstance(peer.feed, UnitFeed) and not peer.is_withheld
+            if peer.link is not None and node_id in live and isinstance(peer.feed, UnitFeed)
         }
 
     def flush(self) -> Deferred[None]:
@@ -419,7 +406,7 @@ class RingReplicator(Sink):
 
     def confirm_in_sync(self, node_id: int) -> None:
         """Send a member a unit even if nothing changes. It counts as in sync with this node only after one."""
-        peer, committed = self._peers.get(node_id), self.ring.committed
+        peer, committed = self._peers.get(node_id), self.ring.view
         if peer is not None and committed.own_id in committed.live:
             peer.want_unit()
         self.poke()
@@ -469,17 +456,14 @@ class RingReplicator(Sink):
         self._assumed_bases.on_changed(store, whole, self._feeds_in_sync)
         self._collected.append((store, whole, deadlines))
         self.position.covering = self.position.last + 1
-        if deadlines:
-            self.note_retimed(store, {key: change.follows for key, change in deadlines.items()})
         if self.traced.traces:
             self._queue_collected()
 
     def note_retimed(self, store: Store, follows: Mapping[bytes, int]) -> None:
-        """Add the deadline changes that were just read from a store's journal to `retimed`."""
-        self.retimed.append((store, store.stamp, follows))
+        """Do nothing. The compiled core calls it."""
 
     def _feeds_in_sync(self) -> list[Feed]:
-        live = self.ring.committed.live
+        live = self.ring.view.live
         return [peer.feed for node_id, peer in self._peers.items() if node_id in live and peer.feed.extended]
 
     def queue_changes(self) -> None:
@@ -575,7 +559,7 @@ class RingReplicator(Sink):
 
     def _acknowledged(self, position: int, omitted: Feed | None = None) -> int:
         """Return how far the members in sync have acknowledged their changes, up to a position."""
-        live = self.ring.committed.live
+        live = self.ring.view.live
         feeds = [peer.feed for node_id, peer in self._peers.items() if node_id in live and peer.feed is not omitted]
         lagging = [
             each.window.last_confirmed for each in feeds if isinstance(each, UnitFeed) and each.was_linked and not each.is_confirmed
@@ -730,7 +714,6 @@ class RingReplicator(Sink):
             schedule_flush=flush,
             settled=settled,
             now_ms=self._now_ms,
-            withholds=lambda: self.withholds(node_id),
             encoder=self._encoder,
         )
 
@@ -762,7 +745,7 @@ class RingReplicator(Sink):
                 peer.feed.checks_keys = True
                 # It may have refused changes because of the old ring. A failover or a promotion waits for those behind them.
                 peer.feed.retry_now(self._now_ms())
-        committed = self.ring.committed
+        committed = self.ring.view
         was_in_sync, self._is_in_sync = self._is_in_sync, committed.own_id in committed.live
         if self._is_in_sync and not was_in_sync:
             for node_id, peer in self._peers.items():

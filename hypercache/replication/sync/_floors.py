@@ -51,7 +51,7 @@ class AwaitedFloors:
 
     def _has_open_flush(self, stores: Container[str]) -> bool:
         replicator, node_id = self._replicator, self._node_id
-        committed, peer = replicator.ring.committed, replicator.peers.get(node_id)
+        committed, peer = replicator.ring.view, replicator.peers.get(node_id)
         if peer is None or committed.own_id in committed.live:
             return False
         return any(

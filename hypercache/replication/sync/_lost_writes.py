@@ -26,7 +26,7 @@ class LostWrites:
         self._ring = ring
         self._failover = failover
         self._boot = boot
-        self._committed = ring.committed
+        self._committed = ring.view
         self._last_move = self._earlier_move = 0  # the last two ring versions in which a primary may have changed
         self._merged_version = 0  # the last ring version in which this node has merged a change
         ring.changed.subscribe(self._ring_changed)
@@ -34,12 +34,10 @@ class LostWrites:
 
     def may_run_again(self, sender: int, lost: LostRequest) -> bool | None:
         """Return whether the commands of a member's lost request may run here now; None while the failover is pending."""
-        committed = self._ring.committed
+        committed = self._ring.view
         if lost.node_id == committed.own_id:
             # A failover follows only if this node has restarted.
             return False if self._failover.boot_of(lost.node_id) == self._boot and lost.node_id in committed.live else None
-        if self._ring.view is not committed and self._ring.view.live:
-            return False
         if self._last_move <= lost.version or lost.node_id in self._failover.pending:
             return None
         failed = self._failover.failed.get(lost.node_id)
@@ -56,7 +54,7 @@ class LostWrites:
 
     def merged(self) -> None:
         """Record that this node takes a version from a copy that is not in sync."""
-        self._merged_version = self._ring.committed.version
+        self._merged_version = self._ring.view.version
 
     def _changed_outside_unit(self, sender: int) -> None:
         # After a failover, a replica in sync may pass on what it has merged. The gate reports the merges from a failed node.
@@ -64,9 +62,9 @@ class LostWrites:
             self.merged()
 
     def _ring_changed(self, old: View, new: View) -> None:
-        before, after = self._committed, self._ring.committed
+        before, after = self._committed, self._ring.view
         self._committed = after
         if after.version > before.version + 1:
             self._earlier_move, self._last_move = after.version - 1, after.version
-        elif after is not before and not after.has_same_primaries(before):
+        elif not after.has_same_primaries(before):
             self._earlier_move, self._last_move = self._last_move, after.version

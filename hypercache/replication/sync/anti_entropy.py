@@ -177,7 +177,7 @@ class AntiEntropy:
             self._unsynced[node_id] = view.tables
         # Only a sync that this node starts ends `lacks_changes`.
         both, is_needed = {node_id, view.own_id}, node_id in self._unsynced
-        if not known and (both & view.syncing or not (is_needed or both <= self.replicator.ring.committed.live)):
+        if not known and (both & view.syncing or not (is_needed or both <= self.replicator.ring.view.live)):
             return
         if not known and not overflowed and node_id < view.own_id:
             return
@@ -243,7 +243,7 @@ class AntiEntropy:
 
     def is_behind(self) -> bool:
         """Return True if this node may have writes that the primaries discard."""
-        committed = self.replicator.ring.committed
+        committed = self.replicator.ring.view
         return committed.own_id not in committed.live or self._is_unattached()
 
     def is_full_until_served(self, name: str) -> bool:
@@ -502,7 +502,7 @@ class AntiEntropy:
     def _given_up_by(self, node_id: int, name: str, slots: Sequence[int], view: int | None) -> set[int]:
         """Return those of some slots that a member in sync compares before it drops them. Records would only make it torn."""
         ring = self.replicator.ring
-        if ring.view is not ring.committed or view != ring.view.version or node_id not in ring.view.live:
+        if view != ring.view.version or node_id not in ring.view.live:
             return set()
         primaries = ring.view.of(name).primaries
         return {slot for slot in slots if primaries[slot] != node_id}.difference(self.held_by(node_id, name, slots))

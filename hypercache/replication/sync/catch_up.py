@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from hypercache.listeners import Listeners
 from hypercache.replication._limits import ANTI_ENTROPY_RETRY_FIRST_SECONDS
 from hypercache.ring import NO_NODE, moved_slots
-from hypercache.slots import first_of, flags_of, slots_in, without
+from hypercache.slots import first_of, without
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -36,7 +36,6 @@ class _Inputs(NamedTuple):
     """The inputs of the last check."""
 
     view: View
-    agreed: View
     syncing: bool
     unsynced: frozenset[int]  # other nodes that are up but not in sync
     former: int  # the slots that this node had before it failed, and no longer holds
@@ -46,16 +45,14 @@ class _Inputs(NamedTuple):
         view, before = self.view, other.view
         return (
             (self.syncing, self.unsynced, self.former) == (other.syncing, other.unsynced, other.former)
-            and self.agreed.live == other.agreed.live
+            and view.live == before.live
             and (view.table, view.pending) == (before.table, before.pending)
             and not moved_slots(before, view)
-            and not moved_slots(other.agreed, self.agreed)
         )
 
     def ends_outage(self, before: _Inputs) -> bool:
-        """Return True if the node has just learned that it was marked down, or has stopped serving on its own suspicion."""
-        was_marked_down = self.view.own_id in before.agreed.syncing - self.agreed.syncing
-        return was_marked_down or (self.view is self.agreed and before.view is not before.agreed and any(before.view.owned))
+        """Return True if the node has just learned that it was marked down."""
+        return self.view.own_id in before.view.syncing - self.view.syncing
 
 
 class CatchUp:
@@ -189,11 +186,11 @@ class CatchUp:
     def _refresh(self, view: View) -> None:
         """Recompute the missing slots for a view and request them."""
         # A node that was declared down must catch up even before the cluster marks it as up again.
-        agreed, link_to = self._ring.committed, self._anti_entropy.replicator.link_to
-        syncing = view.own_id not in agreed.live
+        link_to = self._anti_entropy.replicator.link_to
+        syncing = view.own_id not in view.live
         # A node that is linked again counts before the cluster has marked it as up.
-        unsynced = frozenset(node for node in set(agreed.other_nodes()) - agreed.live if node in agreed.syncing or link_to(node))
-        inputs = _Inputs(view, agreed, syncing, unsynced, self._former_slots(view))
+        unsynced = frozenset(node for node in set(view.other_nodes()) - view.live if node in view.syncing or link_to(node))
+        inputs = _Inputs(view, syncing, unsynced, self._former_slots(view))
         before, self._inputs = self._inputs, inputs
         has_failed_again = syncing and before is not None and inputs.ends_outage(before)
         unmet = self._unmet()
@@ -208,7 +205,7 @@ class CatchUp:
         # A slot misses changes while this node does not keep it, in any store.
         lost = reduce(or_, (self._kept.get(count, 0) ^ kept.get(count, 0) for count in {*self._kept, *kept}), 0)
         self._kept = kept
-        orphans = agreed.served_by(agreed.syncing | {NO_NODE})
+        orphans = view.served_by(view.syncing | {NO_NODE})
         # A replica that got in sync meanwhile may have received more since this node compared with it. If it has restarted, its
         # disk may have writes that it never sent to the new replicas of a plan.
         self._forget_moved(before, inputs, lost | without(self._orphans & (self.missing | gained), orphans))
@@ -236,8 +233,8 @@ class CatchUp:
         for node_id in sorted(unsynced) if wanted & orphans else ():
             slots = without(wanted & orphans & view.shared_with(node_id, length), in_sync.get(node_id, 0))
             # Only the primary merges copies.
-            self._add_missing(node_id, slots & agreed.served_by((node_id, view.own_id)))
-        for node_id, slots in agreed.by_primary(unmet).items() if unmet else ():
+            self._add_missing(node_id, slots & view.served_by((node_id, view.own_id)))
+        for node_id, slots in view.by_primary(unmet).items() if unmet else ():
             # The copies may not have seen this ring yet.
             self._add_missing(node_id, 0 if node_id in (NO_NODE, view.own_id) else slots)
         self._request_missing()
@@ -254,43 +251,24 @@ class CatchUp:
 
     def _forget_moved(self, before: _Inputs | None, now: _Inputs, lost: int) -> None:
         """Invalidate the sync of slots with a new primary, which may have more data, and of dropped slots, which missed changes."""
-        moved = 0
-        if before is not None:
-            moved = moved_slots(before.view, now.view)
-            if now.agreed is not now.view or before.agreed is not before.view:
-                moved |= moved_slots(before.agreed, now.agreed)
+        moved = 0 if before is None else moved_slots(before.view, now.view)
         for source in self._in_flight:
             # If a plan is aborted and restarted, a comparison for the previous plan may still be running.
             self._in_flight[source] = without(self._in_flight[source], moved | lost)
         for node_id, slots in self._in_sync.items():
             # Slots for which that node is still, or again, the primary stay in sync.
             invalid = slots & moved and without(slots & moved, now.view.served_by((node_id,)))
-            if invalid and now.agreed is now.view:
+            if invalid:
                 # If this node is the primary, or there is none, no other node has more data.
                 invalid = without(invalid, now.view.served_by((NO_NODE, now.view.own_id)))
-            elif invalid:
-                invalid = flags_of(slot for slot in slots_in(invalid) if self._source(slot) not in (NO_NODE, node_id))
             self._in_sync[node_id] = without(slots, invalid | lost)
 
     def _by_source(self, view: View, slots: int) -> dict[int, int]:
         """Group slots by the node that has their complete data."""
         found = view.by_primary(slots)
-        # A node that only this node suspects may be up and have more data.
-        unclear = found.pop(NO_NODE, 0) | found.pop(view.own_id, 0)
-        for node_id, some in self._ring.committed.by_primary(unclear).items():
-            source = NO_NODE if node_id == view.own_id else node_id
-            found[source] = found.get(source, 0) | some
+        if own := found.pop(view.own_id, 0):
+            found[NO_NODE] = found.get(NO_NODE, 0) | own
         return found
-
-    def _source(self, slot: int) -> int:
-        """Return the node with a slot's complete data: its acting primary if that is another node, otherwise `NO_NODE`."""
-        own = self._ring.view.own_id
-        # A node that only this node suspects may be up and have more data.
-        for view in (self._ring.view, self._ring.committed):
-            primary = view.primaries[slot]
-            if primary not in (NO_NODE, own):
-                return primary
-        return NO_NODE
 
     def _request_missing(self) -> None:
         """Start one sync job for the missing slots with each acting primary."""

@@ -12,9 +12,6 @@ A node that steps down hands its slots over instead. If it fails or restarts bef
 begins the failover, and the other replicas join on its request.
 
 A failover has no time limit. A silent replica may have confirmed writes, so it is awaited until it responds or is marked down.
-
-A replica cannot send the keys of its branches. So another replica that lacks a change to such a key from before the branch is too
-far behind. Its report that it is not in sync waits until the others have replaced their branches of its own slots.
 """
 
 from enum import Enum, auto
@@ -32,7 +29,7 @@ from hypercache.replication.stream.peer_feed import AckWatch
 from hypercache.replication.stream.unit_feed import UnitFeed
 from hypercache.replication.sync._limits import FAILOVER_MAX_SECONDS, FAILOVER_SUPPLY_SECONDS, HANDOVER_RETRY_SECONDS
 from hypercache.ring import View
-from hypercache.slots import ALL_SLOTS, SLOTS, slot_of
+from hypercache.slots import SLOTS, slot_of
 from hypercache.wire import ErrorCode, Extension, More
 from hypercache.wire.messages import FailoverRequest, FailoverResponse, GenericError
 
@@ -83,8 +80,6 @@ class Failover:
     """Runs a failover for each member that fails while this node is in sync.
 
     Args:
-        has_branch: returns whether this node has writes of its own in slots whose primary it is not.
-        branches: returns those slots of a store. Their keys cannot be sent to a replica.
         is_awaited: returns whether a handover waits for a member.
 
     Attributes:
@@ -104,14 +99,9 @@ class Failover:
         *,
         clock: IReactorTime,
         boot_of: Callable[[int], int | None],
-        has_branch: Callable[[], bool] = bool,
         is_awaited: Callable[[int], bool] = lambda node_id: False,
-        branches: Callable[[str], int] = lambda store: ALL_SLOTS,
     ) -> None:
-        self._branches = branches
-        self._has_branch = has_branch
         self._handed_over_until: dict[tuple[int, int], int] = {}  # positions, by successor and replica
-        self._branched_at: dict[int, int] = {}  # by member, the position in its stream when this node last made a branch
         self._stepped_down: dict[int, View] = {}  # as `FailedNode.view`, for the members that have had no failover since
         self._is_awaited = is_awaited
         self.begun: Listeners[[int]] = Listeners()
@@ -124,7 +114,7 @@ class Failover:
         self._replicator = replicator
         self._inbound = inbound
         self._clock = clock
-        self._committed = replicator.ring.committed
+        self._committed = replicator.ring.view
         replicator.ring.changed.subscribe(self._ring_changed)
 
     @property
@@ -144,11 +134,6 @@ class Failover:
     def is_behind(self) -> bool:
         """Whether this node must be marked as not in sync, so that another replica is promoted."""
         return any(failed.outcome is Outcome.BEHIND for failed in self.failed.values())
-
-    @property
-    def is_needed(self) -> bool:
-        """Whether a replica that lacks units waits for this node. It would go on without them if this node stepped down."""
-        return any(failed.unanswered & (failed.supplied | failed.lagging) for failed in self.failed.values())
 
     def has_complete_units(self, node_id: int) -> bool:
         """Return True if a member has not failed, and all its changes have arrived here in units."""
@@ -174,9 +159,7 @@ class Failover:
     # Starting and ending
 
     def _ring_changed(self, old: View, new: View) -> None:
-        before, after = self._committed, self._replicator.ring.committed
-        if after is before:
-            return
+        before, after = self._committed, self._replicator.ring.view
         self._committed, own = after, after.own_id
         for node_id, failed in list(self.failed.items()):
             failed.lagging -= after.live - before.live
@@ -215,10 +198,6 @@ class Failover:
         if stream is not None and not any(view.served_by((node_id,)) for view in (before, *before.stores.values())):
             stream.rejoined()
 
-    def on_branch(self) -> None:
-        """Record that this node has made a branch."""
-        self._branched_at = {node_id: stream.position for node_id, stream in self._inbound.by_node.items()}
-
     def can_replace(self, node_id: int) -> bool:
         """Return True if a member has stepped down, and gets a failover unless it completes its handovers."""
         return node_id in self._stepped_down
@@ -237,9 +216,6 @@ class Failover:
         if stream.copied and not self._replicator.changes.script_suspended():
             failed.torn, failed.copied = False, stream.copied
             self._drop_copied(failed)
-        if failed.torn and self._has_branch():
-            # WAIT does not count a branch, so the other replicas can do without the later units.
-            failed.position = min(failed.position, self._branched_at.get(node_id, failed.position))
         self.failed[node_id] = failed
         self._stepped_down.pop(node_id, None)
         self._inbound.failover_changed()
@@ -346,8 +322,6 @@ class Failover:
         """Send a replica what it lacks of a failed member's changes, then respond. ``version`` is the replica's ring version."""
         if version > self._committed.version:
             return GenericError(ErrorCode.STALE_RING, 0, "this node has not applied that ring version yet")
-        if self._replicator.withholds(peer):
-            return GenericError(ErrorCode.STALE_RING, 0, "this node was cut off, and may have changes that must be discarded")
         if request.node_id in self._stepped_down and version > self._stepped_down[request.node_id].version:
             self.replace(request.node_id)
         failed = self.failed.get(request.node_id)
@@ -355,7 +329,7 @@ class Failover:
             return FailoverResponse(0, True, False)
         if not request.torn and request.position >= failed.position and not self._lacks_handed_over(peer, failed.node_id):
             return self._response(failed, peer, supplied=True)
-        # This node may have counted on the step-down of a lagging replica, and serve its own branch by now.
+        # This node may have counted on the step-down of a lagging replica.
         if request.torn or peer in failed.lagging or not self._supply(failed, peer, request.position):
             return self._response(failed, peer, supplied=False)
         if peer not in failed.supplied and not self._lacks_handed_over(peer, failed.node_id):
@@ -388,12 +362,8 @@ class Failover:
             missing = self._held_by(peer, self._keys_after(failed.backlog, position))
             if failed.copied and any((name, key) in failed.copied for name in missing for key in missing[name]):
                 return False
-            keys = self._outside_branches(missing)
-            # WAIT does not count a branch, so only the units before it may be confirmed.
-            if keys != missing and position < self._branched_at.get(failed.node_id, failed.position):
-                return False
-            self._queue(peer, keys)
-            if feed.floors.queued or any(keys.values()):
+            self._queue(peer, missing)
+            if feed.floors.queued or any(missing.values()):
                 failed.supplied.add(peer)
         feed.prompt()
         replicator.poke()
@@ -412,12 +382,6 @@ class Failover:
                 ):
                     store.add_tombstone(key, stamp)
         return versions
-
-    def _outside_branches(self, keys: dict[str, list[bytes]]) -> dict[str, list[bytes]]:
-        if not self._has_branch():
-            return keys
-        is_branch = {name: self._branches(name).to_bytes(SLOTS) for name in keys}
-        return {name: [key for key in keys[name] if not is_branch[name][slot_of(key)]] for name in keys}
 
     def _held_by(self, peer: int, keys_by_store: Mapping[str, Collection[bytes]]) -> dict[str, list[bytes]]:
         """Return the keys that are in a replica's slots."""
@@ -474,7 +438,7 @@ class Failover:
             keys = {name: [key for key in found[name] if flags[slot_of(key)]] for name in found if name in stores}
             # All replicas get the keys, so that the backlog of the next primary has them too.
             for peer in replicas:
-                self._queue(peer, self._outside_branches(self._held_by(peer, keys)))
+                self._queue(peer, self._held_by(peer, keys))
         replicator.poke()
 
 

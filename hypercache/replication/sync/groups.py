@@ -33,8 +33,7 @@ _log = Logger()
 class StoreRing:
     """The ring as the store ``name`` sees it (`hypercache.replication.stream.replicator.Ring`).
 
-    While this node is cut off, a store that it must not serve has no primary here. This ring shows the committed one instead, so
-    that the store is still handed over. An empty name stands for the sharded stores.
+    An empty name stands for the sharded stores.
     """
 
     def __init__(self, ring: Ring, name: str, before: View) -> None:
@@ -43,15 +42,9 @@ class StoreRing:
         self._ring = ring
         self.name = name
 
-    @property
-    def committed(self) -> View:
-        """The store's committed view."""
-        return self._ring.committed.of(self.name)
-
     def update(self) -> None:
         """Follow a change of the ring."""
-        old, new = self.view, self._ring.view.of(self.name)
-        self.view = new if new.live or new.syncing else self.committed
+        old, self.view = self.view, self._ring.view.of(self.name)
         self.changed(old, self.view)
 
 
@@ -67,7 +60,7 @@ class SyncGroups:
     """All groups of a node. ``has_failed`` is passed to `CatchUp`, as are ``unmet`` and ``unready`` with a store of the group.
 
     ``unfenced`` returns the members that are marked down but may still serve their unsharded stores. Their successors hold those.
-    ``suspicion_seconds`` is passed to `Handover`, as is ``awaits_branch`` with a store of the group.
+    ``suspicion_seconds`` is passed to `Handover`.
 
     Attributes:
         sharded: the group of all stores that have none of their own.
@@ -90,9 +83,7 @@ class SyncGroups:
         unready: Callable[[str, int], int] = lambda store, node_id: 0,
         unfenced: Callable[[], set[int]] = set,
         suspicion_seconds: Callable[[int], float] = lambda node_id: 0.0,
-        awaits_branch: Callable[[str, int], bool] = lambda store, node_id: False,
     ) -> None:
-        self._awaits_branch = awaits_branch
         self._suspicion_seconds = suspicion_seconds
         self._unfenced = unfenced
         self._logged_version = -1  # the ring version with which this node has last logged that it has caught up
@@ -111,7 +102,6 @@ class SyncGroups:
         self._clock = clock
         self._view = ring.view  # the last one that all groups have applied
         self._started = False
-        self._holding_unsharded = False
         self._separate: dict[str, Group] = {}  # by the store that stands for the group
         self._group_of: dict[str, Group] = {}  # by each of its stores
         # Handover counters of the groups that have ended, and of the handovers that a failover has replaced.
@@ -164,21 +154,15 @@ class SyncGroups:
         if group.handover.waiting is None and group.ring.view.unsharded and is_numbered(name):
             # MOVE, or SELECT in a transaction, may reach the other numbered stores of this primary.
             for each in self._separate.values():
-                # The wait for a majority has no end, and concerns only the exclusive ones.
-                is_waiting = each.handover.waiting is not None and each.ring.view.unsharded and not self._must_hold(each)
+                is_waiting = each.handover.waiting is not None and each.ring.view.unsharded
                 if is_waiting and any(map(is_numbered, self._members(each))):
                     return each.handover.waiting
         return group.handover.waiting
 
-    def is_in_doubt(self, name: str) -> bool:
-        """Return whether a store waits because this node may have been replaced. A wait for a fence leaves no such doubt."""
-        group = self.of(name)
-        return group.handover.holding and (self.holding or (self._holding_unsharded and group.ring.view.exclusive))
-
     def incomparable(self, name: str) -> int:
         """Return the slots of a store that members cannot catch up on here yet, as a bit set."""
         handover = self.of(name).handover
-        return int.from_bytes(handover.waiting or b"") if handover.awaited or self.is_in_doubt(name) else 0
+        return int.from_bytes(handover.waiting or b"") if handover.awaited or self.holding else 0
 
     def has_received(self, name: str, node_id: int, position: int) -> bool | None:
         """Like `Failover.has_received`. A member that steps down may still send its changes during the handover of a store."""
@@ -222,21 +206,16 @@ class SyncGroups:
         for group in self._all():
             group.handover.hold()
 
-    def release(self, *, reclaim: bool) -> None:
+    def release(self) -> None:
         """End `hold` (`Handover.release`)."""
         for group in self._all():
             if not self._must_hold(group):
-                group.handover.release(reclaim=reclaim)
+                group.handover.release()
 
     def restart_timers(self) -> None:
         """Call `Handover.restart_timers` for all stores."""
         for group in self._all():
             group.handover.restart_timers()
-
-    def hold_unsharded(self, *, holding: bool) -> None:
-        """Make commands on the exclusive stores of which this node is the primary wait, or let them run again."""
-        self._holding_unsharded = holding
-        self._update_holds()
 
     def fences_changed(self) -> None:
         """Apply a change in the result of ``unfenced``."""
@@ -256,8 +235,7 @@ class SyncGroups:
     def _must_hold(self, group: Group) -> bool:
         view = group.ring.view
         has_unfenced = bool(self._unfenced_primaries.get(group.ring.name))
-        must_wait = (self._holding_unsharded and view.exclusive) or (has_unfenced and view.unsharded)
-        return must_wait and view.primaries[0] == view.own_id
+        return has_unfenced and view.unsharded and view.primaries[0] == view.own_id
 
     def _update_holds(self) -> None:
         for group in self._separate.values():
@@ -265,7 +243,7 @@ class SyncGroups:
             if holding and not group.handover.holding:
                 group.handover.hold()
             elif group.handover.holding and not holding:
-                group.handover.release(reclaim=False)
+                group.handover.release()
 
     # Catch-up
 
@@ -320,7 +298,6 @@ class SyncGroups:
             stores=stores,
             store=name,
             suspicion_seconds=self._suspicion_seconds,
-            awaits_branch=partial(self._awaits_branch, name),
         )
         handover.changed.subscribe(self.publish)
         handover.stuck.subscribe(self.stuck)
@@ -357,7 +334,7 @@ class SyncGroups:
         """End each group without a handover, if another such group has the same views, or if it is sharded again and in sync."""
         by_views = {(old, new): self.sharded}
         for name, group in list(self._separate.items()):
-            if not group.handover.is_idle:
+            if group.handover.waiting is not None:
                 continue
             other = by_views.setdefault((old.of(name), new.of(name)), group)
             if other is group or (other is self.sharded and (group.catch_up.behind or old.own_id not in old.live)):
@@ -398,7 +375,7 @@ class SyncGroups:
 
     def _on_in_sync(self) -> None:
         # The groups often finish together.
-        if self.is_in_sync and self._logged_version != (version := self._ring.committed.version):
+        if self.is_in_sync and self._logged_version != (version := self._ring.view.version):
             self._logged_version = version
             _log.info("this node has caught up on all its slots")
 

@@ -10,21 +10,18 @@ The response names the other replicas that may lack the old primary's last write
 because its transactions build on them (`Failover.pass_on`). If the old primary lost the slots before it had taken them over, the
 response also names the nodes that it was waiting for, and this node waits for them in its place.
 
-The slots of a primary that has failed wait for `hypercache.replication.sync.failover` instead. A node that is cut off from the
-majority cannot have a silent replica marked down, so it does not wait in the stores that both sides of a partition serve.
+The slots of a primary that has failed wait for `hypercache.replication.sync.failover` instead.
 
 If no replica of a slot is in sync, any of them may hold the only copy of a key. The primary then treats every other replica as an
 old primary, so that an empty node does not answer for keys that another node holds.
 
 After `HANDOVER_MAX_SECONDS` without progress, an old primary that has stepped down and has not responded gets a failover. Otherwise
-this node steps down. Only if no other replica is in sync does it serve the records that it has. The time in which this node is cut
-off or holds its slots does not count, nor does that before a Raft election. An elected primary that has no memory for the other
+this node steps down. Only if no other replica is in sync does it serve the records that it has. The time in which this node
+holds its slots does not count, nor does that before a Raft election. An elected primary that has no memory for the other
 copies, and can get none, serves at once.
 
 An unsharded store is served all or nothing. Otherwise a script could write, and then reach a slot that is not served yet.
 A comparison would block all of it, so a replica that is in sync takes it over as soon as it has acknowledged the last change.
-
-A node that was stalled takes its own slots back in the same way (`Handover.hold`, `Handover.release`).
 """
 
 from functools import partial, reduce
@@ -40,7 +37,7 @@ from hypercache.replication._limits import HANDOVER_MAX_SECONDS, MARK_DOWN_SUSPI
 from hypercache.replication.sync._limits import HANDOVER_RETRY_SECONDS
 from hypercache.replication.sync.handover_source import STILL_SENDING, lagging_in, unfinished_in
 from hypercache.ring import NO_NODE
-from hypercache.slots import SLOTS, first_of, flags_of, without
+from hypercache.slots import SLOTS, first_of, without
 from hypercache.wire import Extension, More
 from hypercache.wire.messages import HandoverLagRequest, HandoverLagResponse
 
@@ -70,7 +67,6 @@ class Handover:
         stores: returns the stores that ``ring`` places.
         store: one of the stores whose own view ``ring`` shows; empty for the sharded stores.
         suspicion_seconds: returns after how long a silence a member or this node is suspected.
-        awaits_branch: returns whether an old primary has written the slots again in a partition. Only this node takes that branch.
 
     Attributes:
         waiting: 1 for each such slot; None if there are none. It is replaced on each change, never modified.
@@ -94,7 +90,6 @@ class Handover:
         stores: Callable[[], list[str]],
         store: str = "",
         suspicion_seconds: Callable[[int], float] = lambda node_id: 0.0,
-        awaits_branch: Callable[[int], bool] = lambda node_id: False,
     ) -> None:
         self.waiting: bytearray | None = None
         self.changed: Listeners[[]] = Listeners()
@@ -108,7 +103,6 @@ class Handover:
         self._stores = stores
         self._store = store
         self._suspicion_seconds = suspicion_seconds
-        self._awaits_branch = awaits_branch
         self._anti_entropy = anti_entropy
         self._catching_up = catching_up
         self._failover = failover
@@ -121,26 +115,17 @@ class Handover:
         self._retries: dict[int, Any] = {}
         self._lagging: dict[int, dict[int, int]] = {}  # by old primary, `lagging_in` of its response
         self._overdue: set[int] = set()  # the old primaries whose timer has expired
-        # Slots that this node takes back after `hold` (`slots_in`). Its copy lacks only the changes that are queued for it.
-        self._reclaimed = 0
         # The old primary of an unsharded store, if both it and this node were in sync, so that no comparison is needed.
         self._followed = NO_NODE
         # By old primary: the slots that this node has lost while they waited for it, and those for which a later one has named it.
         self._unfinished: dict[int, int] = {}
         self._named: dict[int, int] = {}
-        # By old primary: the slots that this node serves without it while it is cut off. They wait again afterwards.
-        self._suspended: dict[int, int] = {}
         ring.changed.subscribe(self._ring_changed)
 
     @property
     def awaited(self) -> int:
         """The slots that wait for another node, as a bit set, whether or not all are held."""
         return reduce(or_, self._by_source.values(), 0)
-
-    @property
-    def is_idle(self) -> bool:
-        """Whether no slot waits, or will wait again once this node is no longer cut off."""
-        return self.waiting is None and not any(self._suspended.values())
 
     @property
     def is_stuck(self) -> bool:
@@ -151,13 +136,9 @@ class Handover:
         """Return the slots that wait for each node."""
         return dict(self._by_source)
 
-    def waits_for(self, source: int, slot: int) -> bool:
-        """Return True if a slot waits for a member."""
-        return bool(self._by_source.get(source, 0) & flags_of((slot,)))
-
     def succeeds(self, source: int) -> bool:
         """Return True if this node waits for slots that the ring has moved here from a member."""
-        return bool(without(self._by_source.get(source, 0), self._reclaimed) or self._suspended.get(source))
+        return bool(self._by_source.get(source))
 
     def unfinished(self, successor: int) -> set[int]:
         """Return the nodes that this node was still waiting for when it lost slots that a member has now."""
@@ -174,9 +155,9 @@ class Handover:
 
     def inherit(self, other: Handover) -> None:
         """Wait for the same slots as the handover that was responsible for the stores until now."""
-        self._by_source, self._suspended = dict(other._by_source), dict(other._suspended)
+        self._by_source = dict(other._by_source)
         self._unfinished, self._named = dict(other._unfinished), dict(other._named)
-        self._reclaimed, self._followed = other._reclaimed, other._followed
+        self._followed = other._followed
         self._refresh()
         for source in self._by_source:
             self._schedule_retry(source)
@@ -186,17 +167,11 @@ class Handover:
         self.holding = True
         self._publish()
 
-    def release(self, *, reclaim: bool) -> None:
-        """End `hold`. With ``reclaim``, each slot of this node first waits until its next replica has sent all its changes.
-
-        A replica without contact to a majority may have served the slot on its own suspicion, which the log does not show.
-        """
+    def release(self) -> None:
+        """End `hold`."""
         self.holding, self._followed = False, NO_NODE
         self._extend(*self._timeouts)
-        sources = self._reclaim() if reclaim else set()
         self._publish()
-        for source in sources:
-            self._begin(source)
 
     def restart_timers(self) -> None:
         """Give the old primaries their full time again, because a new Raft leader needs it to mark them down."""
@@ -207,34 +182,16 @@ class Handover:
         """Stop waiting for the failover of an old primary. If no replica was in sync and it is back, take the slots from it."""
         view = self._ring.view
         if in_sync or source not in view.live | view.syncing:
-            self._suspended.pop(source, None)
             self._settle(source, self._by_source.get(source, 0))
         else:
             self._begin(source)
 
-    def _reclaim(self) -> set[int]:
-        """Treat the next connected replica of each of this node's slots as its old primary. Returns those nodes."""
-        view, link_to = self._ring.view, self._anti_entropy.replicator.link_to
-        # A node that is catching up offers its writes, and may take seconds to respond.
-        has_offers = len(view.table.members) > 2
-        candidates = view.live if has_offers else view.live | view.syncing
-        linked = {node for node in candidates if node != view.own_id and link_to(node) is not None}
-        reclaimed = view.by_first_of(without(int.from_bytes(view.owned), self.awaited), linked)
-        for source, slots in reclaimed.items():
-            self._by_source[source] = self._by_source.get(source, 0) | slots
-            self._reclaimed |= slots
-        return set(reclaimed)
-
     def _ring_changed(self, old: View, new: View) -> None:
         """Find the slots that this node has gained, and their old primaries."""
-        if new is old:
-            # This node may have been cut off.
-            self._extend(*self._timeouts)
-        failed = self._failover.pending_views() if new is self._ring.committed else {}
-        own, up = new.own_id, (new.live | new.syncing) - self._failover.pending | failed.keys()
+        failed = self._failover.pending_views()
+        own, up = new.own_id, new.live | new.syncing | failed.keys()
         owned, before = new.served_by((own,)), self._by_source
         gained = owned and without(owned, old.served_by((own,)))
-        self._reclaimed = without(self._reclaimed, gained)
         added = self._old_primaries(old, new, gained) if gained else {}
         if gained or own not in new.live:
             self._followed = _followed_primary(old) if new.unsharded and own in new.live else NO_NODE
@@ -247,13 +204,6 @@ class Handover:
             added[source] = (
                 added.get(source, 0) | owned & last.served_by((source,)) | gained & last.shared_with(source, last.table.length)
             )
-        if new is self._ring.committed:
-            suspended, self._suspended = self._suspended, {}
-            for source, slots in suspended.items():
-                added[source] = added.get(source, 0) | slots & owned
-        else:
-            for source in before.keys() - up:
-                self._suspended[source] = self._suspended.get(source, 0) | without(before[source], self._reclaimed)
         sources = (before.keys() | added.keys()) & up - {own}
         self._by_source = {source: slots for source in sources if (slots := before.get(source, 0) & owned | added.get(source, 0))}
         lost = {source: without(self._unfinished.get(source, 0) | before.get(source, 0), owned) for source in up}
@@ -315,11 +265,10 @@ class Handover:
         self._lagging[source] = lagging_in(response)
         self._await_named(unfinished_in(response), slots & self._by_source.get(source, 0))
         is_followed = source == self._followed and self._failover.has_complete_units(source)
-        has_sent_all = response.has_sent_all and not (self._failover.has_restarted(source) or self._awaits_branch(source))
+        has_sent_all = response.has_sent_all and not self._failover.has_restarted(source)
         if has_sent_all and (is_followed or self._failover.has_stepped_back(source)):
             self.taken += self._complete(source, slots)
         elif has_sent_all:
-            self._settle(source, slots & self._reclaimed)
             self.taken += self._complete(source, slots & self._catching_up.slots_synced_with(source))
             if source in self._named and self._failover.has_complete_units(source):
                 self._complete(source, slots & self._named[source])
@@ -359,8 +308,6 @@ class Handover:
             self._schedule_retry(source)
             return
         self._extend(source)
-        if self._awaits_branch(source):
-            self._lagging[source] = dict.fromkeys(self._ring.committed.live, 0)
         count = self._complete(source, job.slot_set)
         self.taken += count
         self.compared += count
@@ -404,9 +351,8 @@ class Handover:
         self._give_up(source, "node {id} did not hand over {count} slots in time: serving them from local data")
 
     def _may_give_up(self, source: int) -> bool:
-        could_serve = not self.holding and self._anti_entropy.replicator.ring.view.of(self._store) is self._ring.view
         # A failover has no time limit, and may have added the old primary's other slots.
-        return could_serve and source not in self._failover.pending
+        return not self.holding and source not in self._failover.pending
 
     def _give_up(self, source: int, warning: str) -> None:
         count = self._settle(source, self._by_source.get(source, 0))
@@ -415,8 +361,8 @@ class Handover:
 
     def _has_substitute(self, source: int) -> bool:
         """Return True if this node can step down, and a slot that waits for an old primary has another replica in sync."""
-        view, slots = self._ring.view, without(self._by_source.get(source, 0), self._reclaimed)
-        if view is not self._ring.committed or view.own_id not in view.live:
+        view, slots = self._ring.view, self._by_source.get(source, 0)
+        if view.own_id not in view.live:
             return False
         others = view.live - {view.own_id}
         return bool(slots & Holders(view.table, view.table.length).held_by(others))
@@ -456,7 +402,6 @@ class Handover:
         self._overdue &= self._by_source.keys()
         self._lagging = {source: each for source, each in self._lagging.items() if source in self._by_source}
         waiting = self.awaited
-        self._reclaimed &= waiting
         if self.holding or (waiting and self._ring.view.unsharded):
             self.waiting = bytearray(b"\1" * SLOTS)
         else:

@@ -126,7 +126,7 @@ class HandoverSource:
             self._positions = positions
         # The new primary would discard a change that it has refused. A replica that lacks one would have the new primary's changes
         # without those before them, so the replicas in sync are awaited too, for a short time. The response names the late ones.
-        live = self._ring.committed.live
+        live = self._ring.view.live
         acks = {each: AckWatch(peer) for each, peer in replicator.peers.items() if each == node_id or each in live}
         awaited = [watch for each, watch in acks.items() if each == node_id or watch.peer.link]
         for watch in awaited:

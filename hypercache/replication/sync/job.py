@@ -67,13 +67,13 @@ class Replacer(Protocol):
         *,
         at_once: bool,
     ) -> int:
-        """Offer or overwrite the keys with some hashes, or all for None, and return their number. ``done`` gets False for a retry.
+        """Overwrite the keys with some hashes, or all for None, and return their number. ``done`` gets False for a retry.
 
         With ``at_once``, it drops them instead of waiting for the member's versions.
         """
 
     def check_floors(self, node_id: int) -> bool:
-        """Offer a member the floors of its unsharded stores, and return True while it has yet to decide on one."""
+        """Send a member the floors of its unsharded stores, and return True while it has yet to decide on one."""
 
 
 class SyncJob:
@@ -458,7 +458,7 @@ class SyncJob:
                 self._offered.update((name, slot) for slot in slots)
                 self._pulls.add(name, slots)
             # An elected primary evicts nothing before it serves, so it cannot wait for a full member. That one compares again.
-            ring = anti_entropy.replicator.ring.committed
+            ring = anti_entropy.replicator.ring.view
             self._slots_done(name, slots, in_sync=complete or (self._urgent and ring.own_id not in ring.live))
 
         if not keys:

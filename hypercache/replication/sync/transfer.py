@@ -10,7 +10,6 @@ from hypercache.replication.stream.backfill import Backfill
 from hypercache.replication.stream.feed import is_full
 from hypercache.replication.sync._limits import ANTI_ENTROPY_MESSAGE_BYTES, ANTI_ENTROPY_SLICE_COUNT, COMPILED_RECORDS_PER_COST
 from hypercache.replication.sync.record_packer import pack, pack_in_core
-from hypercache.slots import BRACE
 from hypercache.wire import Status
 from hypercache.wire.messages import ReplicateResponse, SlotRecords
 
@@ -32,7 +31,7 @@ def send_in_unit(
     """Like `RecordTransfer`, but the member stays in sync. Returns False, with nothing done, if it gets no whole units."""
     replicator, store = anti_entropy.replicator, anti_entropy.keyspace.stores.get(name)
     feed = replicator.unit_feed(node_id)
-    if feed is None or store is None or replicator.ring.view.own_id not in replicator.ring.committed.live:
+    if feed is None or store is None or replicator.ring.view.own_id not in replicator.ring.view.live:
         return False
     feed.resend(name, keys)
     anti_entropy.pace.spend(sum(map(store.table.size_of, keys)))
@@ -52,8 +51,6 @@ class RecordTransfer:
     Records too large for a batch go through the member's feed individually, as do all records of a store with version vectors. One
     refused message fails the whole transfer. The caller then starts again with whatever is still missing.
 
-    The member accepts all keys with a hash tag before it gets the others, so that it can tell which of those are independent.
-
     Args:
         done: called once, with the number of records that the member accepted and whether that was all of them.
         urgent: whether clients are waiting for the transfer.
@@ -72,11 +69,8 @@ class RecordTransfer:
         self._anti_entropy = anti_entropy
         self._node_id = node_id
         self._store = store
-        self._keys: deque[bytes] = deque()
-        self._untagged: deque[bytes] = deque()
+        self._keys = deque(keys)
         self._slow: deque[bytes] = deque()  # the keys that the compiled core has left. They are sent next
-        for key in keys:
-            (self._keys if BRACE in key else self._untagged).append(key)
         self._done = done
         self._urgent = urgent
         self._accepted = 0
@@ -91,8 +85,6 @@ class RecordTransfer:
         """Schedule the next message unless one is in flight. Finishes after the last response."""
         if self._over or self._sent or self._in_feed or self._queued:
             return
-        if not (self._keys or self._slow):
-            self._keys, self._untagged = self._untagged, self._keys
         if self._keys or self._slow:
             self._queued = True
             self._anti_entropy.slices.add(self._send, urgent=self._urgent)
@@ -108,7 +100,7 @@ class RecordTransfer:
         if self._over:
             return 0
         upcoming = islice(chain(self._slow, self._keys), ANTI_ENTROPY_SLICE_COUNT)
-        if link is None or store is None or replicator.withholds(self._node_id) or replicator.is_half_written(store, upcoming):
+        if link is None or store is None or replicator.is_half_written(store, upcoming):
             self._finish(complete=False)
             return 0
         max_bytes = min(ANTI_ENTROPY_MESSAGE_BYTES, link.longest[SlotRecords.TYPE] - _FIXED_BYTES)
@@ -144,9 +136,7 @@ class RecordTransfer:
         else:
             if is_full(response):
                 # The member has no memory for the remaining keys either.
-                self._anti_entropy.replicator.evict_for_keys(
-                    self._node_id, self._store, chain(sent, self._slow, self._keys, self._untagged)
-                )
+                self._anti_entropy.replicator.evict_for_keys(self._node_id, self._store, chain(sent, self._slow, self._keys))
             self._finish(complete=False)
 
     def _backfill(self, keys: list[bytes]) -> None:
@@ -169,7 +159,6 @@ class RecordTransfer:
             self._over = True
             self._slow.clear()
             self._keys.clear()
-            self._untagged.clear()
             # These records may be ahead of the live changes. The next unit brings all keys to the same point in time.
             self._anti_entropy.replicator.confirm_in_sync(self._node_id)
             self._done(self._accepted, complete)

@@ -154,7 +154,7 @@ class Executor:
             return None
         admission = server.admission
         is_delayed = admission.throttle is not None or admission.start_delay is not None
-        if admission.script_delay is not None or server.channels.has_stale_counts or is_delayed or admission.write_watch.is_on:
+        if server.channels.has_stale_counts or is_delayed or admission.write_watch.is_on:
             self._switch = self._switch_for(entry, request)
             if self._switch is not None:
                 return None
@@ -181,9 +181,6 @@ class Executor:
             return start
         throttle, watch = self._session.server.admission.throttle, self._session.server.admission.write_watch
         if throttle is not None and (start := throttle.delay(self._session, entry, request)) is not None:
-            return start
-        script_delay = self._session.server.admission.script_delay
-        if script_delay is not None and (start := script_delay(self._session, entry, request)) is not None:
             return start
         channels = self._session.server.channels
         if channels.has_stale_counts and counts_subscribers(entry):

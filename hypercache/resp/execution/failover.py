@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from hypercache.resp.table import Command
 
 NO_PRIMARY: Final = "CLUSTERDOWN this node cannot reach the store's primary"
-"""A command on an unsharded store did not run. The client should try another node."""
+"""A command did not run, because its unsharded store has no primary or this node is cut off. The client should try another node."""
 
 NO_LEASE: Final = "CLUSTERDOWN this node's lease has ended: another one may serve the key; try again"
 SLOT_LOST: Final = "TRYAGAIN another node serves the key by now"

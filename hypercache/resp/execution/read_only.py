@@ -60,13 +60,13 @@ def flush_refusal(session: Session, which: bytes) -> str:
 
 
 def require_flushable(session: Session, which: bytes) -> None:
-    """Raise CommandError if there is a `flush_refusal`, or if one of ``all`` stores refuses writes in a partition."""
+    """Raise CommandError if there is a `flush_refusal`, or if this node is cut off from the majority."""
     if refusal := flush_refusal(session, which):
         raise CommandError(refusal)
     router = session.server.router
     # The result of a log entry must not depend on the node.
-    if which == b"all" and session.store.log is None and router is not None and router.refuses_a_store:
-        raise CommandError("CLUSTERDOWN this node is cut off from the majority, and cannot flush the unsharded stores")
+    if session.store.log is None and router is not None and router.is_cut_off:
+        raise CommandError("CLUSTERDOWN this node is cut off from the majority, and cannot flush")
 
 
 def writes_selected_store(entry: Command) -> bool:

@@ -451,8 +451,7 @@ class Scripting:
         """Decide on a script's first write. A script that has written is never stopped halfway."""
         admission = self._server.admission
         if not run.write_refusal and run.draft is None:
-            refusal = admission.script_refusal
-            run.write_refusal = admission.write_refusal or ("" if refusal is None else refusal(run.caller, run.store))
+            run.write_refusal = admission.write_refusal
         return bool(run.write_refusal)
 
     def _check_keys(self, run: ScriptRun, owned: Sequence[int] | None, entry: Command, request: list[bytes]) -> str:

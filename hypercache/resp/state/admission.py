@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime
 
     from hypercache.resp.context import ServerContext
-    from hypercache.resp.contracts import StoreLike, Throttle
+    from hypercache.resp.contracts import Throttle
     from hypercache.resp.session import Session
     from hypercache.resp.table import Command
 
@@ -29,11 +29,7 @@ class CommandAdmission:
         self._write_refusal = ""
         self.pause_writes_only = False  # whether CLIENT PAUSE affects only writes
         self.refuses_writes = False  # whether `write_refusal` is set; saves each write the call of a property
-        # Returns the error for the writes of a client's script to a store, or an empty string; None if no store refuses them.
-        self.script_refusal: Callable[[Session, StoreLike], str] | None = None
-        # Returns the function that starts the wait of a command with such a script, or None if it may run; None if none waits.
-        self.script_delay: Callable[[Session, Command, list[bytes]], _Wait | None] | None = None
-        # The same for any command, while a starting member waits for the current users; None otherwise.
+        # Returns the function that starts the wait of a command, while a starting member waits for the current users; else None.
         self.start_delay: Callable[[Session, Command], _Wait | None] | None = None
         self.read_only = ReadOnlyStores(server, clock)
         self.write_watch = WriteWatch(server, clock)
@@ -75,8 +71,3 @@ class CommandAdmission:
         if throttle is not self.throttle:
             self.throttle = throttle
             self._server.choose_engine()
-
-    def check_script_writes(self, refusal: Callable[[Session, StoreLike], str] | None) -> None:
-        """Set `script_refusal`. Only Python calls it, so the compiled core runs no scripts while it is set."""
-        self.script_refusal = refusal
-        self._server.choose_engine()

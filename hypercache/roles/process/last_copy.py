@@ -112,7 +112,7 @@ class LastCopy:
         for store in self._keyspace.all_stores():
             if store.log is not None:
                 continue
-            table = self._ring.committed.of(store.name).table
+            table = self._ring.view.of(store.name).table
             lists = [order[: state.replicas_of(store.name)] for order in table.orders]
             quorum = store.level == QUORUM
             short = [own in each and len(in_sync.intersection(each)) <= (len(each) // 2 if quorum else 0) for each in lists]

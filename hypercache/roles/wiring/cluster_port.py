@@ -46,7 +46,7 @@ from hypercache.plugin_loader.handlers import restricted
 from hypercache.replication.quorum.records import has_slow_value
 from hypercache.roles._limits import LINK_OVERDUE_SECONDS
 from hypercache.wire import Capability, Message, NodeType
-from hypercache.wire.messages import Relay
+from hypercache.wire.messages import BranchEnded, Relay
 
 if TYPE_CHECKING:
     import random
@@ -129,7 +129,7 @@ class ClusterPort:
             clock=reactor, timeout=settings.cluster.busy_timeout, links=self.links, interval=settings.cluster.busy_seconds
         )
         self._has_busy_connections = has_busy_connections
-        self.add_handler(self.busy)
+        self.add_handler(self.busy, OneWayHandler(BranchEnded, lambda link, message: None))
         self.watch_links(self.busy)
         self._provider = provider_named(settings, identity.node_id, wall, plugins.auth_providers.values())
         self._tls = port_tls(settings.cluster_tls, "cluster_tls", clock=reactor, dials=True)

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 from hypercache.cluster.clients.barrier import ClusterBarrier
 from hypercache.cluster.fences.gates import gate_confirmations
 from hypercache.cluster_state.remotes import is_demoted, standby_for, write_refusals
-from hypercache.cluster_state.sharding import affects_sharding, needs_majority
+from hypercache.cluster_state.sharding import affects_sharding
 from hypercache.cluster_state.state import ControlState, NodeKind
 from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.proxy.any_node import AnyNode
@@ -22,7 +22,6 @@ from hypercache.proxy.stores import ClusterClient, ProxyMembers, ProxyStores
 from hypercache.proxy.users import ProxyUsers
 from hypercache.proxy.write_history import ProxyWriteHistory
 from hypercache.raft_stores.start_hold import StartHold
-from hypercache.replication._branch_notices import BranchNotices
 from hypercache.replication.ring_view import RingView
 from hypercache.resp.context import Services
 from hypercache.resp.sentinel import UNKNOWN_MASTER
@@ -112,9 +111,6 @@ class ProxyWiring:
             no_quorum_reason=self.not_ready_reason,
         )
         cluster_port.watch_links(self, self.near)
-        notices = BranchNotices(identity.node_id, tuple)
-        notices.ended.subscribe(lambda node_id: self._writes.member_lost(node_id, self.ring.view, int(context.wall() * 1000)))
-        cluster_port.add_handler(notices.handler())
         if self.filtering is not None:
             cluster_port.watch_links(self.filtering)
             cluster_port.add_handler(self.filtering.handler())
@@ -179,7 +175,7 @@ class ProxyWiring:
         if not any(self._link_to(node_id) is not None for node_id in self._cache_nodes()):
             return "it answers CLUSTERDOWN: no cache node can be reached"
         voters = self._observer.state.voters
-        if needs_majority(self._observer.state) and 2 * sum(self._link_to(each) is not None for each in voters) <= len(voters):
+        if 2 * sum(self._link_to(each) is not None for each in voters) <= len(voters):
             return NO_MAJORITY.text
         if self._reactor.seconds() < self._links_due:
             if not self._is_linked():

@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING
 from hypercache.cluster.clients._deliveries import Deliveries
 from hypercache.cluster.clients.monitored import MonitoredCluster
 from hypercache.cluster.clients.topology import ClusterTopology
-from hypercache.cluster.fences._script_gate import ScriptGate
 from hypercache.cluster.fences._script_monitor import ScriptMonitor
 from hypercache.cluster.fences.gates import gate_commands, gate_confirmations
 from hypercache.cluster.fences.majority_fence import MajorityFence
@@ -28,7 +27,7 @@ from hypercache.routing._waits.primary import WaitHandler
 from hypercache.routing.command_handler import CommandHandler
 from hypercache.routing.router import Router
 from hypercache.routing.scatter_gather import FlushOptions
-from hypercache.serving import Request
+from hypercache.serving import Event, Request, StoreKind
 from hypercache.slots import SLOTS
 from hypercache.wire.messages import Invalidate
 
@@ -60,7 +59,6 @@ class RoutingWiring:
     _server: ServerContext
     _monitored: MonitoredCluster
     _acks: ReplicaAcks
-    _scripts: ScriptGate
 
     def __init__(
         self,
@@ -170,7 +168,7 @@ class RoutingWiring:
         server.choose_engine()
         self._follow_ownership()
         self._connect_peers()
-        self._scripts = gate_commands(self._sharding.serving, self._sharding.ring, self.router, server, self._reactor)
+        gate_commands(self._sharding.serving, self.router, server)
         self._script_monitor = ScriptMonitor(self._sharding.serving, server, self._reactor.seconds)
         gate_confirmations(self._sharding.serving, self._barrier, self.fence.check)
         self._monitor.check_identity()
@@ -190,23 +188,19 @@ class RoutingWiring:
 
     def _has_long_work(self) -> bool:
         steps = self._server.local.steps
-        if self._scripts.has_waiting_scripts or any(store.primary.large_writes for store in self._sharding.quorum.stores.values()):
+        if any(store.primary.large_writes for store in self._sharding.quorum.stores.values()):
             return True
         return self._server.scheduler.suspended or self.reply_fence.is_confirming or (steps is not None and steps.is_running)
 
     def _make_replica_acks(self) -> ReplicaAcks:
-        replication, serving, ring = self._sharding.replication, self._sharding.serving, self._sharding.ring
+        replication, serving = self._sharding.replication, self._sharding.serving
         acks = ReplicaAcks(
             replication.changes,
             replication.anti_entropy,
             clock=self._reactor,
             voters=lambda: self._control.state.voters,
-            is_fenced=lambda store: serving.holds(ring.kind_of(store), Request.CONFIRMATION),
+            is_fenced=lambda store: serving.holds(StoreKind.ASYNC, Request.CONFIRMATION),
             has_received=replication.groups.has_received,
-            is_branch=self._sharding.is_branch,
-        )
-        self._sharding.branch_notices.ended.subscribe(
-            lambda node_id: acks.member_lost(node_id, ring.committed, int(self._wall() * 1000))
         )
         self._sharding.ring.changed.subscribe(lambda old, new: acks.ring_changed(old, new, int(self._wall() * 1000)))
         return acks
@@ -219,7 +213,8 @@ class RoutingWiring:
         self._sharding.quorum.opened.subscribe(self._own_slots)
         self._sharding.quorum.leases_ended.subscribe(self.router.wake)
         self._keyspace.before_advance = self.fence.check
-        ring.committed_changed.subscribe(self._expire_before_leaving)
+        ring.changing.subscribe(self._expire_before_leaving)
+        self._sharding.serving.changed.subscribe(self._follow_contact)
         self._ring_changed(ring.view, ring.view)
 
     def _connect_peers(self) -> None:
@@ -259,10 +254,19 @@ class RoutingWiring:
         self._monitor.check_replayed(new)
         self._own_slots()
         if new.version != old.version + 1:
-            # This node has missed a ring, or lost or regained contact. Its slots may have had another primary meanwhile.
+            # This node has missed a ring. Its slots may have had another primary meanwhile.
             self._keyspace.end_fill_leases()
         self.router.on_ring_changed()
         self._recheck_blocked()
+
+    def _follow_contact(self, event: Event) -> None:
+        """Refuse the waiting commands of a node that is cut off, and revoke what it has granted. Its slots may fail over."""
+        if event is Event.CUT_OFF:
+            self._keyspace.end_fill_leases()
+            self._server.trackers.invalidate_all()
+            self._near.invalidate_all()
+        if event in (Event.CUT_OFF, Event.RECONNECTED):
+            self._sharding.handover.publish()
 
     def _expire_before_leaving(self, old: View, new: View) -> None:
         """At the end of a plan, publish the expired keys of the slots that this node still serves but is about to lose."""

@@ -17,13 +17,10 @@ from hypercache.cluster_state.members import unfenced_members
 from hypercache.cluster_state.plans import target_of
 from hypercache.cluster_state.sharding import affects_sharding
 from hypercache.cluster_state.state import ControlState
-from hypercache.levels import ASYNC
-from hypercache.limits import STORES_MAX_COUNT
 from hypercache.net.reactor.idle import idle_detector_of
 from hypercache.persistence.identity import Identity
 from hypercache.raft_stores.command_replay import Replayer
 from hypercache.releases import COPY_HISTORIES_LEVEL
-from hypercache.replication._branch_notices import BranchNotices
 from hypercache.replication.clock_skew import ClockSkewMonitor
 from hypercache.replication.quorum._lease_barriers import LeaseBarriers
 from hypercache.replication.quorum.handlers import quorum_handlers
@@ -36,7 +33,6 @@ from hypercache.roles.process.tuning import report_failure
 from hypercache.roles.wiring.persistence import unused_directory
 from hypercache.serving import Event, Serving
 from hypercache.serving.reasons import CUT_OFF
-from hypercache.store import store_name
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Mapping
@@ -82,19 +78,16 @@ class ShardingWiring(DataPlane):
     ) -> None:
         self.links = links or PeerLinks()
         self.control_machine = control_machine or ControlMachine()  # holds the applied cluster state
-        self.branch_notices = BranchNotices(identity.node_id, self.links.links)
         self.disks: DiskMonitor | None = None  # set by `watch_disks`
         self._local_log = log
-        self._holds_branches = False
         self._settings = settings
         self._identity = identity
         self.keyspace = keyspace
         self.alone = alone  # about to bootstrap a cluster, so it owns all slots until a ring is committed
         self._reactor = reactor
         self._wall = wall
-        self.serving = Serving(serves_alone=settings.cluster.on_partition == "serve")  # whether this node may serve
-        # The primary of each slot.
-        self.ring = RingView(identity.node_id, identity.boot, serves_alone=self.serving.serves_alone)
+        self.serving = Serving()  # whether this node may serve
+        self.ring = RingView(identity.node_id, identity.boot)  # the primary of each slot
         if alone:
             self.ring.begin_alone()
         self.replication = Replication(
@@ -107,23 +100,19 @@ class ShardingWiring(DataPlane):
             ring=self.ring,
             tracer=tracer,
             boot_of=self.ring.boot_of,
-            merges_partitions=self.serving.serves_alone,
             changes=changes,
             boot=identity.boot,
             state=self._state,
             feature_level=identity.feature_level,
             failover_after=settings.cluster.failover_seconds,
         )
-        self.replication.branches.ended.subscribe(self.branch_notices.announce)
-        self.branch_notices.ended.subscribe(self.replication.inbound.restart_range)
-        self.replication.copies.changed.subscribe(self._hold_branches)
         self.handover = self.replication.groups  # slots still to be taken over from their previous primary
         skew_max_ms, replay = int(settings.replication.clock_skew_max * 1000), Replayer(report_failure, keyspace.packing).replay
         self.applier = Applier(keyspace, skew_max_ms, replay=replay, refuses_quorum=True)
         self.clock_skew = ClockSkewMonitor(
             keyspace, self.replication.changes, wall=wall, skew_max_ms=skew_max_ms, steady=reactor.seconds
         )
-        self.ring.committed_changed.subscribe(self.clock_skew.ring_changed)
+        self.ring.changing.subscribe(self.clock_skew.ring_changed)
         self.replication.lost_writes.running_again.subscribe(lambda node_id: self.clock_skew.overtake([node_id]))
         self.quorum = QuorumStores(
             identity.boot,
@@ -139,7 +128,7 @@ class ShardingWiring(DataPlane):
             replay=replay,
             failover_after=settings.cluster.failover_seconds,
         )
-        gate_slots(self.serving, self.ring, self.handover)
+        gate_slots(self.serving, self.handover)
         self.losses = LossMonitor(
             keyspace,
             self.ring,
@@ -187,8 +176,8 @@ class ShardingWiring(DataPlane):
         barriers = LeaseBarriers(self.quorum, self._identity.boot, control, link_to=self.links.link_to, clock=self._reactor)
         service.granted.subscribe(barriers.granted)
         self.quorum.renew_lease.subscribe(renewer.renew_if_due, barriers.request_if_due)
-        cluster_port.add_handler(self.branch_notices.handler(), barriers, *quorum_handlers(self.quorum, service))
-        cluster_port.watch_links(self.clock_skew, self.branch_notices)
+        cluster_port.add_handler(barriers, *quorum_handlers(self.quorum, service))
+        cluster_port.watch_links(self.clock_skew)
 
     def watch_disks(self, control: ControlPlane, cluster_port: ClusterPort, doubt_view: Callable[[], None]) -> DiskMonitor:
         """Let the state of the members' disks decide who is in sync. ``doubt_view`` is as in `DiskMonitor`."""
@@ -227,30 +216,12 @@ class ShardingWiring(DataPlane):
         moved(self.ring.view, self.ring.view)
 
     def suspects_changed(self, suspects: frozenset[int]) -> None:
-        """Take over the slots of level ``async`` of these nodes, if this node serves while it is cut off from the majority."""
+        """Stop serving while this node is cut off from the majority."""
+        self.ring.suspects = suspects
         if suspects:
             self.serving.record(Event.CUT_OFF, self._reactor.seconds())
-        if self.serving.serves_alone:
-            self.ring.suspect(suspects)
-        if not suspects and self.serving.is_set(CUT_OFF):
-            if not self.ring.is_in_sync:
-                # No failover follows, although its writes of that time may be discarded.
-                self.branch_notices.announce()
+        elif self.serving.is_set(CUT_OFF):
             self.serving.record(Event.RECONNECTED, self._reactor.seconds())
-
-    def is_branch(self, node_id: int) -> bool:
-        """Return whether WAIT must not count the copies of a node, because a majority may replace them."""
-        is_cut_off = node_id == self.ring.own_id and bool(self.ring.suspects) and self.ring.needs_majority
-        return is_cut_off or self.replication.copies.is_branch(node_id)
-
-    def _hold_branches(self) -> None:
-        """Hold all commands while this node is the primary of a branch, until it has adopted that or stepped down."""
-        must_hold = self.replication.copies.must_hold()
-        if must_hold != self._holds_branches:
-            self._holds_branches = must_hold
-            self.serving.record(
-                Event.MINORITY_WRITES_FOUND if must_hold else Event.MINORITY_WRITES_SETTLED, self._reactor.seconds()
-            )
 
     def hand_over(self, propose: Callable[[], Deferred[bytes]]) -> Deferred[bytes]:
         """Pause the quorum stores around a planned change of primaries."""
@@ -276,12 +247,8 @@ class ShardingWiring(DataPlane):
 
     def serving_report(self) -> dict[str, Any]:
         """Return what `serving` decides, for `/cluster`."""
-        keyspace = self.keyspace
-        # A numbered store is created at its first use.
-        names = [store_name(index) for index in range(min(keyspace.databases, STORES_MAX_COUNT)) if index not in keyspace.mapped]
-        names += [name for name, store in keyspace.stores.items() if store.level == ASYNC]
         others = (each.node_id for each in self._state().members.values() if each.is_alive and each.node_id != self.ring.own_id)
-        return serving_report(self.serving, {name: self.ring.kind_of(name) for name in names}, self._reactor.seconds()) | {
+        return serving_report(self.serving, self._reactor.seconds()) | {
             "failovers": [{"failed": failed, "waits_for": peers} for failed, peers in self.replication.failover.overdue().items()],
             "unlinked": [each for each in self.neighbors_among(others) if self.links.link_to(each) is None],
         }
@@ -295,11 +262,8 @@ class ShardingWiring(DataPlane):
 
     def is_fit(self) -> bool:
         """Return whether this node may remain a primary."""
-        # A successor with a branch would serve that in place of this node's copy.
-        is_behind = self.replication.failover.is_behind and not self.replication.copies.has_branched_replica()
-        lacks_writes = is_behind or self.replication.groups.is_stuck
-        yields_branches = self.replication.copies.must_step_down() and not self.replication.failover.is_needed
-        return self.quorum.can_reach_majority() and not (lacks_writes or yields_branches)
+        lacks_writes = self.replication.failover.is_behind or self.replication.groups.is_stuck
+        return self.quorum.can_reach_majority() and not lacks_writes
 
     def sick_members(self) -> Collection[int]:
         """Return the members that have a sick disk."""
@@ -346,5 +310,5 @@ class ShardingWiring(DataPlane):
     def neighbors_among(self, nodes: Iterable[int]) -> tuple[int, ...]:
         """Return those of some nodes that are in a replica list with this one."""
         own = self.ring.own_id
-        neighbors = {node for order in self.ring.committed.table.orders if own in order for node in order}
+        neighbors = {node for order in self.ring.view.table.orders if own in order for node in order}
         return tuple(each for each in nodes if each in neighbors)

@@ -89,8 +89,6 @@ class StorageTier:
             clock=reactor,
         )
         self.queue.merged.subscribe(self.backfill.compare_later)
-        if gate is not None:
-            gate.reunited.subscribe(self.backfill.compare_again)
         self.warm_up = WarmUp(self.read_through, keyspace, rate=rate, clock=reactor)  # preloads empty slots
         self._started = False
         self._watch_task = PeriodicTask(self._watch, reactor)

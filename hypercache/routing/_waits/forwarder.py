@@ -305,12 +305,12 @@ class WaitForwarder:
         successor = self._link_to(link.node_id) if is_lost else None
         if successor is not None and not successor.usable:
             successor = None
-        is_replaced = _is_down(self._ring.committed, link.node_id) or (successor is not None and successor.boot != link.boot)
+        is_replaced = _is_down(self._ring.view, link.node_id) or (successor is not None and successor.boot != link.boot)
         # A node that shuts down in order still returns its waits.
         is_silent = is_lost or now - link.last_received >= FORWARD_ABANDON_SECONDS
         if successor is not None and successor.boot == link.boot:
             self._move(primary, self._primaries.get(successor) or self._add_primary(successor))
-        elif is_silent and (is_replaced or _is_down(self._ring.view, link.node_id)):
+        elif is_silent and (is_replaced or link.node_id in self._ring.suspects):
             self._fail_over(primary, is_replaced=is_replaced)
         if now < link.busy_until:
             return

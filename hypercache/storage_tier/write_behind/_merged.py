@@ -1,6 +1,6 @@
 """Queues the records that a primary merges from a returning node.
 
-While a member is not in sync, and always with two nodes, a primary queues the records that it receives for its own slots. Otherwise
+While a member is not in sync, a primary queues the records that it receives for its own slots. Otherwise
 it could evict a merged record before the tier has it.
 """
 

@@ -105,8 +105,6 @@ class Release:
             return nothing
         if standing is Standing.CATCHING_UP:
             return [each for each in changes if not self._park(each)], last
-        if standing is Standing.ALONE:
-            self._release(self._index.number)
         if not any(each.number > self.released and self._discardable_in(each.name) is not None for each in changes):
             return unit
         return self._release_all().addCallback(lambda is_released: unit if is_released else nothing)

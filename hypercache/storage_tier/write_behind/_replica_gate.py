@@ -5,18 +5,15 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from hypercache.changes.stamps import origin_of
-from hypercache.levels import ASYNC
 from hypercache.listeners import Listeners
 from hypercache.replication._replica_acks import ReplicaAcks
-from hypercache.replication.sync._screening import merges_all_writes
+from hypercache.replication.sync._screening import is_replaceable
 from hypercache.serving import Request, StoreKind
-from hypercache.serving.reasons import CUT_OFF
 from hypercache.slots import slot_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from hypercache.replication._copies.copies import Copies
     from hypercache.replication.ring_view import RingView
     from hypercache.replication.sync.anti_entropy import AntiEntropy
     from hypercache.ring import View
@@ -28,7 +25,6 @@ class Standing(Enum):
     """Which of a node's changes to ``async`` stores may be sent."""
 
     IN_SYNC = auto()  # those that the replicas in sync have acknowledged. A node that has only stepped down counts as in sync
-    ALONE = auto()  # all: it is one of two nodes and has lost the other, so there can be no failover
     CATCHING_UP = auto()  # those in the slots that it serves, which have no replica in sync
     UNCERTAIN = auto()  # none: it is marked down, or may be so without knowing
 
@@ -41,45 +37,34 @@ class ReplicaGate:
     Attributes:
         changed: called after `standing` or `may_merge` has changed.
         returned: called before that if this node is in sync again after a failure or a restart.
-        reunited: called if this node is one of two, and the other one may have served its slots until now.
     """
 
-    def __init__(
-        self, ring: RingView, serving: Serving, anti_entropy: AntiEntropy, copies: Copies, has_caught_up: Callable[[], bool]
-    ) -> None:
+    def __init__(self, ring: RingView, serving: Serving, anti_entropy: AntiEntropy, has_caught_up: Callable[[], bool]) -> None:
         self.changed: Listeners[[]] = Listeners()
         self.returned: Listeners[[]] = Listeners()
-        self.reunited: Listeners[[]] = Listeners()
-        self.may_merge = False  # whether another ring member is not in sync, or may have served alone
+        self.may_merge = False  # whether another ring member is not in sync
         self._ring = ring
         self._serving = serving
         self._anti_entropy = anti_entropy
-        self._copies = copies
         self._has_caught_up = has_caught_up
         self._replicator = anti_entropy.replicator
-        self._has_failed = not ring.is_in_sync  # or restarted, or made a branch, since it was last in sync
+        self._has_failed = not ring.is_in_sync  # or restarted since it was last in sync
         self.standing = self._current_standing()
-        ring.committed_changed.subscribe(self._ring_changed)
+        ring.changing.subscribe(self._ring_changed)
         serving.changed.subscribe(lambda _: self._update())
-        copies.changed.subscribe(self._update)
 
     def serves(self, store: Store, key: bytes) -> bool:
         """Return whether this node is a key's primary in the committed ring."""
-        view = self._ring.committed.of(store.name)
+        view = self._ring.view.of(store.name)
         return view.primaries_by(self._replicator.replicas_of(store))[slot_of(key)] == view.own_id
-
-    def makes_offers(self, store: Store) -> bool:
-        """Return whether this node offers its queued changes of a store after a failover. That needs feature level 7."""
-        return self._copies.is_one_way(store)
 
     def may_discard_flush(self, store: Store) -> bool:
         """Return whether a failover can discard a flush of a store."""
-        is_unsharded = self._ring.committed.of(store.name).unsharded
-        return is_unsharded and store.level == ASYNC and not merges_all_writes(store) and self._ring.needs_majority
+        return self._ring.view.of(store.name).unsharded and is_replaceable(store)
 
     def vouches_for_floor(self, store: Store) -> bool:
         """Return False if a failover could discard a store's floor without this node, which is not its origin and no replica."""
-        is_replica = bool(self._ring.committed.of(store.name).has(self._replicator.replicas_of(store)))
+        is_replica = bool(self._ring.view.of(store.name).has(self._replicator.replicas_of(store)))
         return is_replica or origin_of(store.floor) in (0, self._ring.own_id) or not self.may_discard_flush(store)
 
     def maintain(self) -> None:
@@ -87,7 +72,7 @@ class ReplicaGate:
         # A wait may have begun while no sync was possible, and the end of a sync may wake nobody.
         self._resync()
         self._replicator.progress.check_soon()
-        committed = self._ring.committed
+        committed = self._ring.view
         # The cluster does not mark such a node as in sync.
         if self.standing is Standing.CATCHING_UP and not committed.slots_of(committed.table.length) and self._has_caught_up():
             self._return()
@@ -129,26 +114,18 @@ class ReplicaGate:
         self.returned()
 
     def _update(self) -> None:
-        if self._copies.is_branch(self._ring.own_id):
-            # Its writes may be discarded without a failover, even if it only steps down.
-            self._has_failed = True
-        elif self._has_failed and self._ring.is_in_sync:
+        if self._has_failed and self._ring.is_in_sync:
             self._return()
-        committed, before = self._ring.committed, (self.standing, self.may_merge)
+        committed, before = self._ring.view, (self.standing, self.may_merge)
         self.standing = self._current_standing()
-        is_pair = bool(committed.other_nodes()) and not self._ring.needs_majority
-        self.may_merge = is_pair or not committed.live.issuperset(committed.other_nodes())
-        if is_pair and self.standing is Standing.IN_SYNC and before[0] is not Standing.IN_SYNC:
-            self.reunited()
+        self.may_merge = not committed.live.issuperset(committed.other_nodes())
         if (self.standing, self.may_merge) != before:
             self._replicator.progress.check_soon()
             self.changed()
 
     def _current_standing(self) -> Standing:
-        committed = self._ring.committed
-        if self._serving.is_set(CUT_OFF):
-            return Standing.UNCERTAIN if self._ring.needs_majority else Standing.ALONE
-        if self._serving.holds(StoreKind.SHARDED, Request.CONFIRMATION):
+        committed = self._ring.view
+        if self._serving.holds(StoreKind.ASYNC, Request.CONFIRMATION):
             return Standing.UNCERTAIN
         if not self._has_failed:
             return Standing.IN_SYNC

@@ -194,12 +194,6 @@ class Backfill:
                 node.lacking = set(slots_in(served & ~int.from_bytes(node.filled)))
         return empty
 
-    def compare_again(self) -> None:
-        """Compare all served slots, because another node may have written to them."""
-        self._generation += 1
-        for node in self.progress.nodes.values():
-            node.todo |= self._served
-
     def compare_later(self, store: Store, keys: Collection[bytes]) -> None:
         """Compare some queued keys with each storage node, once it has them."""
         for node in self.progress.nodes.values():

@@ -47,10 +47,6 @@ class StoreBacking:
             return True
         return not self.settled[slot] or self._queue.is_pending(store.name, key)
 
-    def value_stamp(self, key: bytes) -> int | None:
-        """Return None unless a key's queued change has only set a deadline. Else return the stamp of its queued value, or 0."""
-        return self._queue.value_stamp(self._store.name, key)
-
     def load(self, keys: Sequence[bytes], done: Callable[[bool], None]) -> None:
         """Load the missing ones of some keys from the storage tier. ``done`` gets whether that has succeeded."""
         if self._read_through is None:

@@ -3,9 +3,6 @@
 The queue is an LMDB table used by one thread. Each commit is synced and includes all changes that arrived during the previous one.
 A change's key is its number plus its checksum. The first release used the number alone, and does not start on a queue with the new
 keys.
-
-An entry that has only changed a deadline is flagged, and has the stamp of the queued value or 0. So an EXPIRE offers no old value
-after a failover.
 """
 
 import struct
@@ -31,7 +28,7 @@ _NUMBER: Final = struct.Struct(">Q")
 _SUM: Final = struct.Struct(">I")
 _LENGTHS: Final = struct.Struct(">BBI")
 _GROWTH: Final = 2
-_HAS_VALUE_STAMP: Final = 0x80  # a flag in the byte of the kind, from feature level 7 on
+_HAS_VALUE_STAMP: Final = 0x80  # a flag in the byte of the kind. Only 0.7.0 writes that stamp, and it is skipped
 
 
 class Kind(IntEnum):
@@ -56,8 +53,6 @@ class QueuedChange(msgspec.Struct, frozen=True, gc=False):
     record: StoredRecord
     kind: Kind = Kind.FULL
     follows: int = 0  # for a delta, the stamp of the previous version
-    # If only the deadline has changed, the stamp with which the value was queued; 0 if the value was not in the queue.
-    value_stamp: int | None = None
 
     @property
     def is_floor(self) -> bool:
@@ -191,12 +186,8 @@ def _kind_of(first_byte: int) -> int:
 def _encode(queued: QueuedChange) -> bytes:
     record = queued.record
     store = record.store.encode()
-    first_byte = int(queued.kind)
     stamps = stamp_bytes(queued.follows) if queued.kind is Kind.DELTA else b""
-    if queued.value_stamp is not None:
-        first_byte |= _HAS_VALUE_STAMP
-        stamps += stamp_bytes(queued.value_stamp)
-    lengths = _LENGTHS.pack(first_byte, len(store), len(record.key))
+    lengths = _LENGTHS.pack(queued.kind, len(store), len(record.key))
     value: Any = record.value or b""
     return b"".join((lengths, store, record.key, stamps, head_of(record), value.data if type(value) is FrozenRecord else value))
 
@@ -211,14 +202,13 @@ def _decode(name: bytes, data: bytes) -> QueuedChange:
     store = data[_LENGTHS.size : begin].decode()
     end = begin + key_bytes
     key, kind = data[begin:end], Kind(_kind_of(first_byte))
-    follows, value_stamp = 0, None
+    follows = 0
     if kind is Kind.DELTA:
         end += STAMP_BYTES
         follows = int.from_bytes(data[end - STAMP_BYTES : end], "big")
     if first_byte & _HAS_VALUE_STAMP:
         end += STAMP_BYTES
-        value_stamp = int.from_bytes(data[end - STAMP_BYTES : end], "big")
-    return QueuedChange(number, unpack(store, key, memoryview(data)[end:]), kind, follows, value_stamp)
+    return QueuedChange(number, unpack(store, key, memoryview(data)[end:]), kind, follows)
 
 
 @contextmanager

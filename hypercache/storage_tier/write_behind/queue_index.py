@@ -27,7 +27,6 @@ class QueueIndex:
         # The stamps, by number, of the pending changes that the senders pass over until this node is in sync.
         self.parked: dict[int, int] = {}
         self.discarded: set[int] = set()  # numbers that must not be sent, and are still on disk
-        self.value_stamps: dict[Name, int] = {}  # `QueuedChange.value_stamp` of the pending changes that have one
         self._rejected = aside
         # By key, the numbers of the earlier entries that its latest delta builds on.
         self._bases: dict[Name, list[int]] = {}
@@ -41,7 +40,7 @@ class QueueIndex:
         added: list[QueuedChange] = []
         earliest = NO_STAMP
         for each in changes:
-            added.append(QueuedChange(self.number + 1, each.record, each.kind, each.follows, each.value_stamp))
+            added.append(QueuedChange(self.number + 1, each.record, each.kind, each.follows))
             self.register(added[-1])
             if each.kind is not Kind.DELTA:
                 earliest = min(earliest, each.record.stamp)
@@ -55,7 +54,6 @@ class QueueIndex:
         earlier = self.pending.pop(name, None)
         if earlier is not None:
             self._keep(earlier)
-            self.value_stamps.pop(name, None)
             if queued.kind is Kind.DELTA:
                 self._bases.setdefault(name, []).append(earlier)
             else:
@@ -64,8 +62,6 @@ class QueueIndex:
                 # The transactions that wrote the replaced entries are now complete only with this one.
                 del self._unit_ends[bisect_left(self._unit_ends, replaced[0]) :]
         self.pending[name] = queued.number
-        if queued.value_stamp is not None:
-            self.value_stamps[name] = queued.value_stamp
         if queued.kind <= Kind.FLOOR:
             self.names[queued.number] = name
 
@@ -108,7 +104,6 @@ class QueueIndex:
         """Remove all entries of a key."""
         numbers = [*self._bases.pop(name, ()), self.pending.pop(name)]
         self._keep(numbers[-1])
-        self.value_stamps.pop(name, None)
         self.dropped += numbers
         self.discarded.update(numbers)
 
@@ -124,7 +119,6 @@ class QueueIndex:
         names = [self.names.pop(number) for number in numbers]
         for name in names:
             del self.pending[name]
-            self.value_stamps.pop(name, None)
         while self._commits and self._commits[0][0] <= acked:
             self._commits.popleft()
         return names

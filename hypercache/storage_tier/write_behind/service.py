@@ -240,12 +240,6 @@ class WriteBehind(Sink):
             return True
         return name in self.pending and not (self._release is not None and self._release.is_overwritten(store, key))
 
-    def value_stamp(self, store: str, key: bytes) -> int | None:
-        """Return `QueuedChange.value_stamp` of a key's latest change."""
-        name = (store, key, False)
-        latest = self._deltas.get(name) or self._buffered.get(name)
-        return self._index.value_stamps.get(name) if latest is None else latest.value_stamp
-
     def has_newer(self, store: str, key: bytes) -> bool:
         """Return whether the local state of a key is newer than the storage tier's. If so, a missing key was deleted."""
         return self.is_pending(store, key) and (store, key, False) not in self._in_transit
@@ -326,8 +320,6 @@ class WriteBehind(Sink):
                     if reloaded and reloaded.get(key) == record.stamp:
                         continue
                     queued = self._large_values.change_for(store, key, record)
-                    if queued is not None and change.follows and self._gate is not None and self._gate.makes_offers(store):
-                        queued = self._as_deadline_change(queued, change.follows)
                 elif store.is_evicted(key):
                     continue
                 else:
@@ -408,14 +400,6 @@ class WriteBehind(Sink):
         self._clock.callLater(0, self._commit)
 
     # Internals
-
-    def _as_deadline_change(self, queued: QueuedChange, follows: int) -> QueuedChange:
-        """Mark a change that has kept the value of the version ``follows``."""
-        store, key, _ = queued.name
-        stamp = self.value_stamp(store, key)
-        if stamp is None:
-            stamp = follows if self.has_newer(store, key) else 0
-        return replace(queued, value_stamp=stamp)
 
     def _buffer(self, queued: QueuedChange) -> None:
         """Buffer a change for the next commit."""
@@ -546,7 +530,7 @@ class WriteBehind(Sink):
         gate = self._gate
         if gate is not None and self._thread is not None:
             self._merged.watch(is_wanted=gate.may_merge)
-            if self._index.parked and not self._is_unparking and gate.standing in (Standing.IN_SYNC, Standing.ALONE):
+            if self._index.parked and not self._is_unparking and gate.standing is Standing.IN_SYNC:
                 self._is_unparking = True
                 self._run(partial(self._file.find, list(self._index.parked))).addBoth(self._unpark)
         self.go()
@@ -616,8 +600,7 @@ class WriteBehind(Sink):
         # A key that is still in the journal was written by a script that has not ended.
         record = store.record(name[1]) if store is not None and name[1] not in (store.dirty or ()) else None
         if store is not None and record is not None and record.stamp >= lagging:
-            full = self._large_values.full_change(store, name[1], record)
-            self._buffer(replace(full, value_stamp=self.value_stamp(store.name, name[1])))
+            self._buffer(self._large_values.full_change(store, name[1], record))
             self._changes.schedule_dispatch()
             return
         # The key has expired, is being changed or its slot has moved, so only the queue has the acknowledged value.
@@ -629,7 +612,7 @@ class WriteBehind(Sink):
         def found(changes: list[QueuedChange]) -> None:
             if name in self.pending and self._index.numbers_of(name) == numbers and name not in self._deltas:
                 self._large_values.forget(name)
-                self._buffered.setdefault(name, QueuedChange(0, merge_deltas(changes), value_stamp=changes[-1].value_stamp))
+                self._buffered.setdefault(name, QueuedChange(0, merge_deltas(changes)))
                 self._commit()
 
         finding = self._run(partial(self._file.find, numbers))
@@ -676,4 +659,4 @@ def _merge_deltas(first: QueuedChange | None, then: QueuedChange) -> QueuedChang
     if first is None:
         return then
     commands = (first.record.value or b"") + (then.record.value or b"")
-    return QueuedChange(0, replace(then.record, value=commands), Kind.DELTA, first.follows, then.value_stamp)
+    return QueuedChange(0, replace(then.record, value=commands), Kind.DELTA, first.follows)

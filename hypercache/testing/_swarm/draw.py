@@ -46,7 +46,6 @@ def _cluster(rng: random.Random) -> SwarmScenario:
         nodes=rng.choices((3, 4, 5), (12, 1, 1))[0],
         proxies=int(rng.random() < 0.3),
         replicas=_replicas(rng),
-        on_partition="refuse" if rng.random() < 0.2 else "serve",
         persistence=persistence,
         fsync=rng.choice(("always", "everysec")) if persistence == "log" else "everysec",
         memory=memory,

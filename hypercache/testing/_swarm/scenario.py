@@ -40,8 +40,8 @@ class StoreSpec:
         return self.level is Level.ASYNC
 
     @property
-    def is_exclusive(self) -> bool:
-        """Whether it is an ``async`` store that has one primary throughout the run, even in a partition."""
+    def is_unsharded(self) -> bool:
+        """Whether it is an ``async`` store that has one primary throughout the run."""
         return self.is_async and self.sharding == "off" and not self.is_resharded
 
     def __str__(self) -> str:
@@ -71,7 +71,6 @@ class SwarmScenario:
     nodes: int = 3
     proxies: int = 0
     replicas: int = 3  # of the numbered databases
-    on_partition: str = "serve"
     persistence: str = "none"
     fsync: str = "everysec"
     memory: Memory = Memory.UNLIMITED
@@ -98,7 +97,6 @@ class SwarmScenario:
             "cluster.forward_timeout=2",
             "cluster.reconnect_max=0.5",
             "cluster.vnodes=64",
-            f"cluster.on_partition={self.on_partition}",
             f"replication.replicas={self.replicas}",
             "replication.last_copy_wait=5",
             f"raft.out_after={self.out_after or 600}",

@@ -69,7 +69,6 @@ class Stage:
         self.reserved_until = 0.0  # no step begins before this time
         self.has_mapping = False  # whether the operator has mapped a database number
         self.elections: list[tuple[float, int, str]] = []  # the time, node and store of each slot election
-        self._placement: object = None  # the ring and the layout at the last `observe`
         world.started.subscribe(self._watch_elections, self._limit_memory)
 
     @property
@@ -122,10 +121,6 @@ class Stage:
             sick=frozenset(each.number for each in hosts if each.has_sick_disk),
             cut=frozenset(pair for pair in self.world.wires.cut if nodes.issuperset(pair)),
         )
-        placement = self.world.log.state.ring, self.world.log.state.layout
-        if self._placement not in (None, placement):
-            self.timeline.plan_ended_at = self.now
-        self._placement = placement
         self.timeline.record(self.now, conditions)
 
     def note_exit(self, host: WholeHost, *, loses_files: bool = False) -> None:

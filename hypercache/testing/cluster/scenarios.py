@@ -250,7 +250,7 @@ def partitions(seed: int) -> ClusterScenario:
     return ClusterScenario(
         weights=_weights(rng),
         faults=faults,
-        settings=(*_settings(rng), f"cluster.on_partition={rng.choice(('serve', 'serve', 'refuse'))}"),
+        settings=_settings(rng),
         skew=skew,
         flushes=rng.choice((0.0, 0.02)),
         checks_reads=False,

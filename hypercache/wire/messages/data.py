@@ -95,44 +95,32 @@ class CopyReportResponse(Message, frozen=True, gc=False):
     PARTS = ()
 
 
-class OfferedWrite(Message, frozen=True, gc=False):
-    """The last write to a key, without its value."""
-
-    PARTS = (length("key", 4), flag("is_blind"), u64("value_hlc"), u64("hlc"), u64("origin"), u64("deadline"), blob("key"))
-    is_blind: bool  # the copy was incomplete, so the client may have taken the key for missing
-    value_hlc: int  # of the write that has set or deleted the value; 0 if only the deadline is offered
-    hlc: int
-    origin: int
-    deadline: int  # Unix milliseconds; 0 for none
-    key: bytes
-
-
-class Offer(Message, frozen=True, gc=False):
-    """Offers the primary the writes or the floor of a copy that it replaces; answered by OfferResponse."""
+class ReplaceRequest(Message, frozen=True, gc=False):
+    """Tells the primary what the sender drops from a copy that it replaces, or that copy's floor; answered by ReplaceResponse."""
 
     TYPE, ANSWER, IDEMPOTENT = 0x57, 0x58, True
     PARTS = (
         length("store", 1),
         length("floor", 1),
-        count("writes", 4),
+        u32("offered"),
         u32("discarded"),
         text("store"),
         blob("floor"),
-        entries("writes", OfferedWrite),
+        rest("offers"),
     )
-    discarded: int  # the number of writes that the sender drops without offering them
+    offered: int  # 0, except that 0.7.0 asks the primary to take so many writes. It drops them, because the response takes none
+    discarded: int  # the number of writes that the sender drops
     store: str
     floor: bytes  # a stamp of 16 bytes, or empty
-    writes: tuple[OfferedWrite, ...]
+    offers: bytes = b""  # those of 0.7.0
 
 
-class OfferResponse(Message, frozen=True, gc=False):
-    """Response to Offer: the store's floor (16 bytes), and for each write a byte that is 1 if the sender must send its record."""
+class ReplaceResponse(Message, frozen=True, gc=False):
+    """Response to ReplaceRequest: the store's floor (16 bytes)."""
 
     TYPE = 0x58
-    PARTS = (length("floor", 1), blob("floor"), rest("wanted"))
+    PARTS = (length("floor", 1), blob("floor"))
     floor: bytes
-    wanted: bytes
 
 
 class MemoryReport(Message, frozen=True, gc=False):
@@ -170,7 +158,7 @@ class MemoryReportResponse(Message, frozen=True, gc=False):
 
 
 class BranchEnded(Message, frozen=True, gc=False):
-    """Notifies a member that the writes which the sender accepted during a partition may be discarded."""
+    """Only 0.7.0 sends it, after a partition. The recipient ignores it."""
 
     TYPE = 0x36
     PARTS = (u64("count"),)

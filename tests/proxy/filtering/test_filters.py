@@ -536,8 +536,8 @@ def test_proxy_trusts_filters_by_its_ring_version() -> None:
     ring = RingView(1, 1)
     filtering = Filtering(ring, clock=Clock())
     new = View(SlotTable.of((RingMember(2, 16),), 1), 1, (2,), version=9)
-    for callback in ring.committed_changed:
-        callback(ring.committed, new)
+    for callback in ring.changing:
+        callback(ring.view, new)
     assert filtering.view.version == 9
 
 

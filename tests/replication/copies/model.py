@@ -1,7 +1,7 @@
 """An exhaustive model of one slot with three copies. The real rule makes every decision; the model adds the ring and the data.
 
 A write is a number, which is also its stamp. It is *promised* once all replicas in sync have it, and *discarded* once a failover
-has ended without it or if it was made on a branch.
+has ended without it.
 """
 
 from bisect import bisect
@@ -108,11 +108,6 @@ def steps(s):
         yield f"{n} returns", _taken_over(s, _ring(s, s.live, s.up | {n}))
     if s.budget.faults:
         yield from _faults(s.spending("faults"))
-    for n in NODES if s.budget.writes else ():
-        # A node that is in sync can be cut off without a failover.
-        if n != s.primary and (n not in s.up or (n in s.live and s.budget.faults)):
-            t = _written(s.spending("faults") if n in s.up else s, n).changing([n], Copy.branched)
-            yield f"write on a branch at {n}", t._replace(discarded=t.discarded | {t.stamp})
 
 
 def _served_steps(s):
@@ -220,12 +215,10 @@ def _handovers(label, s, t):
 
 
 def _failed_over(s, t):
-    """The followers that are in sync agree on the longest history. A branch steps down if there is one, else it is kept."""
+    """The followers that are in sync agree on the longest history."""
     followers = [n for n in t.live if t.nodes[n].copy.role is Role.FOLLOWER]
     if not followers:
         return _taken_over(s, t)
-    if branches := {n for n in t.live if t.nodes[n].copy.role is Role.BRANCH}:
-        t = _ring(t, t.live - branches, t.up)
     for n, other in ((n, other) for n in followers for other in followers):
         t = t.receiving(n, t.nodes[other])
     kept = frozenset().union(*(t.nodes[n].writes for n in t.live))

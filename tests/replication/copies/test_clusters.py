@@ -4,7 +4,6 @@ from itertools import count
 from unittest.mock import patch
 
 import pytest
-from msgspec.structs import replace
 from twisted.internet.task import Clock
 
 from hypercache.changes.units import UnitHead
@@ -12,11 +11,9 @@ from hypercache.cluster.control.plan_reports import PlanReports
 from hypercache.cluster.control.reconciler import Reconciler
 from hypercache.cluster_state.commands import MemberLevel, SetWeight
 from hypercache.replication._copies.copies import Copies
-from hypercache.replication._copies.rule import Role, Verdict
 from hypercache.replication.resolvers import ConflictResolvers
 from hypercache.replication.stream._ring_member import RingMember
 from hypercache.replication.sync.anti_entropy import AntiEntropy
-from hypercache.replication.sync.failover import Failover
 from hypercache.replication.sync.handover import Handover
 from hypercache.replication.sync.transfer import RecordTransfer
 from hypercache.slots import ALL_SLOTS, slot_of, slots_in
@@ -24,8 +21,13 @@ from tests.harness.simulated import KEYS, SimulatedCluster
 from tests.replication.sync.bank import Bank, await_agreement, await_balances, await_in_sync, both, fail_with_a_stale_write, restart
 
 
-def cut_off(cluster, number):
+def separate(cluster, number):
+    """Block all links of a node. It serves its slots for another second, and a failover discards those writes."""
     cluster.partition([number], [each for each in cluster.world.hosts if each != number])
+
+
+def cut_off(cluster, number):
+    separate(cluster, number)
     cluster.wait(lambda: cluster.node(number).sharding.ring.suspects)
 
 
@@ -52,78 +54,31 @@ def unclean_slots(cluster):
     return found
 
 
-def assert_write_is_reported_lost(client):
-    """The end of the partition may count as a further failure, for which WAIT replies 0 once more."""
-    client.replies.clear()
-    first, second = (str(client.ask("WAIT", 1, 1000)).partition(" ")[0] for _ in range(2))
-    assert (first in ("0", "UNKNOWN"), second) == (True, "UNKNOWN")
-
-
-def short_partition(*settings):
-    """Return a cluster in which node 1 is cut off, and is not marked down for 4 s."""
-    cluster = SimulatedCluster(3, "cluster.sharding=on", *settings)
-    cluster.world.log.election_seconds = 4.0, 4.1
-    return cluster
-
-
-@pytest.mark.medium
-@pytest.mark.parametrize("seconds", [0.1, 6.0], ids=["short", "long"])
-@pytest.mark.parametrize("outbox", [100_000, 1], ids=["hints", "overflow"])
-def test_a_key_whose_name_is_a_hash_tag_stays_with_its_transaction(seconds, outbox):
-    cluster = short_partition(f"replication.outbox={outbox}")
-    jobs = tag_of(cluster, 2)
-    assert cluster.ask(2, "RPUSH", jobs, "job") == 1
-    cluster.run(0.1)
-    cut_off(cluster, 1)
-    assert cluster.ask(1, "MSET", "{a}", 1, "{b}", 1, "{c}", 1) == b"OK"
-    cluster.run(0.05)
-    assert cluster.ask(1, "LMOVE", jobs, f"{{{jobs}}}:taken", "LEFT", "RIGHT") == b"job"
-    cluster.run(seconds)
-    settle(cluster)
-    assert [cluster.ask(3, "LRANGE", key, 0, -1) for key in (jobs, f"{{{jobs}}}:taken")] == [[b"job"], []]
-
-
 @pytest.mark.medium
 @pytest.mark.parametrize("events", ["Ex", ""])
 @pytest.mark.parametrize("expires", ["before the partition heals", "during the catch-up"])
 def test_the_expiry_of_a_discarded_write_deletes_nothing(events, expires):
     bank = Bank("on", f"resp.notify_keyspace_events={events}")
-    cut_off(bank, bank.first)
+    separate(bank, bank.first)
+    deadline = bank.world.clock.seconds() + 6.0
+    assert bank.ask(bank.first, "PEXPIRE", bank.accounts[1], 6300) == 1
     bank.wait(lambda: not bank.state.members[bank.first].is_alive)
     bank.transfer(bank.successor(), 1, 2, 5)
-    bank.run(0.1)
-    assert bank.ask(bank.first, "PEXPIRE", bank.accounts[1], 300) == 1
+    bank.wait(lambda: bank.world.clock.seconds() >= deadline)
     if expires == "during the catch-up":
         bank.node(bank.first).sharding.replication.groups.stop()
-        bank.node(bank.first).sharding.replication.replicator.withholds = lambda node_id: True
-        bank.heal()
-        bank.run(2.0)
-        bank.node(bank.first).sharding.replication.replicator.withholds = lambda node_id: False
-        bank.node(bank.first).sharding.replication.replicator.poke()
+        replicator = bank.node(bank.first).sharding.replication.replicator
+        with (
+            patch.object(replicator.feeds[bank.second].window, "max_count", 0),
+            patch.object(replicator.feeds[bank.third].window, "max_count", 0),
+        ):
+            bank.heal()
+            bank.run(2.0)
+        replicator.poke()
         bank.node(bank.first).sharding.replication.groups.start()
     bank.run(0.5)
     bank.heal()
     await_balances(bank, [100, 95, 105])
-
-
-@pytest.mark.medium
-def test_wait_confirms_no_write_of_a_node_that_is_cut_off_again_while_it_catches_up():
-    bank = Bank("on")
-    cut_off(bank, bank.first)
-    bank.wait(lambda: not bank.state.members[bank.first].is_alive)
-    with patch.object(bank.node(bank.first).sharding, "is_in_sync", bool):
-        bank.heal()
-        bank.wait(lambda: bank.first in bank.node(bank.first).sharding.ring.committed.syncing)
-        bank.run(1.0)
-        cut_off(bank, bank.first)
-        client = bank.client(bank.first)
-        replies = client.send_all(["SET", bank.accounts[0], 0], ["WAIT", 1, 8000])
-        bank.run(0.1)
-        bank.transfer(bank.second, 1, 2, 5)
-        bank.heal()
-    await_balances(bank, [100, 95, 105])
-    assert replies == [b"OK", 0]
-    assert_write_is_reported_lost(client)
 
 
 def test_wait_does_not_count_a_replica_that_is_catching_up():
@@ -133,51 +88,6 @@ def test_wait_does_not_count_a_replica_that_is_catching_up():
     bank.run(1.0)
     client = bank.client(bank.first)
     assert [client.ask("SET", bank.accounts[0], 1), client.ask("WAIT", 2, 300)] == [b"OK", 1]
-
-
-@pytest.mark.medium
-def test_wait_confirms_no_write_on_a_branch():
-    cluster = short_partition()
-    key, proxy = f"{{{tag_of(cluster, 2)}}}", cluster.add_proxy()
-    cut_off(cluster, 1)
-    client, failures = cluster.client(1), cluster.proxy(proxy).server.cluster.copies.written.failures_since
-    replies = client.send_all(["SET", key, "discarded"], ["WAIT", 1, 8000])
-    cluster.run(0.1)
-    settle(cluster)
-    assert (replies, cluster.ask(3, "GET", key)) == ([b"OK", 0], None)
-    assert_write_is_reported_lost(client)
-    assert [each.node_id for each in failures(0)] == [1]
-
-
-def test_a_branch_is_replaced_without_a_leader_and_its_node_keeps_its_own_slots():
-    cluster = short_partition()
-    cluster.world.log.election_seconds = 60.0, 60.1
-    theirs, own = (f"{{{tag_of(cluster, number)}}}" for number in (2, 1))
-    cut_off(cluster, 1)
-    assert cluster.ask(1, "MSET", theirs, "discarded", own, "kept") == b"OK"
-    cluster.heal()
-    cluster.wait(lambda: cluster.node(1).sharding.replication.copies.is_settled, seconds=3)
-    cluster.run(0.5)
-    stores = [cluster.node(number).keyspace.stores["default"] for number in (1, 2, 3)]
-    assert [[store.peek(key.encode()) for key in (theirs, own)] for store in stores] == [[None, b"kept"]] * 3
-    assert not cluster.world.log.leader
-
-
-@pytest.mark.medium
-def test_a_branch_steps_down_instead_of_taking_over():
-    cluster = short_partition()
-    holders = cluster.node(1).sharding.ring.committed.holders
-    key = next(key for each in count() if holders(slot_of(key := b"{%d}" % each), 3)[:2] == (2, 1))
-    cut_off(cluster, 1)
-    assert (cluster.ask(2, "SET", key, "kept"), cluster.ask(1, "SET", key, "discarded")) == (b"OK", b"OK")
-    merged = unclean_slots(cluster)
-    with patch.object(cluster.node(2).sharding.replication.gate, "serves", lambda name, key: False):
-        cluster.heal()
-        cluster.wait(lambda: cluster.world.log.leader)
-        cluster.stop(2)
-    cluster.start(2)
-    settle(cluster)
-    assert (cluster.ask(1, "GET", key), merged) == (b"kept", set())
 
 
 @pytest.mark.medium
@@ -258,34 +168,6 @@ def test_the_history_of_another_cluster_does_not_count():
         await_balances(bank, [70, 130, 100])
 
 
-def test_one_of_two_nodes_logs_that_it_serves_alone():
-    cluster = SimulatedCluster(2)
-    key, merged = cluster.key_of(2), unclean_slots(cluster)
-    cut_off(cluster, 1)
-    assert not merged
-    assert cluster.ask(1, "SET", key, 1) == b"OK"
-    cluster.run(0.01)
-    assert merged
-
-
-@pytest.mark.medium
-def test_a_node_that_has_stepped_down_is_not_trusted_after_its_restart():
-    bank = Bank("on")
-    bank.world.log.transfer(bank.world.log.members[bank.world.log.leader], bank.second)
-    bank.run(1.0)
-    # Neither its absence nor its next boot is recorded in time.
-    with patch.object(Reconciler, "_lead"):
-        bank.stop(bank.first, durable=True)
-        bank.transfer(bank.second, 1, 2, 5)
-        bank.partition([bank.first], [bank.second, bank.third])
-        bank.start(bank.first)
-        bank.wait(lambda: bank.first in bank.serving())
-        bank.transfer(bank.first, 0, 1, 30)
-        bank.heal()
-        bank.run(3.0)
-    await_balances(bank, [100, 95, 105])
-
-
 @pytest.mark.medium
 def test_a_report_may_exceed_a_frame():
     cluster = SimulatedCluster(3, "cluster.max_frame=1024")
@@ -329,37 +211,6 @@ def test_a_dropped_store_needs_no_sync():
 
 
 @pytest.mark.medium
-def test_a_branch_ends_in_a_slot_that_its_node_has_lost():
-    cluster = SimulatedCluster(5, "cluster.sharding=on", "raft.out_after=6")
-    cluster.ask(2, "MSET", *(each for number in range(1500) for each in (number, 1)))
-    cut_off(cluster, 4)
-    for number in range(10):
-        cluster.send(4, "SET", f"x{number}", 1)
-    cluster.run(1.0)
-    assert cluster.node(4).sharding.replication.copies.has_branch()
-    cluster.wait(lambda: not cluster.state.in_ring(4))
-    cluster.world.log.append(SetWeight(2, 400))
-    cluster.run(3.0)
-    settle(cluster)
-    cluster.wait(lambda: cluster.state.in_ring(4) and cluster.state.plan is None)
-    for number in (4, 1):
-        client = cluster.client(number)
-        assert (client.ask("SET", cluster.key_of(number), 1), client.ask("WAIT", 2, 1000)) == (b"OK", 2)
-
-
-@pytest.mark.medium
-def test_a_node_steps_down_to_compare_a_branch_of_a_slot_that_it_does_not_hold():
-    cluster = SimulatedCluster(4)
-    copies = cluster.node(4).sharding.replication.copies
-    shared = copies.of("default")
-    shared.update(ALL_SLOTS ^ shared.placement.held, lambda copy: replace(copy, role=Role.BRANCH))
-    copies.refresh()
-    cluster.wait(lambda: not cluster.state.members[4].is_in_sync)
-    await_in_sync(cluster, 4)
-    assert not copies.has_branch()
-
-
-@pytest.mark.medium
 def test_a_restart_copies_no_slot_that_would_go_stale():
     cluster = SimulatedCluster(3)
     cluster.ask(1, "HYPERCACHE.STORE", "CREATE", "s", "REPLICAS", 1)
@@ -375,33 +226,6 @@ def test_a_restart_copies_no_slot_that_would_go_stale():
     assert b"old" not in client.ask("MGET", *keys)
 
 
-@pytest.mark.medium
-def test_one_of_two_nodes_keeps_what_it_has_written_alone_after_a_restart():
-    cluster = SimulatedCluster(2, "cluster.sharding=on")
-    keys = [f"{{{number}}}" for number in range(10)]
-    cluster.partition([1], [2])
-    cluster.kill(2)
-    cluster.start(2)
-    cluster.run(8.0)
-    assert [cluster.ask(2, "SET", key, 1) for key in keys] == [b"OK"] * len(keys)
-    settle(cluster)
-    assert cluster.ask(1, "MGET", *keys) == [b"1"] * len(keys)
-
-
-@pytest.mark.medium
-def test_a_node_that_is_cut_off_after_a_graceful_restart_tears_no_transaction():
-    bank = Bank("on")
-    bank.stop(bank.first, durable=True)
-    bank.transfer(bank.second, 1, 2, 5)
-    bank.run(1.0)
-    bank.partition([bank.first], [bank.second, bank.third])
-    bank.start(bank.first)
-    bank.wait(lambda: bank.first in bank.serving())
-    bank.transfer(bank.first, 0, 1, 30)
-    bank.heal()
-    await_balances(bank, [100, 95, 105])
-
-
 def test_a_node_that_stops_while_it_reports_being_in_sync_steps_down():
     cluster = SimulatedCluster(3)
     number = next(each for each in cluster.running() if each != cluster.world.log.leader)
@@ -413,22 +237,6 @@ def test_a_node_that_stops_while_it_reports_being_in_sync_steps_down():
     control.step_back().addCallback(results.append)
     cluster.wait(lambda: results)
     assert (results, cluster.state.members[number].is_in_sync) == ([True], False)
-
-
-def test_wait_learns_of_writes_on_the_branch_of_an_earlier_partition():
-    cluster = short_partition()
-    cluster.world.log.election_seconds = 60.0, 60.1
-    key, sharding, notices = f"{{{tag_of(cluster, 2)}}}", cluster.node(1).sharding, []
-    sharding.branch_notices.ended.subscribe(notices.append)
-    with patch.object(Copies, "unready", lambda *_: ALL_SLOTS):
-        for _ in range(2):
-            cut_off(cluster, 1)
-            cluster.wait(lambda: len(sharding.ring.suspects) == 2)
-            assert cluster.ask(1, "SET", key, "discarded") == b"OK"
-            cluster.heal()
-            cluster.wait(lambda: not sharding.ring.suspects)
-            cluster.run(0.1)
-    assert notices == [1, 1]
 
 
 def test_the_changes_of_a_node_that_catches_up_do_not_tear_its_next_failover():
@@ -524,25 +332,9 @@ def test_a_node_catches_up_while_its_primary_waits_for_a_fence():
         assert bank.node(bank.second).sharding.replication.groups.waiting_of("default") is not None
 
 
-def test_a_stalled_primary_does_not_wait_for_a_node_that_is_catching_up():
-    cluster = SimulatedCluster(3, "cluster.sharding=on")
-    key, groups = cluster.key_of(1), cluster.node(1).sharding.replication.groups
-    with patch.object(Copies, "is_complete", lambda _: False):
-        cluster.kill(2)
-        cluster.start(2)
-        cluster.run(3.0)
-        cluster.pause(2)
-        groups.hold()
-        groups.release(reclaim=True)
-        assert list(groups.sharded.handover.by_source()) == [3]
-        replies = cluster.send(1, "SET", key, "v")
-        cluster.run(0.1)
-        assert replies == [b"OK"]
-
-
 def test_an_elected_primary_does_not_wait_for_a_copy_that_it_replaces():
     bank = Bank("on")
-    cut_off(bank, bank.first)
+    separate(bank, bank.first)
     bank.transfer(bank.first, 0, 1, 30)
     bank.wait(lambda: not bank.state.members[bank.first].is_alive)
     bank.run(3.0)
@@ -626,7 +418,7 @@ def test_a_replica_that_copies_other_slots_for_a_plan_is_promoted_without_an_ele
         cluster.wait(lambda: cluster.node(1).keyspace.stores["default"].peek(key) == b"stale", step=0.001)
         cluster.kill(2)
         cluster.run(3.0)
-    assert (unclean, cluster.node(1).sharding.ring.committed.live) == (set(), {1, 3, 4})
+    assert (unclean, cluster.node(1).sharding.ring.view.live) == (set(), {1, 3, 4})
     assert cluster.node(1).keyspace.stores["default"].peek(key) != b"stale"
 
 
@@ -700,34 +492,6 @@ def test_a_primary_replicates_what_it_merges_into_a_store_with_a_resolver() -> N
     assert [store.peek(key) for store in stores] == [b"merged"] * 3
 
 
-def test_a_stale_version_is_refused_if_a_discard_displaces_its_tombstone() -> None:
-    cluster = SimulatedCluster(2, "cluster.sharding=on", "replication.tombstones_max=1")
-    store, gate = cluster.node(1).keyspace.stores["default"], cluster.node(1).sharding.replication.gate
-    first, second = ((b"{%s}%d" % (cluster.key_of(1), number), store.next_stamp()) for number in range(2))
-    link = cluster.node(1).sharding.links.link_to(2)
-    with patch.object(gate, "_judged"), patch.object(gate, "_verdict", return_value=Verdict.DISCARD):
-        assert gate.accepts(link, "default", [first])
-        assert not gate.accepts(link, "default", [first, second])
-    assert store.is_later(*first)
-
-
-def test_a_handover_leaves_out_the_store_that_the_old_primary_has_only_served_alone() -> None:
-    bank = Bank("off")
-    bank.kill(bank.third)
-    await_agreement(bank, bank.third)
-    unclean = unclean_slots(bank)
-    with patch.object(Handover, "_on_response"):
-        bank.client(bank.first).send("HYPERCACHE.STORE", "SET", "default", "SHARDING", "on")
-        bank.wait(lambda: not bank.node(bank.second).sharding.ring.view.of("default").unsharded)
-        key = f"{{{tag_of(bank, bank.second)}}}"
-        cut_off(bank, bank.second)
-        bank.run(2.0)
-    assert bank.ask(bank.second, "SET", key, "stale") == b"OK"
-    settle(bank)
-    await_in_sync(bank, bank.first, bank.second)
-    assert (unclean, bank.ask(bank.first, "GET", key)) == (set(), None)
-
-
 def test_a_change_of_the_ring_ends_the_back_off_after_refusals() -> None:
     """A failover waits only 1 s for the units behind the refused changes."""
     cluster = SimulatedCluster(3, "cluster.sharding=on")
@@ -740,32 +504,6 @@ def test_a_change_of_the_ring_ends_the_back_off_after_refusals() -> None:
     cluster.wait(lambda: not cluster.state.members[3].is_alive)
     cluster.run(0.1)
     assert cluster.node(2).keyspace.stores["default"].peek(key) == b"v"
-
-
-def test_a_branch_takes_part_in_an_election_like_any_copy_that_is_not_in_sync() -> None:
-    cluster = SimulatedCluster(3)
-    copies = cluster.node(1).sharding.replication.copies.of("default")
-    for number in (2, 3, 1):
-        cluster.node(number).sharding.is_in_sync = bool
-    for number in (2, 3):
-        cluster.world.log.append(MemberLevel(number, 1, level=False))
-    cluster.run(1.0)
-    copies.update(ALL_SLOTS, lambda copy: copy.demoted().branched())
-    with patch.object(Copies, "_serve"):
-        cluster.world.log.append(MemberLevel(1, 1, level=False))
-        cluster.wait(lambda: not cluster.node(1).sharding.ring.committed.live)
-    assert copies.placement.owned & copies.with_role(Role.DETACHED) == copies.placement.owned != 0
-
-
-@pytest.mark.parametrize("is_failing_over", [False, True])
-def test_a_branch_sends_its_primary_no_writes_that_would_hold_up_a_failover(is_failing_over: bool) -> None:
-    cluster = SimulatedCluster(3, "cluster.sharding=on")
-    key, node = b"{%b}" % cluster.key_of(2), cluster.node(1)
-    replication = node.sharding.replication
-    replication.copies.branch({"": replication.copies.of("default").placement.served_by(2)})
-    replication.copies.reports.by_node.pop(2)
-    with patch.object(Failover, "pending", {3} if is_failing_over else set()):
-        assert replication.gate.keeps_back(2, node.keyspace.by_name("default", create=True), key, True) is is_failing_over
 
 
 @pytest.mark.parametrize("command", [("SWAPDB", 0, 1), ("MSET", *KEYS)], ids=["swap", "write"])

@@ -40,7 +40,7 @@ def miss_deletions(cluster, keys):
     cluster.wait(lambda: cluster.node(2).sharding.replication.replicator.link_to(3) is None)
     delete(cluster, 2, keys)
     forget_removals(cluster, keys)
-    assert 3 in cluster.node(2).sharding.ring.committed.live
+    assert 3 in cluster.node(2).sharding.ring.view.live
 
 
 def test_a_follower_whose_outbox_has_overflowed_drops_its_leftovers():

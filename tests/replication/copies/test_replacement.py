@@ -1,17 +1,20 @@
-"""A node that returns takes its primaries' records, and gives them only the independent keys that its clients have written."""
+"""A node that returns takes its primaries' records, and gives them none of its own."""
 
+from types import SimpleNamespace
 from unittest.mock import patch
 
 import pytest
+from msgspec.structs import replace
 
 from hypercache.changes.apply import RETRY_LATER, Applier
-from hypercache.changes.dispatcher import Sink
 from hypercache.replication._copies.copies import Copies
-from hypercache.slots import slot_of
+from hypercache.replication._copies.epochs import Epochs
+from hypercache.slots import ALL_SLOTS, slot_of
 from hypercache.store import Store
+from hypercache.wire.messages import ReplaceRequest, ReplaceResponse
 from tests.harness.simulated import KEYS, SimulatedCluster
-from tests.replication.copies.test_clusters import cut_off, settle, stat
-from tests.replication.sync.bank import Bank, await_balances, await_in_sync, restart
+from tests.replication.copies.test_clusters import cut_off, separate, settle, stat
+from tests.replication.sync.bank import Bank, await_balances, await_in_sync
 from tests.search.nodes import apply, keys, simulated
 
 pytestmark = pytest.mark.medium
@@ -24,10 +27,17 @@ def sharded(*settings):
     return cluster
 
 
-def fail_over(cluster, number):
-    cut_off(cluster, number)
+def fail_over(cluster, number, *stale):
+    """Cut a node off until it is replaced. It runs the commands ``stale`` before it notices."""
+    separate(cluster, number)
+    for command in stale:
+        assert not isinstance(cluster.ask(number, *command), Exception)
     cluster.wait(lambda: not cluster.state.members[number].is_alive)
     cluster.run(0.5)
+
+
+def tag_of(cluster, primary):
+    return f"{{{cluster.key_of(primary).decode()}}}"
 
 
 def values(cluster, names=KEYS, store="default"):
@@ -45,58 +55,26 @@ def lose_tombstones(cluster, *numbers):
             pass
 
 
-def test_a_node_that_has_restarted_empty_overwrites_no_key():
-    cluster = sharded()
-    assert for_each_key(cluster.client(1), "SET", 1000) == {b"OK"}
-    cluster.run(0.1)
-    fail_over(cluster, 3)
-    cluster.kill(3)
-    cluster.start(3)
-    cluster.run(8.0)
-    assert (for_each_key(cluster.client(3), "INCR"), cluster.ask(3, "SET", "new", "key")) == ({1}, b"OK")
-    settle(cluster)
-    assert (values(cluster), stat(cluster, "hypercache_stale_writes") >= len(KEYS)) == ({b"1000"}, True)
-    assert values(cluster, ["new"]) == {b"key"}
-
-
 @pytest.mark.parametrize("outbox", [100_000, 1], ids=["hints", "overflow"])
 @pytest.mark.parametrize(
-    ("majority", "minority", "expected"),
-    [
-        (("SET", "a"), ("SET", "b"), b"b"),
-        (("SET", "a"), ("SET", "b" * 100_000), b"b" * 100_000),
-        (("DEL",), ("SET", "b"), b"b"),
-        (("SET", "a"), ("DEL",), None),
-        (("SET", "a"), ("SET", "b", "PX", 100), None),
-        (("SET", "a"), ("PEXPIRE", 100), None),
-        (("DEL",), ("EXPIRE", 1000), None),
-        (("DEL",), ("GETEX", "EX", 1000), None),
-        (("SET", "a"), ("EXPIRE", 1000), b"a"),
-        (("PEXPIRE", 100), ("GET",), None),
-    ],
-    ids=lambda each: str(each)[:24],
+    "stale", [("SET", "b"), ("SET", "b" * 100_000), ("DEL",), ("PEXPIRE", 100)], ids=lambda each: str(each)[:16]
 )
-def test_the_writes_of_both_sides_to_a_plain_key_have_the_result_of_their_order(majority, minority, expected, outbox):
+def test_a_failover_discards_an_unreplicated_write_to_a_key_without_a_hash_tag(stale, outbox):
     cluster = sharded(f"replication.outbox={outbox}")
-    fail_over(cluster, 3)
-    for_each_key(cluster.client(1), *majority)
-    for_each_key(cluster.client(3), *minority)
-    cluster.run(0.5)
+    key = cluster.key_of(3).decode()
+    assert cluster.ask(3, "SET", key, "a") == b"OK"
+    cluster.run(0.1)
+    fail_over(cluster, 3, (stale[0], key, *stale[1:]))
     settle(cluster)
-    assert values(cluster) == {expected}
-    assert (min(for_each_key(cluster.client(1), "TTL")) > 0) == (expected == b"a")
+    assert values(cluster, [key]) == {b"a"}
 
 
-def test_a_discarded_write_does_not_weaken_the_offer_of_another_database():
-    cluster = sharded()
-    cluster.fill(1)
-    cluster.run(0.5)
-    fail_over(cluster, 3)
-    for key in KEYS:
-        cluster.ask(3, "SET", f"{{{key}}}", "stale")
-    for_each_key(cluster.client(3, 1), "SET", "later")
-    settle(cluster)
-    assert values(cluster, store="db1") == {b"later"}
+def test_the_primary_takes_none_of_the_writes_that_the_previous_release_offers():
+    offer = b"\7\0" + (1).to_bytes(4) + (2).to_bytes(4) + b"default" + (1).to_bytes(4) + bytes(33) + b"k"
+    cluster, request = sharded(), ReplaceRequest.decode_payload(offer)
+    replication, link = cluster.node(1).sharding.replication, cluster.node(1).sharding.links.link_to(3)
+    response = replication._replace_handler.handle(SimpleNamespace(link=link, node_id=3), request)
+    assert (response, stat(cluster, "hypercache_stale_writes")) == (ReplaceResponse(bytes(16)), 3)
 
 
 @pytest.mark.parametrize("fault", ["pause", "partition", "restart"])
@@ -113,19 +91,6 @@ def test_a_key_stays_deleted_without_its_tombstone(fault):
         {"pause": cluster.resume, "partition": bool, "restart": cluster.start}[fault](3)
         settle(cluster)
     assert values(cluster) == {None}
-
-
-@pytest.mark.parametrize(("policy", "expected"), [("allkeys-lru", None), ("volatile-lru", b"old"), ("noeviction", b"old")])
-def test_a_store_that_evicts_takes_no_write_that_may_have_been_deleted_since(policy, expected):
-    cluster = sharded("replication.outbox=1")
-    assert cluster.ask(1, "CONFIG", "SET", "maxmemory-policy", policy) == b"OK"
-    fail_over(cluster, 3)
-    cluster.ask(3, "SET", "key", "old")
-    for_each_key(cluster.client(1), "DEL")
-    cluster.run(0.1)
-    lose_tombstones(cluster, 1, 2)
-    settle(cluster)
-    assert values(cluster, ["key"]) == {expected}
 
 
 def test_the_old_keys_of_a_full_node_displace_no_recent_ones():
@@ -152,12 +117,12 @@ def test_the_old_keys_of_a_full_node_displace_no_recent_ones():
 
 
 @pytest.mark.parametrize("flush", [[("FLUSHALL",)], [("MULTI",), ("FLUSHALL",), ("EXEC",)]], ids=["command", "transaction"])
-def test_a_node_that_is_cut_off_refuses_to_flush_an_exclusive_store(flush):
+def test_a_node_that_is_cut_off_refuses_to_flush(flush):
     bank = Bank("off", "cluster.sharding=on")
     bank.set_sharding("on", "db1")
     client = bank.client(bank.third, 1)
     fail_over(bank, bank.third)
-    assert "CLUSTERDOWN" in str([client.ask(*each) for each in flush][-1])
+    assert isinstance([client.ask(*each) for each in flush][-1], Exception)
     bank.heal()
     await_balances(bank, [100, 100, 100])
 
@@ -223,45 +188,14 @@ def test_a_failover_during_a_handover_discards_the_writes_of_the_old_primary(cut
         cluster.start(2)
         cluster.run(3.0)
         assert not cluster.state.members[2].may_be_primary
-        cluster.partition([cut], {1, 2, 3} - {cut})
+        separate(cluster, cut)
+    tagged = [tag_of(cluster, cut)]
+    assert cluster.ask(cut, "SET", tagged[0], "stale") == b"OK"
     cluster.run(8.0)
-    tagged = [f"{{{key}}}" for key in KEYS]
-    for number, value in ((2, "confirmed"), (cut, "stale")):
-        client = cluster.client(number)
-        assert ({client.ask("SET", key, value) for key in tagged}, client.ask("WAIT", 1, 100)) == ({b"OK"}, int(number == 2))
+    client = cluster.client(2)
+    assert (client.ask("SET", tagged[0], "confirmed"), client.ask("WAIT", 1, 100)) == (b"OK", 1)
     settle(cluster)
     assert values(cluster, tagged) == {b"confirmed"}
-
-
-@pytest.mark.parametrize("is_killed", [False, True])
-def test_branches_of_one_store_do_not_tear_another(is_killed):
-    bank = Bank("off")
-    bank.set_sharding("on", "db1")
-    for number in bank.replicas:
-        bank.partition([number], {1, 2, 3} - {number})
-    bank.transfer(bank.first, 0, 1, 30)
-    bank.kill(*[bank.first] * is_killed, durable=True)
-    bank.run(4.0)
-    for number in (bank.second, bank.third):
-        assert for_each_key(bank.client(number, 1), "SET", number) == {b"OK"}
-    bank.world.wires.heal_pairs([(bank.second, bank.third), (bank.third, bank.second)])
-    bank.run(3.0)
-    bank.transfer(bank.successor(), 1, 2, 5)
-    bank.start(*[bank.first] * is_killed)
-    bank.heal()
-    await_balances(bank, [100, 95, 105])
-
-
-def test_a_confirmed_write_that_only_a_branch_has_survives_the_failover():
-    bank = Bank("on")
-    bank.stall(bank.second)
-    bank.transfer(bank.first, 0, 1, 30)
-    bank.run(0.1)
-    bank.kill(bank.first)
-    cut_off(bank, bank.third)
-    assert bank.ask(bank.third, "SET", "{bank}other", 1) == b"OK"
-    settle(bank)
-    assert [bank.balances(number) for number in bank.running()] == [[70, 130, 100]] * 2
 
 
 def test_a_node_without_a_copy_does_not_pass_a_discarded_flush_on():
@@ -284,90 +218,34 @@ def test_a_node_without_a_copy_does_not_pass_a_discarded_flush_on():
 @pytest.mark.parametrize("size", [10, 100_000])
 def test_a_copy_keeps_each_record_until_that_of_the_primary_has_arrived(monkeypatch, listed, size):
     monkeypatch.setattr("hypercache.replication.sync.diff.ANTI_ENTROPY_WANTED_MAX_COUNT", listed)
-    cluster, tagged = sharded(), ["{t}a", "{t}b", "{t}untouched"]
+    cluster = sharded()
+    *tagged, new = (tag_of(cluster, 3) + each for each in ("a", "b", "untouched", "new"))
     for key in tagged:
         cluster.ask(1, "SET", key, "v" * size)
-    fail_over(cluster, 3)
-    cluster.ask(3, "MSET", "{t}a", "stale", "{t}b", "stale", "{t}new", "stale")
+    cluster.run(0.5)
+    fail_over(cluster, 3, ("MSET", tagged[0], "stale", tagged[1], "stale", new, "stale"))
     cluster.heal()
     cluster.wait(lambda: None in values(cluster, tagged) or cluster.state.members[3].may_be_primary, step=0.0005)
-    assert (values(cluster, tagged), values(cluster, ["{t}new"])) == ({b"v" * size}, {None})
-
-
-def test_an_offered_deadline_loses_to_a_later_write_that_is_offered_after_it():
-    cluster = sharded()
-    for number in (2, 3):
-        cut_off(cluster, number)
-    cluster.run(3.0)
-    for_each_key(cluster.client(2), "EXPIRE", 1000)
-    for_each_key(cluster.client(3), "SET", "later")
-    cluster.world.wires.heal_pairs([(1, 2), (2, 1)])
-    cluster.run(5.0)
-    settle(cluster)
-    assert values(cluster) == {b"later"}
+    assert (values(cluster, tagged), values(cluster, [new])) == ({b"v" * size}, {None})
 
 
 def test_a_broadcast_client_is_told_of_a_discarded_write():
     cluster = sharded()
-    fail_over(cluster, 3)
-    cluster.ask(3, "SET", "{t}", "stale")
+    key = tag_of(cluster, 3)
+    fail_over(cluster, 3, ("SET", key, "stale"))
     client = cluster.client(3)
     client.ask("HELLO", 3)
     assert client.ask("CLIENT", "TRACKING", "ON", "BCAST") == b"OK"
     settle(cluster)
-    assert client.replies == [[b"invalidate", [b"{t}"]]]
-
-
-@pytest.mark.parametrize(("is_deleted", "expected"), [(True, None), (False, b"own")])
-def test_a_new_deadline_does_not_make_an_unreplicated_value_later(is_deleted, expected):
-    cluster = sharded()
-    fail_over(cluster, 3)
-    for_each_key(cluster.client(3), "SET", "own", "EX", 100)
-    for_each_key(cluster.client(1), "DEL" if is_deleted else "GET")
-    for seconds in (200, 300):
-        for_each_key(cluster.client(3), "EXPIRE", seconds)
-    settle(cluster)
-    assert values(cluster) == {expected}
-
-
-@pytest.mark.parametrize("is_queued", [False, True], ids=["sent at once", "queued"])
-@pytest.mark.parametrize(
-    ("commands", "expected"),
-    [
-        ([("EXPIRE", 100)], None),
-        ([("EXPIRE", 100), ("PERSIST",)], None),
-        ([("EXPIRE", 100), ("SET", "own")], b"own"),
-        ([("EXPIRE", 100), ("SET", "own"), ("EXPIRE", 200)], b"own"),
-    ],
-)
-def test_a_deadline_is_told_from_a_value_before_a_partition_is_noticed(is_queued, commands, expected):
-    cluster = sharded("replication.outbox=1")
-    key = cluster.key_of(3).decode()
-    client = cluster.client(3)
-    client.ask("SET", key, "old")
-    cluster.run(0.5)
-    if is_queued:
-        cluster.node(3).sharding.replication.replicator.changes.add(Sink())
-    cluster.partition([3], [1, 2])
-    for name, *arguments in commands:
-        assert client.ask(name, key, *arguments) in (1, b"OK")
-        cluster.run(0.01)
-    fail_over(cluster, 3)
-    cluster.run(5.0)
-    if expected is None:
-        assert cluster.ask(1, "DEL", key) == 1
-    for_each_key(cluster.client(1), "DEL")
-    cluster.run(0.1)
-    lose_tombstones(cluster, 1, 2)
-    settle(cluster)
-    assert values(cluster, [key]) == {expected}
+    assert client.replies == [[b"invalidate", [key.encode()]]]
 
 
 def test_a_node_that_has_lost_its_slots_returns_as_not_in_sync():
     bank = Bank("on", "raft.out_after=3")
+    separate(bank, bank.first)
+    bank.transfer(bank.first, 0, 1, 30)
     fail_over(bank, bank.first)
     bank.transfer(bank.second, 1, 2, 5)
-    bank.transfer(bank.first, 0, 1, 30)
     bank.wait(lambda: not bank.state.in_ring(bank.first))
     bank.heal()
     bank.wait(lambda: bank.state.members[bank.first].is_alive, step=0.0005)
@@ -377,16 +255,19 @@ def test_a_node_that_has_lost_its_slots_returns_as_not_in_sync():
 
 def test_a_copy_is_incomplete_if_it_refuses_the_record_for_which_it_has_dropped_a_key():
     cluster = sharded()
-    cluster.ask(1, "SET", "{t}", "kept")
-    fail_over(cluster, 3)
-    cluster.ask(3, "SET", "{t}", "stale")
+    key = tag_of(cluster, 3)
+    cluster.ask(1, "SET", key, "kept")
+    cluster.run(0.1)
+    fail_over(cluster, 3, ("SET", key, "stale"))
+    copies = cluster.node(3).sharding.replication.copies.of("default")
+    copies.update(ALL_SLOTS, lambda copy: replace(copy, closed=Epochs.of(1)))
     with patch.object(Applier, "apply_synced", lambda *_: RETRY_LATER):
         cluster.heal()
-        cluster.wait(lambda: None in values(cluster, ["{t}"]))
+        cluster.wait(lambda: None in values(cluster, [key]))
         cluster.run(0.1)
-        assert cluster.node(3).sharding.replication.copies.of("default").table.at(slot_of(b"t")).is_incomplete
+        assert not copies.table.at(slot_of(key.encode())).closed
     settle(cluster)
-    assert values(cluster, ["{t}"]) == {b"kept"}
+    assert values(cluster, [key]) == {b"kept"}
 
 
 @pytest.mark.parametrize("outbox", [100_000, 1], ids=["hints", "overflow"])
@@ -402,33 +283,9 @@ def test_a_stale_transaction_with_more_new_keys_than_there_are_tombstones_is_dis
     assert (bank.ask(bank.first, "SET", "a", 1), bank.ask(bank.first, "WAIT", 2, 1000)) == (b"OK", 2)
 
 
-@pytest.mark.parametrize(("out_after", "is_recorded"), [(600, False), (3, False), (600, True)])
-def test_the_writes_of_an_empty_node_overwrite_no_key_after_its_next_restart(out_after, is_recorded):
-    cluster = sharded(f"raft.out_after={out_after}")
-    for_each_key(cluster.client(1), "SET", 1000)
-    cluster.run(0.1)
-    fail_over(cluster, 3)
-    restart(cluster, 3, durable=False)
-    cluster.run(8.0)
-    assert for_each_key(cluster.client(3), "INCR") == {1}
-    if is_recorded:
-        # It has a history for the slots of one primary, and none for the others.
-        copies = cluster.node(3).sharding.replication.copies
-        cluster.heal()
-        cluster.pause(2)
-        cluster.wait(lambda: copies.stores and copies.of("default").table.where(lambda copy: bool(copy.history)), step=0.0001)
-        assert copies.of("default").table.where(lambda copy: not copy.history)
-        cluster.resume(2)
-    restart(cluster, 3, durable=True)
-    settle(cluster)
-    assert values(cluster) == {b"1000"}
-
-
 def test_the_hints_for_dropped_keys_do_not_block_the_feed_of_a_node_that_catches_up():
     cluster = sharded()
-    fail_over(cluster, 3)
-    for key in KEYS:
-        cluster.ask(3, "SET", f"{{{key}}}", "stale")
+    fail_over(cluster, 3, *(("SET", tag_of(cluster, 3) + key, "stale") for key in KEYS))
     replication = cluster.node(3).sharding.replication
     feed = replication.replicator.feeds[1]
     window, feed.window.max_count = feed.window.max_count, 0

@@ -5,7 +5,7 @@ from unittest.mock import patch
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from msgspec.structs import replace
+from msgspec import msgpack
 
 from hypercache.errors import MalformedMessageError
 from hypercache.replication._copies.epochs import RANGES_MAX_COUNT, Epochs
@@ -72,17 +72,11 @@ def test_data_without_a_history_is_merged():
         (FOLLOWER, FAILED, Verdict.ACCEPT),
         (FOLLOWER.agreed(4), FAILED, Verdict.REFUSE),
         (FOLLOWER, FAILED.loaded(), Verdict.REFUSE),
-        (FOLLOWER, FOLLOWER.branched(), Verdict.REFUSE),
     ],
-    ids=["stepped down", "failed over", "restarted", "branch"],
+    ids=["stepped down", "failed over", "restarted"],
 )
 def test_a_replica_takes_the_stream_of_a_former_primary_until_its_failover(replica, sender, verdict):
     assert judge(replica, sender, is_primary=False, is_own_write=True) is verdict
-
-
-@pytest.mark.parametrize("sender", [NO_COPY.loaded(), FOLLOWER.loaded(), FOLLOWER.branched()], ids=["empty", "restarted", "branch"])
-def test_a_new_primary_with_a_branch_takes_no_writes_that_a_follower_refuses(sender):
-    assert judge(FOLLOWER.branched(), sender, is_primary=True, is_own_write=True) is Verdict.REFUSE
 
 
 def test_an_election_leaves_out_a_copy_that_a_third_one_replaces():
@@ -116,7 +110,6 @@ PLANTED = {
         lambda self, epoch: Copy(Epochs.of(epoch), self.history, Role.PRIMARY, epoch),
     ),
     "a failover closes nothing": (Copy, "agreed", lambda self, epoch: self),
-    "a branch goes unnoticed": (Copy, "branched", lambda self: replace(self, role=Role.DETACHED, served=self.open.last)),
 }
 
 
@@ -148,6 +141,12 @@ def test_a_store_without_a_table_has_that_of_the_others():
     shared, own = SlotCopies().updated(flags_of([1, SLOTS - 1]), lambda _: SUCCESSOR), SlotCopies([(FAILED, ALL_SLOTS)])
     decoded = EncodedCopies(encode({"": shared, "jobs": own}))
     assert [decoded.of(name).entries for name in ("db3", "jobs")] == [shared.entries, own.entries]
+
+
+def test_a_branch_of_the_previous_release_is_read_as_a_detached_copy():
+    ((stores, ((_, slots),)),) = msgpack.decode(encode({"": SlotCopies()}))
+    branch = [Epochs.of(1, 4), Epochs(), Role.BRANCH, 4, True]
+    assert EncodedCopies(msgpack.encode([(stores, [(branch, slots)])])).of("default").entries == {Copy(Epochs.of(1, 4)): ALL_SLOTS}
 
 
 @pytest.mark.parametrize("data", [b"", b"\x01", encode({"": SlotCopies()})[:-8] + bytes(8)])

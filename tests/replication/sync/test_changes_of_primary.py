@@ -128,7 +128,7 @@ def test_the_successor_of_a_node_that_never_took_over_waits_until_the_old_primar
 
 
 def primary_at(bank, number):
-    return bank.node(number).sharding.ring.committed.of("default").primaries[slot_of(bank.accounts[0].encode())]
+    return bank.node(number).sharding.ring.view.of("default").primaries[slot_of(bank.accounts[0].encode())]
 
 
 def stop_gracefully(bank, number):
@@ -158,7 +158,7 @@ def test_a_new_primary_waits_for_a_handover_that_its_predecessor_has_not_finishe
     window = old.feeds[bank.third].window.max_count
     if first_move is drain:
         drain(bank, bank.first)
-        bank.wait(lambda: old.ring.committed.pending, step=0.0005)
+        bank.wait(lambda: old.ring.view.pending, step=0.0005)
     # The old primary learns of the change late, and accepts one more transfer.
     bank.world.log.lagging.add(bank.first)
     if first_move is step_down:
@@ -233,9 +233,8 @@ def return_to_first(bank):
 
 
 @both
-@pytest.mark.parametrize("on_partition", ["refuse", "serve"])
-def test_a_new_primary_that_is_cut_off_for_long_still_waits_for_the_old_one(sharding, on_partition):
-    bank = Bank(sharding, f"cluster.on_partition={on_partition}", "cluster.failover_after=10", "replication.repair_interval=60")
+def test_a_new_primary_that_is_cut_off_for_long_still_waits_for_the_old_one(sharding):
+    bank = Bank(sharding, "cluster.failover_after=10", "replication.repair_interval=60")
     merged = merged_slots(bank)
     return_to_first(bank)
     bank.run(7.0)
@@ -246,9 +245,8 @@ def test_a_new_primary_that_is_cut_off_for_long_still_waits_for_the_old_one(shar
 
 
 @both
-@pytest.mark.parametrize("on_partition", ["refuse", "serve"])
-def test_a_handover_does_not_time_out_while_no_node_has_a_majority(sharding, on_partition):
-    bank = Bank(sharding, f"cluster.on_partition={on_partition}", "replication.repair_interval=60")
+def test_a_handover_does_not_time_out_while_no_node_has_a_majority(sharding):
+    bank = Bank(sharding, "replication.repair_interval=60")
     merged = merged_slots(bank)
     return_to_first(bank)
     bank.partition([bank.second], [bank.third])
@@ -295,43 +293,9 @@ def test_a_node_that_fails_during_its_handover_gets_a_failover(sharding, fault):
     assert not merged
 
 
-def test_the_branch_of_a_node_that_has_missed_its_step_down_is_discarded():
-    bank = Bank("on", "replication.repair_interval=60")
-    lead_from(bank, bank.second)
-    log = bank.world.log
-    # Its messages still arrive.
-    bank.partition([bank.first, bank.second], [bank.third], one_way=True)
-    bank.transfer(bank.first, 0, 1, 30)
-    bank.wait(lambda: bank.node(bank.third).sharding.ring.suspects == {bank.first, bank.second})
-    log.lagging.add(bank.third)
-    log.append(MemberLevel(bank.third, 1, level=False))
-    bank.transfer(bank.third, 1, 2, 5)
-    bank.heal()
-    bank.run(2.0)
-    assert bank.balances(bank.first) == [70, 130, 100]
-
-
 def independent_key_of(bank, number):
-    primaries = bank.node(number).sharding.ring.committed.primaries
+    primaries = bank.node(number).sharding.ring.view.primaries
     return next(key for key in (b"free%d" % each for each in count()) if primaries[slot_of(key)] == number)
-
-
-def test_two_branches_do_not_wait_for_each_other():
-    bank = Bank("on", "replication.repair_interval=60")
-    nodes = bank.replicas
-    tagged = {number: b"{%b}x" % bank.key_of(number) for number in nodes}
-    independent = {number: independent_key_of(bank, number) for number in nodes}
-    bank.partition(nodes[:1], nodes[1:])
-    bank.partition(nodes[1:2], nodes[2:])
-    bank.wait(lambda: all(len(bank.node(number).sharding.ring.suspects) == 2 for number in nodes))
-    for writer, owner in (nodes[1:], nodes[:0:-1]):
-        assert [bank.ask(writer, "SET", key, 1) for key in (tagged[owner], independent[owner])] == [b"OK"] * 2
-    bank.heal()
-    bank.wait(lambda: all(replication(bank, number).copies.is_settled for number in nodes), seconds=8)
-    bank.run(1.0)
-    for number in nodes:
-        store = bank.node(number).keyspace.stores["default"]
-        assert [store.peek(each[owner]) for each in (tagged, independent) for owner in nodes[1:]] == [None, None, b"1", b"1"]
 
 
 @both
@@ -419,24 +383,11 @@ def test_the_old_primary_keeps_its_slots_if_all_replicas_have_served_them_during
     await_balances(bank, [70, 125, 105])
 
 
-def test_a_follower_takes_over_the_branch_of_the_old_primary_without_an_election():
-    bank = Bank("on", "replication.repair_interval=60")
-    merged = merged_slots(bank)
-    return_to_first(bank)
-    bank.wait(lambda: primary_at(bank, bank.second) == bank.first, step=0.0002)
-    bank.partition([bank.second], [bank.third])
-    bank.run(3.0)
-    bank.transfer(bank.second, 1, 2, 5)
-    bank.heal()
-    bank.run(3.0)
-    assert ([bank.balances(number) for number in bank.running()], merged) == ([[70, 125, 105]] * 3, [])
-
-
 def hand_over_in_a_plan(bank):
     """Drain the primary, which does not see the end of the plan yet."""
     lead_from(bank, bank.third)
     drain(bank, bank.first)
-    bank.wait(lambda: replication(bank, bank.first).replicator.ring.committed.pending, step=0.0005)
+    bank.wait(lambda: replication(bank, bank.first).replicator.ring.view.pending, step=0.0005)
     bank.world.log.lagging.add(bank.first)
     bank.wait(lambda: primary_at(bank, bank.second) == bank.second)
 

@@ -7,12 +7,10 @@ import pytest
 from twisted.internet.defer import Deferred, maybeDeferred
 
 from hypercache.cluster.control.reconciler import Reconciler
-from hypercache.replication._limits import HANDOVER_MAX_SECONDS
 from hypercache.replication.stream.peer_feed import AckWatch
 from hypercache.replication.sync.failover import Outcome
 from hypercache.replication.sync.transfer import RecordTransfer
-from hypercache.ring import View
-from hypercache.slots import SLOTS, flags_of, slot_of
+from hypercache.slots import slot_of
 from tests.harness.simulated import SimulatedCluster
 from tests.replication.sync.bank import Bank, await_agreement, await_balances, await_in_sync, both, fail_with_a_stale_write, restart
 
@@ -65,30 +63,6 @@ def test_a_failover_waits_for_a_busy_replica_that_is_ahead() -> None:
     for arguments, response in withheld:
         maybeDeferred(answer, *arguments).chainDeferred(response)
     assert bank.balances(bank.successor()) == [70, 130, 100]
-
-
-def test_reclaiming_an_unsharded_store_does_not_visit_each_slot() -> None:
-    bank = Bank("off")
-    groups = bank.node(bank.first).sharding.replication.groups
-    groups.hold()
-    with patch.object(View, "holders", autospec=True, side_effect=View.holders) as holders:
-        groups.release(reclaim=True)
-    assert groups.of("default").handover.by_source() == {bank.second: flags_of(range(SLOTS))}
-    assert holders.call_count < 100
-
-
-def test_the_timeout_of_an_earlier_handover_does_not_cut_a_failover_short() -> None:
-    bank = Bank("on")
-    bank.world.log.transfer(bank.world.log.members[bank.world.log.leader], bank.third)
-    bank.run(1.0)
-    replication = bank.node(bank.second).sharding.replication
-    bank.pause(bank.first)
-    replication.groups.hold()
-    replication.groups.release(reclaim=True)
-    with patch.object(replication.failover, "_on_response"):
-        bank.run(HANDOVER_MAX_SECONDS + 0.1)
-        assert replication.failover.pending
-        assert replication.handover.waiting[slot_of(bank.accounts[0].encode())]
 
 
 @pytest.mark.medium
@@ -238,17 +212,6 @@ def test_a_stale_write_does_not_return_from_the_disk_after_another_restart() -> 
     assert bank.balances(bank.first) == [100, 100, 100]
 
 
-@pytest.mark.medium
-def test_one_of_two_nodes_discards_what_the_other_had_not_replicated_before_its_restart() -> None:
-    bank = Bank("off", size=2)
-    bank.stall(bank.second)
-    bank.transfer(bank.first, 0, 1, 10)
-    bank.kill(bank.first, durable=True)
-    bank.transfer(bank.successor(), 1, 2, 5)
-    bank.start(bank.first)
-    bank.settle([100, 95, 105])
-
-
 def test_a_sharded_store_still_merges_single_keys_after_a_partition() -> None:
     bank = Bank("on")
     bank.partition([bank.first], [bank.second, bank.third])
@@ -295,7 +258,7 @@ def test_the_slots_that_the_core_reads_at_a_replica_follow_a_failover_and_a_rest
             bank.run(0.02)
             for node in map(bank.node, bank.running()):
                 router, store = node.server.router, node.keyspace.stores["default"]
-                primary = router._ring.committed.of("default").primaries[slot]
+                primary = router._ring.view.of("default").primaries[slot]
                 may_read = router.view.of("default").holds(slot, 3) and router._is_consistent_with(primary)
                 assert router._may_read_here(store, node.server.table.commands["get"], slot) == may_read
                 slots = router.replica_slots(store)

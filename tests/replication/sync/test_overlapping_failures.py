@@ -1,6 +1,5 @@
 """A second replica is silent or absent during a failover (consistency.md, rules 20 and 21)."""
 
-from itertools import count
 from unittest.mock import patch
 
 import pytest
@@ -93,10 +92,10 @@ def test_a_failover_waits_for_a_replica_that_lags_in_the_log(sharding):
 
 @both
 def test_a_node_that_has_refused_to_serve_still_waits_for_the_failover(sharding):
-    bank = five_nodes(sharding, "cluster.on_partition=refuse")
+    bank = five_nodes(sharding)
     hide_a_write_on_the_third(bank)
-    bank.partition([bank.second], [bank.world.log.leader])
-    bank.wait(lambda: bank.node(bank.second).sharding.ring.refusing)
+    bank.partition([bank.second], set(bank.running()) - {bank.second})
+    bank.wait(lambda: bank.node(bank.second).sharding.handover.holding)
     bank.heal()
     assert_waits(bank, bank.second, 2.0)
     assert not bank.node(bank.second).sharding.serving.texts()
@@ -124,7 +123,7 @@ def test_a_node_that_is_cut_off_serves_although_the_failed_node_has_returned_on_
     bank = five_nodes("on")
     hide_a_write_on_the_third(bank)
     bank.start(bank.first)
-    bank.wait(lambda: bank.first in bank.node(bank.second).sharding.ring.committed.syncing)
+    bank.wait(lambda: bank.first in bank.node(bank.second).sharding.ring.view.syncing)
     others = [bank.third, *bystanders(bank)]
     bank.partition([bank.first, bank.second], others)
     bank.wait(lambda: set(others) <= bank.node(bank.second).sharding.ring.suspects)
@@ -220,21 +219,6 @@ def test_a_late_replica_with_the_only_copy_keeps_it(sharding):
     await_in_sync(bank, bank.first)
     bank.start(bank.second)
     await_balances(bank, [70, 130, 100])
-
-
-@pytest.mark.parametrize("fault", ["kill", "pause"])
-def test_a_late_replica_merges_no_independent_key(fault):
-    bank = five_nodes("on")
-    key = next(key for each in count() if slot_of(key := b"key%d" % each) == slot_of(bank.accounts[0].encode()))
-    bank.stall(bank.third)
-    assert bank.ask(bank.first, "SET", key, "kept") == b"OK"
-    fail_two_replicas(bank, bank.second, fault)
-    bank.start(bank.first)
-    await_in_sync(bank, bank.first)
-    bank.resume(bank.second) if fault == "pause" else bank.start(bank.second)
-    await_balances(bank, [100, 100, 100])
-    # A copy offers only the writes of its own node.
-    assert bank.ask(bank.first, "GET", key) is None
 
 
 def test_a_replica_that_has_refused_changes_gets_the_next_ones_as_soon_as_it_is_in_sync():

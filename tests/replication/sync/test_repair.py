@@ -17,8 +17,7 @@ def test_comparison_settles_nothing_if_the_view_has_changed_and_changed_back(log
     repair = sharding.replication.repair
     cluster.wait(lambda: repair._open and repair._unseen and repair._planned_by is sharding.ring.view)
     log_lines.clear()
-    sharding.ring.suspect({2})
-    sharding.ring.suspect(())
+    sharding.ring.changed(sharding.ring.view, sharding.ring.view)
     cluster.run(0.25)
     assert not any(repair._settled.values())
     assert not log_lines

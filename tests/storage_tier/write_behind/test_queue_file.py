@@ -3,14 +3,19 @@
 import pytest
 
 from hypercache.storage_tier.records import StoredRecord
+from hypercache.storage_tier.write_behind import queue
 from hypercache.storage_tier.write_behind.queue import Kind, QueuedChange, QueueFile
 
 
 @pytest.mark.parametrize("kind", [Kind.FULL, Kind.HELD, Kind.DELTA])
-@pytest.mark.parametrize("value_stamp", [None, 0, 5 << 64 | 3])
-def test_an_entry_keeps_the_stamp_of_its_value(tmp_path, kind, value_stamp):
+@pytest.mark.parametrize("has_value_stamp", [False, True])
+def test_an_entry_is_read_without_the_value_stamp_of_the_previous_release(tmp_path, monkeypatch, kind, has_value_stamp):
     follows = 6 << 64 if kind is Kind.DELTA else 0
-    change = QueuedChange(1, StoredRecord("default", b"k", b"v", 1234, 7 << 64), kind, follows, value_stamp)
+    change = QueuedChange(1, StoredRecord("default", b"k", b"v", 1234, 7 << 64), kind, follows)
+    if has_value_stamp:
+        data = queue._encode(change)
+        end = data.index(b"defaultk") + len(b"defaultk") + (16 if follows else 0)
+        monkeypatch.setattr(queue, "_encode", lambda _: bytes([data[0] | 0x80]) + data[1:end] + b"\5" * 16 + data[end:])
     file = QueueFile(tmp_path / "queue")
     file.open()
     file.change([change], ())

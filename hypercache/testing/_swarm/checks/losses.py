@@ -9,7 +9,7 @@ from hypercache.testing._swarm.checks.timeline import LAG_SECONDS, RECOVERY_SECO
 from hypercache.testing.checker.histories import Outcome
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Iterator
+    from collections.abc import Iterable, Iterator
 
     from hypercache.testing._swarm.checks.timeline import Outage, Timeline
     from hypercache.testing._swarm.history import Request
@@ -27,7 +27,7 @@ class Reason(StrEnum):
 
     UNCONFIRMED = "not confirmed by WAIT"
     COPIES_FAILED = "more nodes failed than WAIT counted"
-    BOTH_SIDES = "both sides wrote the key"
+    RESOLVED = "a resolver chose a concurrent write"
     NONE_IN_SYNC = "no replica was in sync"
     NO_TOMBSTONE = "the tombstone was dropped"
     RECOVERED = "RECOVER ACCEPT-LOSS"
@@ -35,11 +35,10 @@ class Reason(StrEnum):
 
 
 class Excuse(NamedTuple):
-    """Reads in a period may miss a write."""
+    """Reads from some time on may miss a write."""
 
     reason: Reason
     since: float = -inf
-    until: float = inf
 
 
 class Losses:
@@ -55,8 +54,8 @@ class Losses:
 
     # Writes
 
-    def excuses(self, store: StoreSpec, write: Request, *, is_independent: bool = False) -> Iterator[Excuse]:
-        """Yield the excuses for missing a write. ``is_independent`` says that it replaces the value of one plain key."""
+    def excuses(self, store: StoreSpec, write: Request) -> Iterator[Excuse]:
+        """Yield the excuses for missing a write."""
         if write.sent_at <= self.recovered_at.get(store, -inf):
             yield Excuse(Reason.RECOVERED, self.recovered_at[store])
         if not store.is_async:
@@ -74,24 +73,19 @@ class Losses:
             if len({node for each in moments for node in each.failed}) > write.confirmed:
                 yield Excuse(Reason.COPIES_FAILED)
         elif self.is_exposed(write):
-            outages = self._outages_around(write)
-            is_merged = is_independent and self._merges_plain_keys(store) and not store.is_resharded
-            # The new primary overwrites a write that only the standby has received.
-            returns = is_merged and outages and not self.scenario.has_standby and not any(each.has_restart for each in outages)
-            yield Excuse(Reason.UNCONFIRMED, until=outages[-1].end if returns else inf)
+            yield Excuse(Reason.UNCONFIRMED)
 
     def conflicts(self, store: StoreSpec, write: Request, writes: Iterable[Request]) -> Iterator[Excuse]:
-        """Yield an excuse if the other side of a partition may have overwritten a change of a plain key with one of ``writes``."""
-        if not (self._merges_plain_keys(store) or store.has_resolver):
+        """Yield an excuse if a store's resolver may have preferred one of ``writes``, which a failed node had not replicated."""
+        if not store.has_resolver:
             return
         outages = self._outages_around(write)
-        if store.has_resolver:
-            # The write of a node that has lost its data is concurrent with all earlier ones, and the resolver chooses it.
-            outages += [each for each in self.timeline.outages if each.emptied and write.sent_at < each.start]
+        # The write of a node that has lost its data is concurrent with all earlier ones, and the resolver chooses it.
+        outages += [each for each in self.timeline.outages if each.emptied and write.sent_at < each.start]
         for outage in outages:
             others = (each for each in writes if each.outcome is not Outcome.FAILED and self._overlaps(outage, each))
-            if (outage.has_partition or store.has_resolver) and any(each is not write and self.is_exposed(each) for each in others):
-                yield Excuse(Reason.BOTH_SIDES, outage.start)
+            if any(each is not write and self.is_exposed(each) for each in others):
+                yield Excuse(Reason.RESOLVED, outage.start)
 
     def revivals(self, store: StoreSpec, write: Request, deletions: Iterable[Request]) -> Iterator[Excuse]:
         """Yield an excuse if a node may have missed a write and a deletion whose tombstone is gone, and its copy is merged."""
@@ -101,13 +95,6 @@ class Losses:
         for outage in self._outages_around(write):
             if any(self._overlaps(outage, each) for each in applied):
                 yield Excuse(Reason.NO_TOMBSTONE, outage.start)
-
-    def may_return(self, store: StoreSpec, write: Request, deletion: Request) -> bool:
-        """Return whether a minority's write of a plain key may be merged after the tombstone of a later deletion is gone."""
-        if not (self.scenario.has_few_tombstones and self._merges_plain_keys(store) and self.is_exposed(write)) or write.confirmed:
-            return False
-        is_later = deletion.outcome is not Outcome.FAILED and deletion.ended_at >= write.sent_at
-        return is_later and any(each.has_partition and self._overlaps(each, deletion) for each in self._outages_around(write))
 
     def is_exposed(self, request: Request) -> bool:
         """Return whether a request may have run on a node that was failing, or on the side of a minority."""
@@ -122,10 +109,10 @@ class Losses:
                 return True
         return False
 
-    def must_be_refused(self, store: StoreSpec, write: Request) -> bool:
-        """Return whether only the majority serves a store, and a write went to a node that had long been cut off."""
+    def must_be_refused(self, write: Request) -> bool:
+        """Return whether a write went to a node that had long been cut off."""
         moments = self.timeline.during(write.sent_at - _NOTICE_SECONDS, write.ended_at)
-        return not self._merges_plain_keys(store) and all(each.conditions.is_isolated(write.machine) for each in moments)
+        return all(each.conditions.is_isolated(write.machine) for each in moments)
 
     # Reads
 
@@ -141,8 +128,7 @@ class Losses:
         """Return whether all replicas of a slot may have been out of sync at once."""
         if outage.lacks_majority and self.scenario.has_small_outbox:
             return True
-        may_step_down = outage.may_lose_successor and self.scenario.on_partition == "serve"
-        return self._behind_max(outage) + may_step_down >= store.replicas
+        return self._behind_max(outage) >= store.replicas
 
     def _behind_max(self, outage: Outage) -> int:
         """Return the most nodes that were behind at once. With lost quorum slots, each stays behind for twice as long."""
@@ -150,18 +136,6 @@ class Losses:
             return outage.behind_max
         periods = (self.timeline.during(each.time - RECOVERY_SECONDS, each.time) for each in outage.moments)
         return max(len({node for each in moments for node in each.behind}) for moments in periods)
-
-    def mixed_since(self, store: StoreSpec, writes: Collection[Request]) -> float:
-        """Return when the transactions of two nodes may have been merged, or infinity.
-
-        A node that has served alone is not in sync until its primary has replaced its copy, and that primary may fail first.
-        """
-        for outage in self.timeline.outages if self._merges_plain_keys(store) else ():
-            alone = max(sum(map(each.conditions.is_isolated, each.conditions.nodes)) for each in outage.moments)
-            writers = {each.machine for each in writes if each.outcome is not Outcome.FAILED and self._overlaps(outage, each)}
-            if outage.behind_max and len(writers) > 1 and alone >= store.replicas:
-                return outage.start
-        return inf
 
     def may_elect(self, store: StoreSpec, time: float) -> bool:
         """Return whether a slot may lack a replica in sync at some time."""
@@ -190,9 +164,6 @@ class Losses:
             # A node gets the writes that it has lost only from a majority.
             unfilled = behind & outage.crashed if 2 * len(behind) >= store.replicas else frozenset()
         return False
-
-    def _merges_plain_keys(self, store: StoreSpec) -> bool:
-        return store.is_async and not store.is_exclusive and self.scenario.on_partition == "serve"
 
     def _outages_around(self, request: Request) -> list[Outage]:
         return [each for each in self.timeline.outages if self._overlaps(each, request)]

@@ -59,15 +59,14 @@ class Index(Check):
 
 
 class MinorityFlushes(Check):
-    """A node that is cut off does not flush a store that only the majority serves."""
+    """A node that is cut off flushes no store."""
 
     def run(self) -> Iterator[Violation]:
         """Judge each FLUSHALL."""
         losses = self._stage.losses
         for flush in losses.flushes:
-            for store in self._stage.load.stores:
-                if flush.is_acknowledged and store.is_async and not store.incarnation and losses.must_be_refused(store, flush):
-                    yield Violation("accepted by a minority (FLUSHALL)", f"{flush} includes {store.name}", "all", flush.sent_at)
+            if flush.is_acknowledged and losses.must_be_refused(flush):
+                yield Violation("accepted by a minority (FLUSHALL)", str(flush), "all", flush.sent_at)
 
 
 class Elections(Check):

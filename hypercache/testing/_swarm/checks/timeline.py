@@ -67,12 +67,7 @@ class Outage:
     moments: list[Moment] = field(default_factory=list)
     crashed: set[int] = field(default_factory=set)  # the nodes that may have lost their last writes in a restart
     emptied: set[int] = field(default_factory=set)  # those that may have lost older writes too
-    has_restart: bool = False  # or a removal: that node does not return with its writes either
-    has_partition: bool = False  # a pause counts, because the node returns with its data
     lacks_majority: bool = False  # at some time
-    # A partition without a majority, a failover and another failure came in a row. A node with a branch steps down in the failover.
-    # It does so too if that partition has interrupted the handovers at the end of a plan.
-    may_lose_successor: bool = False
     behind_max: int = 0  # the most nodes that were behind at once
 
 
@@ -87,10 +82,7 @@ class Timeline:
         self.outages: list[Outage] = []
         self.full_until = -inf  # before this time, memory is full and nothing is evicted
         self._recovered_at: dict[int, float] = {}
-        self.plan_ended_at = -inf
         self._outage_ends_at = -inf
-        self._branches_until = -inf  # the same as `_recovered_at`, for a partition without a majority
-        self._with_majority: Moment | None = None  # the last moment with a majority before that time
 
     @property
     def current(self) -> Outage | None:
@@ -115,8 +107,6 @@ class Timeline:
             self.moments.append(moment)
             if time < self._outage_ends_at:
                 self._extend_outage(moment, has_majority=has_majority)
-        if conditions.cut and not has_majority:
-            self._branches_until = recovered_at
         if self.current is not None and time >= self._outage_ends_at:
             self.current.end = time
 
@@ -139,20 +129,7 @@ class Timeline:
     def _extend_outage(self, moment: Moment, *, has_majority: bool) -> None:
         if self.current is None:
             self.outages.append(Outage(moment.time))
-        outage, conditions = self.outages[-1], moment.conditions
-        if not outage.moments or moment.time >= self._branches_until:
-            self._with_majority = None
-        if (before := self._with_majority) is not None:
-            outage.may_lose_successor |= bool(before.behind) and not moment.failed <= before.failed
-        if has_majority:
-            # Nodes that fail together are failed over one after the other.
-            outage.may_lose_successor |= moment.time < self._branches_until and len(moment.failed) > 1
-            self._with_majority = moment
-        elif conditions.cut and moment.time < self.plan_ended_at + LAG_SECONDS:
-            outage.may_lose_successor = True
-        removed = outage.moments[-1].behind - conditions.nodes if outage.moments else ()
+        outage = self.outages[-1]
         outage.moments.append(moment)
-        outage.has_restart |= bool(conditions.dead or conditions.stopped or removed)
-        outage.has_partition |= bool(conditions.cut or conditions.paused)
         outage.lacks_majority |= not has_majority
         outage.behind_max = max(outage.behind_max, len(moment.behind))

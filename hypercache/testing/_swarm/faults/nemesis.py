@@ -102,12 +102,12 @@ class SwarmNemesis:
 
     def _any_primary(self, rng: random.Random) -> int:
         """Return the primary of a random exclusive store; 0 for none."""
-        stores = [each for each in self._stage.load.stores if each.is_exclusive]
+        stores = [each for each in self._stage.load.stores if each.is_unsharded]
         leader = self._stage.world.hosts.get(self._stage.world.log.leader)
         if not stores or leader is None or leader.node is None:
             return 0
         store = rng.choice(stores)
-        return leader.node.sharding.ring.committed.of(store.name).primaries_by(store.replicas)[0]
+        return leader.node.sharding.ring.view.of(store.name).primaries_by(store.replicas)[0]
 
     def _expire(self, fault: Fault) -> None:
         if self._is_active:

@@ -150,7 +150,7 @@ class SentinelFailover(StoreAction):
     @classmethod
     def suits(cls, store: StoreSpec) -> bool:
         """Return whether the store has one primary."""
-        return store.is_exclusive
+        return store.is_unsharded
 
     def begin(self) -> None:
         """Send the command."""

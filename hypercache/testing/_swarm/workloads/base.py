@@ -1,7 +1,6 @@
 """The base class of workloads."""
 
 from abc import ABC, abstractmethod
-from math import inf
 from typing import TYPE_CHECKING, Final
 
 from hypercache.testing._swarm.checks.losses import Reason
@@ -31,8 +30,8 @@ class Workload(ABC):
     def __init__(self, name: str, store: StoreSpec, rng: random.Random, losses: Losses) -> None:
         self.name = name
         self.store = store
-        self.is_plain = not self.has_transactions and rng.random() < 0.5
-        self.key = name if self.is_plain else f"{{{name}}}"
+        is_plain = not self.has_transactions and rng.random() < 0.5
+        self.key = name if is_plain else f"{{{name}}}"
         self.writes: list[Request] = []
         self.reads: list[Request] = []
         self.paused_until = 0.0  # it is only read before this time
@@ -57,13 +56,12 @@ class Workload(ABC):
 
     def reasons_to_lose(self, write: Request) -> Iterator[Reason]:
         """Yield the reasons for which a write may be missing at the end."""
-        return (each.reason for each in self.excuses(write) if each.until == inf)
+        return (each.reason for each in self.excuses(write))
 
     def excuses(self, write: Request) -> Iterator[Excuse]:
         """Yield the excuses for missing a write. By default it changes a value, and does not replace it."""
         yield from self._losses.excuses(self.store, write)
-        if self.is_plain or self.store.has_resolver:
-            yield from self._losses.conflicts(self.store, write, self.writes)
+        yield from self._losses.conflicts(self.store, write, self.writes)
 
     def violations(self) -> Iterator[Violation]:
         """Judge the whole history. Call it after the run, because a later fault can excuse a write."""
@@ -73,21 +71,20 @@ class Workload(ABC):
                 yield self.violation("wrong reply", f"{each} returns {each.reply!r:.100}", each)
                 return
         for write in self.writes:
-            if write.is_acknowledged and write.reply and losses.must_be_refused(self.store, write):
+            if write.is_acknowledged and write.reply and losses.must_be_refused(write):
                 yield self.violation("accepted by a minority", str(write), write)
-        mixed_since = losses.mixed_since(self.store, self.writes)
         # The last read comes first, so that a report shows whether the damage is permanent.
         for read in reversed([each for each in self.reads if each.is_acknowledged]):
             if losses.may_be_stale(self.store, read):
                 yield from self.judge(read, [])
                 continue
             reasons = {
-                write: [each.reason for each in excuses[write] if each.since <= read.ended_at and read.sent_at <= each.until]
+                write: [each.reason for each in excuses[write] if each.since <= read.ended_at]
                 for write in self.writes
                 if write.may_precede(read)
             }
             required = [each for each in reasons if each.ended_at < read.sent_at and not reasons[each]]
-            if read.ended_at < mixed_since and not any(reason in _TEARING for each in reasons.values() for reason in each):
+            if not any(reason in _TEARING for each in reasons.values() for reason in each):
                 yield from self.judge_atomicity(read, required)
             yield from self.judge(read, required)
 

@@ -86,7 +86,7 @@ class Transfers(Appends):
 
     @property
     def _accounts(self) -> list[str]:
-        spans_slots = self.store.is_exclusive or self.store.level is Level.RAFT
+        spans_slots = self.store.is_unsharded or self.store.level is Level.RAFT
         return [f"{self.name if spans_slots else self.key}:{each}" for each in range(_ACCOUNTS_COUNT)]
 
     def write(self, value: int) -> Request:

@@ -3,7 +3,7 @@
 from math import inf
 from typing import TYPE_CHECKING, Final
 
-from hypercache.testing._swarm.checks.losses import Excuse, Reason
+from hypercache.testing._swarm.checks.losses import Excuse
 from hypercache.testing._swarm.history import Request
 from hypercache.testing._swarm.scenario import Memory
 from hypercache.testing._swarm.workloads.base import Workload, transaction
@@ -58,12 +58,7 @@ class Register(Workload):
 
     def excuses(self, write: Request) -> Iterator[Excuse]:
         """Yield the excuses. A conflict is none, because the last write wins."""
-        is_independent = self.is_plain and write.kind == "set" and not self.is_evictable
-        if self._losses.scenario.has_few_tombstones:
-            # A minority cannot offer a key that it has deleted since, once that tombstone is gone.
-            applied = (each for each in self._deletions_from(write) if each.outcome is not Outcome.FAILED)
-            is_independent &= not any(map(self._losses.is_exposed, applied))
-        yield from self._losses.excuses(self.store, write, is_independent=is_independent)
+        yield from self._losses.excuses(self.store, write)
         # A value that returns after a deletion also undoes the writes in between.
         yield from self._losses.revivals(self.store, write, self._deletions_from(write))
 
@@ -77,22 +72,9 @@ class Register(Workload):
             margin = self._losses.scenario.skew + _STAMP_SECONDS if self.store.is_async else 0.0
             written_at = max((each.ended_at for each in sources), default=-inf)
             for write in reversed(required):
-                if _replaces(write) and write.sent_at > written_at + margin and not (value and self._may_undo(sources[0], write)):
+                if _replaces(write) and write.sent_at > written_at + margin:
                     kind = "deleted key is back" if write.kind == "delete" else "lost"
                     yield self.violation(kind, f"{read} has {sources[0] if value else 'no value'} after {write}", write)
-
-    def reasons_to_lose(self, write: Request) -> Iterator[Reason]:
-        """Also count a write that one particular older value may undo."""
-        yield from super().reasons_to_lose(write)
-        older = (each for each in self.writes if each.value and each.ended_at < write.sent_at)
-        if self._losses.scenario.has_few_tombstones and any(self._may_undo(each, write) for each in older):
-            yield Reason.NO_TOMBSTONE
-
-    def _may_undo(self, source: Request, write: Request) -> bool:
-        """Return whether an older value may return, because a write or its successor was a deletion whose tombstone is gone."""
-        if not self.is_plain or self.is_evictable:
-            return False
-        return any(self._losses.may_return(self.store, source, each) for each in self._deletions_from(write))
 
     def _deletions_from(self, write: Request) -> Iterator[Request]:
         return (each for each in self.writes if _may_leave(each, 0) and each.ended_at >= write.sent_at)
@@ -115,16 +97,12 @@ class Sessions(Register):
         return self.store.is_async and self._losses.scenario.memory is Memory.EVICTING
 
     def excuses(self, write: Request) -> Iterator[Excuse]:
-        """Yield the excuses. A later EXPIRE keeps its node's value at the primary, or with a resolver."""
+        """Yield the excuses. With a resolver, a later EXPIRE may keep its node's value."""
         earliest = write.sent_at - self._losses.scenario.skew
         later = (each for each in self.writes if each.outcome is not Outcome.FAILED and earliest <= each.ended_at)
         prolongs = [each for each in later if each.kind == "prolong"]
-        if self.store.has_resolver:
-            yield from self._losses.conflicts(self.store, write, [each for each in prolongs if each.reply != 0])
-        for excuse in super().excuses(write):
-            yield excuse
-            if excuse.until < inf and any(each.sent_at <= excuse.until for each in prolongs):
-                yield Excuse(Reason.BOTH_SIDES)
+        yield from self._losses.conflicts(self.store, write, [each for each in prolongs if each.reply != 0])
+        yield from super().excuses(write)
 
     def write(self, value: int) -> Request:
         """Fill, prolong or invalidate the entry."""

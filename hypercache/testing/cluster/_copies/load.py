@@ -77,7 +77,7 @@ class CopiesLoad:
         """Return the replicas of a key in the committed ring."""
         world, store = self._world, self._scenario.store
         node = max((each.node for each in world.hosts.values() if each.node is not None), key=lambda each: each.control.applied)
-        return tuple(node.sharding.ring.committed.of(store).holders(slot_of(key.name), world.log.state.replicas_of(store)))
+        return tuple(node.sharding.ring.view.of(store).holders(slot_of(key.name), world.log.state.replicas_of(store)))
 
     def _new_group(self) -> Group:
         group = Group(f"g{len(self.keys)}s{self._random.randrange(100)}", self._scenario, self._random)
@@ -115,14 +115,9 @@ class CopiesLoad:
 
     def _draw(self, client: _Client) -> Transaction:
         number = len(self.transactions)
-        if self._scenario.merges_independent_keys and self._random.random() < 0.1:
-            key = Key(b"independent:%d" % number, self._random.choice(self._scenario.types))
-            self.keys.append(key)
-            transaction = Transaction(number, str(key), [key], is_independent=True)
-        else:
-            # Removals that survive hide evidence, so most are sent to a node that is cut off.
-            is_cut_off = self._outages.is_cut_off(client.connection.machine.number)
-            transaction = self._random.choice(self._groups).draw(number, 0.4 if is_cut_off else 0.06)
+        # Removals that survive hide evidence, so most are sent to a node that is cut off.
+        is_cut_off = self._outages.is_cut_off(client.connection.machine.number)
+        transaction = self._random.choice(self._groups).draw(number, 0.4 if is_cut_off else 0.06)
         self.transactions.append(transaction)
         return transaction
 
@@ -161,8 +156,6 @@ class CopiesLoad:
         self.answered += 1
         transaction.acknowledged_at = self._world.clock.seconds()
         client.uncovered.append(transaction)
-        if transaction.is_independent:
-            transaction.witnesses = self._witnesses(transaction)
 
     def _waited(self, client: _Client, reply: Any) -> None:
         """A count covers the connection's writes since its last WAIT. After 0 or an error, these must count as lost."""

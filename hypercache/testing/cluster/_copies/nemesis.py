@@ -77,7 +77,7 @@ class CopiesNemesis(ClusterNemesis):
         if hosts and self._random.random() < 0.5:
             # Take the primary of a random slot. Otherwise that of an unsharded store would rarely fail.
             assert hosts[0].node is not None
-            view = hosts[0].node.sharding.ring.committed.of(self._scenario.store)
+            view = hosts[0].node.sharding.ring.view.of(self._scenario.store)
             primary = view.primaries_by(self._scenario.replicas)[self._random.randrange(SLOTS)]
             hosts = [host for host in hosts if host.number == primary] or hosts
         return self._random.choice(hosts) if hosts else None

@@ -15,8 +15,6 @@ _POLL_SECONDS: Final = 0.1
 _CALM_SECONDS: Final = 1.0
 """An outage ends when the cluster has been healthy for so long. A node may notice a stall or a partition only after its end."""
 
-_VOTERS_MIN_COUNT: Final = 3
-
 
 @dataclass
 class Outage:
@@ -100,7 +98,6 @@ class Outages:
             "several nodes fail": not outage.culprits,
             "slots move": outage.has_plan,
             "there is one replica": self._scenario.replicas == 1,
-            "there are two nodes": min(len(state.voters), len(state.ring)) < _VOTERS_MIN_COUNT,
         }
         outage.complications.update(name for name, holds in complications.items() if holds and outage.has_fault)
 
@@ -118,7 +115,7 @@ class Outages:
             return False
         if self.current is None:
             return True
-        # The member's entry in the cluster state does not show a branch, or a handover that is still running.
+        # The member's entry in the cluster state does not show a detached copy, or a handover that is still running.
         sharding = host.node.sharding
         has_recovered = sharding.replication.copies.is_settled and sharding.replication.copies.is_complete()
         return has_recovered and not sharding.not_ready_reason(has_leader=bool(host.node.control.leader))

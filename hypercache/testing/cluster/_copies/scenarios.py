@@ -26,11 +26,6 @@ class Mode(StrEnum):
     ON = "on"
     OFF = "off"
 
-    @property
-    def is_exclusive(self) -> bool:
-        """Whether the store has one primary even in a partition."""
-        return self is Mode.OFF
-
 
 class CopiesScenario(msgspec.Struct, frozen=True, kw_only=True):
     """The parameters of a run."""
@@ -46,7 +41,6 @@ class CopiesScenario(msgspec.Struct, frozen=True, kw_only=True):
     replicas: int = 3
     default_replicas: int = 3  # differs from `replicas` only for a named store
     mode: Mode = Mode.ON
-    on_partition: str = "serve"
     has_log: bool = False  # whether a node's records usually survive a restart
     has_tier: bool = False
     repair_interval: int = 10
@@ -67,11 +61,6 @@ class CopiesScenario(msgspec.Struct, frozen=True, kw_only=True):
     every: float = 1.0  # mean seconds between faults
     singly: bool = True  # whether a node fails only while all others are in sync
     older_files: float = 0.0  # the probability that a node with a log restarts from older files
-
-    @property
-    def merges_independent_keys(self) -> bool:
-        """Whether the writes of both sides of a partition to independent keys must survive."""
-        return self.on_partition == "serve" and not self.mode.is_exclusive
 
     def __str__(self) -> str:
         return ", ".join(f"{name}={value}" for name, value in msgspec.structs.asdict(self).items() if value)
@@ -109,7 +98,6 @@ def copies_scenario_of(seed: int) -> CopiesScenario:
         replicas=replicas,
         default_replicas=rng.choice((1, 2, 3)) if is_named else replicas,
         mode=mode,
-        on_partition=rng.choice(("serve", "serve", "serve", "refuse")),
         has_log=with_probability(0.6),
         has_tier=backing == "tier",
         repair_interval=rng.choice((2, 10)),

@@ -254,7 +254,6 @@ def _settings(scenario: CopiesScenario) -> list[str]:
         "resp.databases=1",
         "cluster.forward_timeout=2",
         f"cluster.sharding={scenario.mode}",
-        f"cluster.on_partition={scenario.on_partition}",
         f"replication.replicas={scenario.default_replicas}",
         f"replication.repair_interval={scenario.repair_interval}",
         f"replication.window={scenario.window}",

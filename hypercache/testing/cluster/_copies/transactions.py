@@ -5,7 +5,8 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.slots import has_hash_tag, slot_of
+from hypercache.slots import slot_of
+from hypercache.testing.cluster._copies.scenarios import Mode
 from hypercache.values.registry import encoded
 
 if TYPE_CHECKING:
@@ -96,13 +97,12 @@ class Transaction:
     group: str
     keys: list[Key]  # the first is not volatile
     removal: Removal | None = None
-    is_independent: bool = False  # whether it is a single write to a key that shares no transaction with another
     is_at_source: bool = False  # whether it was sent to the source of the cluster under test
     sent_at: float = inf
     acknowledged_at: float = inf
     has_errors: bool = False  # whether commands have failed within EXEC, which does not undo the others
     confirmed: int = 0  # the reply of the WAIT that covers it
-    witnesses: frozenset[int] = frozenset()  # the nodes that had it when it was confirmed, or, if it is independent, acknowledged
+    witnesses: frozenset[int] = frozenset()  # the nodes that had it when it was confirmed
     replicated_at: float = inf  # when all replicas were in sync and had it; only tracked once it is confirmed
 
     def __str__(self) -> str:
@@ -125,10 +125,8 @@ class Transaction:
         return {slot_of(key.name) for key in self.all_keys}
 
     def commands(self, rng: random.Random, *, as_script: bool) -> list[Command]:
-        """Return what the client sends. The last reply is a list if it succeeds, unless it is independent."""
+        """Return what the client sends. The last reply is a list if it succeeds."""
         writes = [key.add(self.mark, b"." * _LARGE_BYTES if _is_padded(key, rng) else b"") for key in self.keys]
-        if self.is_independent:
-            return writes
         rng.shuffle(writes)
         if self.removal is not None:
             writes.append(self.removal.command())
@@ -145,13 +143,13 @@ class Transaction:
 
 
 class Group:
-    """Keys that share transactions. They have one slot, unless the store is exclusive."""
+    """Keys that share transactions. They have one slot, unless the store is unsharded."""
 
     def __init__(self, name: str, scenario: CopiesScenario, rng: random.Random) -> None:
         self.name = name
         self._removals = scenario.removals
         self._random = rng
-        spans_slots = scenario.mode.is_exclusive and rng.random() < 0.5
+        spans_slots = scenario.mode is Mode.OFF and rng.random() < 0.5
         names = [f"{{{name}}}", f"{{{name}}}x", name if scenario.has_plain_names else f"y{{{name}}}", f"{{{name}}}z"]
         if spans_slots:
             names = [f"{name}:a", f"{name}:b", f"{{{name}}}", f"{name}:c"]
@@ -161,8 +159,7 @@ class Group:
             volatile.is_volatile = True
             if "expire fields" in scenario.removals and rng.random() < 0.5:
                 volatile.type = "hash"
-        # A plain key is independent, and may be merged, until a key has its name as a tag.
-        self._anchors = [key for key in self.keys if not key.is_volatile and (spans_slots or has_hash_tag(key.name))]
+        self._anchors = [key for key in self.keys if not key.is_volatile]
 
     def draw(self, number: int, removes: float) -> Transaction:
         """Return a new transaction. ``removes`` is the probability that it also removes data, if the scenario has removals."""

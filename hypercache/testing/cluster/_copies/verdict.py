@@ -1,6 +1,6 @@
 """Judges the transactions by the ids that the keys have at the end.
 
-Nothing excuses a violation while one node at a time fails, in a store with two or more replicas on three or more nodes.
+Nothing excuses a violation while one node at a time fails, in a store with two or more replicas.
 After any other outage, these do:
 
 - a node has logged that it has merged the slot, or served it without the agreed history;
@@ -71,9 +71,6 @@ class Verdict:
             elif each.confirmed:
                 violation = f"lost: WAIT replied {each.confirmed} when the nodes {sorted(each.witnesses)} had it"
                 is_excusable = is_excusable or self._have_witnesses_failed(each)
-            elif each.is_independent and each.witnesses and not each.is_at_source:
-                violation = f"lost: an independent key, which the nodes {sorted(each.witnesses)} had"
-                is_excusable = self._may_have_died(each)
             else:
                 continue
             if violation and is_excusable:
@@ -123,12 +120,3 @@ class Verdict:
         died = {node for each in self._outages.since(start) for node in each.died if self._outages.has_failed(node, start, end)}
         is_enough = len(transaction.witnesses | died) > transaction.confirmed
         return is_enough and all(self._outages.has_failed(node, start, end) for node in transaction.witnesses)
-
-    def _may_have_died(self, transaction: Transaction) -> bool:
-        """Return whether a node with an independent key has restarted before it was replicated, or all copies may be lost."""
-        return any(
-            each.died
-            if each.complications
-            else each.start <= transaction.acknowledged_at + 1.0 and each.died & transaction.witnesses
-            for each in self._outages.since(transaction.sent_at)
-        )

@@ -13,7 +13,6 @@ from hypercache.levels import ASYNC, QUORUM, RAFT
 from hypercache.slots import SLOTS, slot_of
 from hypercache.testing.cluster.episodes import Episodes, long_script
 from hypercache.testing.cluster.faults import CLOCK_STEPS_SECONDS, ROUND_TRIP_SECONDS
-from hypercache.testing.cluster.raft_log import ELECTION_SECONDS
 from hypercache.testing.cluster.serving.client import PersistentClient
 from hypercache.testing.raft.invariants import InvariantError
 
@@ -27,16 +26,14 @@ if TYPE_CHECKING:
 INCIDENTS: Final = (
     *("pooled_wait", "slow_link", "replicated_write", "lost_write", "lock_in_partition", "proxy_in_partition"),
     *("frozen_receiver", "cut_link", "writes_before_script", "subscribe_after_freeze", "clock_step"),
-    *("stop_of_leader", "expiry_in_restart", "short_partition"),
+    *("stop_of_leader", "expiry_in_restart"),
 )
 
 _SHARDED: Final = "sharded"
 _UNSHARDED: Final = "unsharded"
-_SCRIPTED: Final = "scripted"
 _STORES: Final = {
     _SHARDED: f"LEVEL {ASYNC} SHARDING on",
     _UNSHARDED: f"LEVEL {ASYNC} SHARDING off",
-    _SCRIPTED: f"LEVEL {ASYNC} SHARDING off",
     QUORUM: f"LEVEL {QUORUM}",
     RAFT: f"LEVEL {RAFT}",
 }
@@ -46,7 +43,6 @@ _LOCK: Final = b"if redis.call('EXISTS', KEYS[1]) == 1 then return 0 end redis.c
 _RECOVERY_SECONDS: Final = 10.0
 """Time within which a command that is repeated must succeed."""
 
-_SLOW_ELECTION_SECONDS: Final = (3.0, 5.0)
 _RETRY_SECONDS: Final = 0.2
 _WAIT_ATTEMPTS: Final = 4
 
@@ -140,17 +136,16 @@ class Incidents(Episodes):
     # Partitions
 
     def _lock_in_partition(self) -> None:
-        """After a failover, a lock that a script takes has one owner, in an unsharded store."""
-        world, victim = self._world, self._node()
-        self._insist(victim, _SCRIPTED, b"EVAL", _LOCK, b"1", self._key())
-        self._recover()
+        """After a failover, a lock has one owner."""
+        world, victim, store = self._world, self._node(), self._random.choice((_SHARDED, _UNSHARDED))
         self._describe(f"{victim.name} is cut off")
         self._fail(victim, "partition")
         world.clock.advance(self._random.uniform(3.0, 12.0))
-        lock = b"EVAL", _LOCK, b"1", self._key()
-        owners = [victim.name] * (self._ask_once(victim, _SCRIPTED, *lock) == 1)
+        key = next(each for each in iter(self._key, None) if store == _UNSHARDED or self._is_served_by(victim, store, each))
+        lock = b"EVAL", _LOCK, b"1", key
+        owners = [victim.name] * (self._ask_once(victim, store, *lock) == 1)
         for machine in world.machines.values():
-            if machine is not victim and self._insist(machine, _SCRIPTED, *lock) == 1:
+            if machine is not victim and self._insist(machine, store, *lock) == 1:
                 owners.append(machine.name)
         self._require(len(owners) == 1, f"the clients of {owners} own the lock")
 
@@ -165,24 +160,6 @@ class Incidents(Episodes):
             replies = [self._ask_once(proxy, RAFT, b"SET", self._key(), b"1") for _ in range(3)]
             self._require(replies == [b"OK"] * 3, f"the replies to SET are {replies}")
             self._recover()
-
-    def _short_partition(self) -> None:
-        """The majority's transaction wins, even if the partition heals before the other side is marked down."""
-        world, victim = self._world, self._world.hosts[self._world.log.leader]
-        tag = next(each for each in iter(self._key, None) if self._primary(_SHARDED, each) is not victim)
-        first, second, third = keys = [tag + b"%d" % number for number in range(3)]
-        self._describe(f"{victim.name} is cut off")
-        world.log.election_seconds = _SLOW_ELECTION_SECONDS
-        self._fail(victim, "partition")
-        self._insist(self._primary(_SHARDED, tag), _SHARDED, b"MSET", first, b"1", second, b"1")
-        self._insist(victim, _SHARDED, b"MSET", second, b"2", third, b"2")
-        world.clock.advance(self._random.uniform(0.0, 2.0))
-        world.log.election_seconds = ELECTION_SECONDS
-        world.wires.heal()
-        self._wait(lambda: bool(world.log.leader), "there is no leader")
-        self._recover()
-        values = self._insist(self._node(), _SHARDED, b"MGET", *keys)
-        self._require(values == [b"1", b"1", None], f"the majority wrote 1 and the minority 2, and MGET replies {values}")
 
     def _stop_of_leader(self) -> None:
         """The clients of a proxy get no error from a raft store while its leader stops gracefully."""
@@ -342,7 +319,12 @@ class Incidents(Episodes):
     def _primary(self, store: str, key: bytes) -> Host:
         node = self._world.hosts[1].node
         assert node is not None
-        return self._world.hosts[node.sharding.ring.committed.of(store).primaries[slot_of(key)]]
+        return self._world.hosts[node.sharding.ring.view.of(store).primaries[slot_of(key)]]
+
+    def _is_served_by(self, host: Host, store: str, key: bytes) -> bool:
+        """Return whether a node is a key's primary in its own ring."""
+        assert host.node is not None
+        return bool(host.node.sharding.ring.view.of(store).owned[slot_of(key)])
 
     def _recover(self) -> None:
         super()._recover()

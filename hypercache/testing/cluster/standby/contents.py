@@ -57,7 +57,7 @@ def count_copies(world: World, store: str, key: bytes) -> int:
 def _holders(world: World, store: str, key: bytes) -> tuple[int, ...]:
     state = world.log.state
     count = state.stores[store].replicas if store in state.stores else 0
-    return tuple(running_nodes(world)[0].sharding.ring.committed.of(store).holders(slot_of(key), count or state.replicas))
+    return tuple(running_nodes(world)[0].sharding.ring.view.of(store).holders(slot_of(key), count or state.replicas))
 
 
 def copy_of(store: Store | None, key: bytes, now_ms: int) -> Copy | None:
