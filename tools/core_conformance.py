@@ -14,7 +14,9 @@ if TYPE_CHECKING:
     from hypercache.core import contracts
     from hypercache.net.layers.pipeline import LayerPipeline
     from hypercache.net.metrics import LinkMeters, Meter
+    from hypercache.net.peers._kept_replies import KeptReplies
     from hypercache.net.peers._lanes import Lanes
+    from hypercache.net.peers._reply_keeper import ReplyKeeper
     from hypercache.net.peers.factory import LinkSettings, PeerFactory
     from hypercache.net.peers.fast_path import FastPath
     from hypercache.net.peers.handler_registry import Router as HandlerRegistry
@@ -189,6 +191,8 @@ if TYPE_CHECKING:
     tls_transport: list[contracts.TLSTransportLike] = [cast("TLSTransport", ...)]
     link_settings: list[contracts.LinkSettingsLike] = [cast("LinkSettings", ...)]
     peer_factory: list[contracts.PeerFactoryLike] = [cast("PeerFactory", ...)]
+    kept_replies: list[contracts.KeptRepliesLike] = [cast("KeptReplies", ...)]
+    reply_keeper: list[contracts.ReplyKeeperLike] = [cast("ReplyKeeper", ...)]
     link: list[contracts.LinkLike[Message]] = [cast("PeerLink", ...)]
     fast_path: list[contracts.FastPathLike[Message]] = [cast("FastPath", ...)]
     reply_budget: list[contracts.ReplyBudgetLike] = [cast("ReplyBudget", ...)]

@@ -23,6 +23,7 @@ _OUTAGES: Final = (
     exceptions.RedisClusterException,
     *RACE_ERRORS,
 )
+_OUTAGE_CODES: Final = ("CLUSTERDOWN", "UNKNOWN ")
 
 
 def invalidation(tags: Sequence[Tag], stale: Duration) -> Command:
@@ -69,7 +70,7 @@ def _is_exhausted(error: object) -> bool:
 
 def _is_outage(error: object) -> bool:
     """Return whether an error concerns the node, and not only one request."""
-    is_down = isinstance(error, _OUTAGES) or (isinstance(error, exceptions.ResponseError) and str(error).startswith("CLUSTERDOWN"))
+    is_down = isinstance(error, _OUTAGES) or (isinstance(error, exceptions.ResponseError) and str(error).startswith(_OUTAGE_CODES))
     return is_down and not _is_exhausted(error)
 
 

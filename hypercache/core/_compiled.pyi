@@ -534,6 +534,7 @@ class ForwardQueue:
 
 class NodeBatch[SessionT, CommandT]:
     deadline: float
+    link: Any
     @property
     def node(self) -> int: ...
     @property
@@ -544,6 +545,8 @@ class NodeBatch[SessionT, CommandT]:
     def count(self) -> int: ...
     @property
     def writes(self) -> bool: ...
+    @property
+    def may_write(self) -> bool: ...
     @property
     def written(self) -> list[bytes]: ...
     @property

@@ -7,6 +7,7 @@ from hypercache.limits import FORWARD_TIMEOUT_SECONDS
 from hypercache.raft_stores.gateway import NO_LEADER
 from hypercache.resp.replies import error
 from hypercache.resp.reply_scanner import split_all_replies
+from hypercache.routing._outcome_queries import OutcomeQueries
 from hypercache.routing.forwarding import CommandTask, Forwarding, next_attempt, refuse
 from hypercache.routing.paused import extend_if_paused, hold_if_paused
 from hypercache.routing.pending_batch import collect_replies
@@ -88,7 +89,10 @@ class AnyNode:
         self._clock = clock
         self._timeout = timeout  # time limit for commands, in seconds
         self._node = 0
-        self.forwarding = _AnyNodeForwarding(link_to, self._retry_later, timeout=timeout, tracer=tracer, clock=clock)
+        outcomes = OutcomeQueries(link_to, lambda node: node not in nodes(), clock)
+        self.forwarding = _AnyNodeForwarding(
+            link_to, self._retry_later, timeout=timeout, tracer=tracer, clock=clock, outcomes=outcomes
+        )
 
     def deadline(self) -> float:
         """Return the deadline, in reactor time, for commands that start now."""

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from hypercache.net.tracing import Tracer
     from hypercache.proxy.circuit_breaker import CircuitBreakers
     from hypercache.resp.session import Session
+    from hypercache.routing._outcome_queries import OutcomeQueries
     from hypercache.wire import Message
 
 _OPEN = "CLUSTERDOWN node {node}, which serves this key, does not answer; it is tried again shortly"
@@ -41,8 +42,9 @@ class ProxyForwarding(Forwarding):
         tracer: Tracer | None = None,
         is_unsharded: Callable[[Any], bool] = lambda _: False,
         version_at: Callable[[float], int] | None = None,
+        outcomes: OutcomeQueries | None = None,
     ) -> None:
-        super().__init__(self._linked, retry, timeout=timeout, tracer=tracer, clock=clock, version_at=version_at)
+        super().__init__(self._linked, retry, timeout=timeout, tracer=tracer, clock=clock, version_at=version_at, outcomes=outcomes)
         self._seconds: Callable[[], float] = clock.seconds
         self._find = link_to
         self._breakers = breakers

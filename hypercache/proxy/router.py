@@ -80,6 +80,7 @@ class ProxyRouter(Router):
             tracer=tracer,
             is_unsharded=self.is_unsharded,
             version_at=self._version_at,
+            outcomes=self.forwarding.outcomes,
         )
         self._hedges = Forwarding(link_to, _fail_hedge, timeout=timeout)
         self._any_node = any_node

@@ -54,6 +54,7 @@ class ClientWrites:
     Attributes:
         copies: by node id, `HERE` or `OTHERS`, the number of replicas that are known to have all writes that ran there.
         is_pipelined: whether the connection has written since its last WAIT, without waiting for a reply in between.
+        pipeline_wrote: whether a write may have run since the client last had all its replies, and has been answered.
         queried_ms: when its next WAIT began, if the compiled core has made a query for it; otherwise 0. In Unix milliseconds.
         store: the name of the store of the last WAIT or WAITAOF; empty before the first.
         other_stores: by the name of each earlier such store, its `Session.copied_ms` and `Session.synced_ms`.
@@ -75,6 +76,7 @@ class ClientWrites:
         "is_pipelined",
         "is_running_here",
         "other_stores",
+        "pipeline_wrote",
         "queried_ms",
         "store",
         "unconfirmed",
@@ -84,7 +86,7 @@ class ClientWrites:
         self._history = history
         self.began_ms = self._followed_ms = 0 if history is None else history.now_ms
         self.copies: dict[int, int] = {}
-        self.is_pipelined = self.is_running_here = False
+        self.is_pipelined = self.is_running_here = self.pipeline_wrote = False
         self.queried_ms = 0
         self.store = ""
         self.other_stores: dict[str, tuple[int, int]] = {}

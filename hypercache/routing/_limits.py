@@ -20,6 +20,13 @@ FORWARD_RETRY_PAUSE_SECONDS: Final = 0.001
 # Clients are not redirected for this long after a ring change: a node with the old ring would redirect them back.
 REDIRECT_DELAY_SECONDS: Final = 1.0
 
+# The kept replies of lost links: for how long, of how many links, and their size without the last link. The oldest are dropped.
+LOST_LINK_SECONDS: Final = 60.0
+LOST_LINKS_MAX_COUNT: Final = 1024
+LOST_LINKS_MAX_BYTES: Final = 256 * MIB
+# The requests that AwaitedRequests lists, which fit into the smallest frame. The replies to all later ones are kept too.
+AWAITED_LISTED_MAX_COUNT: Final = 200
+
 EMPTYING_SLICE_COUNT: Final = 512
 # Bytes in flight of the forwarded commands that are larger than a batch. A single command may exceed the limit.
 FORWARD_LONG_MAX_BYTES: Final = 1024 * MIB

@@ -16,6 +16,7 @@ from hypercache.routing._origins import note_timeout
 from hypercache.routing.forwarding import NOT_YET_REPLY, CommandTask, did_not_run, positions_flag, refuse
 from hypercache.routing.pending_batch import collect_replies
 from hypercache.routing.retry_queue import RetryQueue
+from hypercache.wire.codes import CommandFlag
 from hypercache.wire.messages import Command, CommandReply
 
 if TYPE_CHECKING:
@@ -63,10 +64,10 @@ class Bundles:
         if link is not None and not is_full:
             self._remember(bundle.node, link.conn)
             retain = bundle.writes and forwarding.retains_values(bundle.session, count, size)
+            flags = positions_flag(link) | (CommandFlag.KEEP_REPLY if bundle.may_write and link.peer_keeps_replies else 0)
+            message, bundle.link = Command(bundle.resp, flags, bundle.store, bundle.commands), link
             try:
-                (link.kept if retain else link).ask(
-                    Command(bundle.resp, positions_flag(link), bundle.store, bundle.commands), bundle, timeout=self._timeout
-                )
+                (link.kept if retain else link).ask(message, bundle, timeout=self._timeout)
             except MessageTooLargeError, BusyError, LinkLostError:
                 pass
             else:
@@ -93,6 +94,13 @@ class Bundles:
 
     def handle_failure(self, bundle: NodeBatch[Session, CommandEntry], response: Message | RequestError, number: int = 0) -> None:
         """Handle an error received instead of a bundle's replies. ``number`` is that of the request; 0 if it is unknown."""
+        outcomes, link = self._forwarding.outcomes, bundle.link
+        bundle.link = None
+        if isinstance(response, LinkLostError) and bundle.may_write and link is not None and link.peer_keeps_replies and outcomes:
+            # The commands stay in flight, until the bundle gets the result as its response.
+            self._forwarding.count(bundle.count, bundle.size)
+            outcomes.ask(link, number, response, self._timeout, partial(bundle, number))
+            return
         if isinstance(response, DeadlineError):
             note_timeout(bundle.session, number, bundle)
         for forwarded_batch in bundle.untaken():

@@ -59,6 +59,7 @@ _KEPT: Final = int(CommandFlag.KEPT)
 _IMPORT_SOURCE: Final = int(CommandFlag.IMPORT_SOURCE)
 _POSITIONS: Final = int(CommandFlag.POSITIONS)
 _RESENT: Final = int(CommandFlag.RESENT)
+_KEEP_REPLY: Final = int(CommandFlag.KEEP_REPLY)
 
 _POSITIONED_MAX_BYTES: Final = 1 * MIB
 """Larger replies get no position, because that would copy them."""
@@ -161,12 +162,15 @@ class CommandHandler(CommandFastPath):
         session.import_source = bool(message.flags & _IMPORT_SOURCE)
         if message.flags & (_TRACKED | _TELLS_OWN) and (near := self._server.cluster.near) is not None:
             session.tracking = near.reader(context.link, skips_own_writes=bool(message.flags & _TELLS_OWN))
-        reply = runner.serve(commands)
+        if message.flags & _KEEP_REPLY and number:
+            reply = _serve_and_keep(runner, commands, context.link, number)
+        else:
+            reply = runner.serve(commands)
         self.changed()
         return reply
 
     def runner_for(self, link: PeerLink, name: bytes, resp: int) -> _CommandRunner | None:
-        """Return the runner for a message without flags that the compiled core has decoded.
+        """Return the runner for a message that the compiled core has decoded, and that has no flag but `KEEP_REPLY`.
 
         Returns:
             None if the message must go through `handle`.
@@ -414,6 +418,16 @@ class _CommandRunner:
         unknown = GenericError(ErrorCode.INTERNAL_ERROR, 0, REPLACED_MEANWHILE)
         fence.confirm(since_ms, lambda is_confirmed: response.callback(reply if is_confirmed else unknown))
         return response
+
+
+def _serve_and_keep(runner: _CommandRunner, commands: bytes, link: PeerLink, number: int) -> CommandReply | Deferred[CommandReply]:
+    try:
+        response = runner.serve(commands)
+    except Exception:
+        link.reply_keeper.keep(number, None)
+        raise
+    link.reply_keeper.keep_response(number, response)
+    return response
 
 
 def _after_messages(

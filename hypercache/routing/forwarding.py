@@ -64,6 +64,7 @@ if TYPE_CHECKING:
     from hypercache.net.tracing import Tracer
     from hypercache.resp import ServerContext
     from hypercache.resp.session import Session
+    from hypercache.routing._outcome_queries import OutcomeQueries
     from hypercache.wire import Message
 
 _log = Logger()
@@ -137,16 +138,17 @@ class CommandTask(msgspec.Struct, eq=False):
     def refuse(self, line: str) -> None:
         """Reply with an error, or with an unknown outcome if the command may have run earlier."""
         if self.lost is not None and not line.startswith("UNKNOWN "):
-            line = _unknown_outcome(self.lost.node_id, line)
+            # Without the error's code: some clients retry any error that contains a code such as READONLY.
+            line = _unknown_outcome(self.lost.node_id, line.partition(" ")[2])
         self.sink.put(self.index, error(line))
 
 
 class Forwarding:
     """Sends commands to the nodes that serve their keys.
 
-    A command that was rejected or never sent is retried, and so is a read whose outcome is unknown. A write whose outcome is
-    unknown is resent only with its `LostRequest`, by which the next primary finds the outcome (consistency.md, rule 15). The number
-    and size of in-flight commands are limited.
+    A command that was rejected or never sent is retried, and so is a read whose outcome is unknown. If the link of a write is lost,
+    its node is asked for the outcome. If that node has failed, the write is resent only with its `LostRequest`, by which the next
+    primary finds the outcome (consistency.md, rule 15). The number and size of in-flight commands are limited.
 
     Args:
         link_to: returns the link to a member; None if it is unreachable.
@@ -156,6 +158,7 @@ class Forwarding:
         is_replica: whether this node may be a replica of the keys that it forwards.
         clock: with it, commands beyond the limits wait (`hypercache.routing.send_queues`); without it, they get `BUSY`.
         version_at: returns this node's ring version just before a reactor time; None if writes are never resent.
+        outcomes: finds the outcome of writes whose link was lost; None if it stays unknown.
 
     Attributes:
         sent, answered, retried, unknown: counters of commands.
@@ -173,7 +176,9 @@ class Forwarding:
         is_replica: bool = False,
         clock: IReactorTime | None = None,
         version_at: Callable[[float], int] | None = None,
+        outcomes: OutcomeQueries | None = None,
     ) -> None:
+        self.outcomes = outcomes
         self._version_at = version_at
         self._now: Callable[[], float] = float if clock is None else clock.seconds
         self._link_to = link_to
@@ -237,6 +242,12 @@ class Forwarding:
             return
 
         def on_response(number: int, response: Message | RequestError) -> None:
+            if outcomes is not None and isinstance(response, LinkLostError):
+                outcomes.ask(link, number, response, timeout, partial(finish, number))
+            else:
+                finish(number, response)
+
+        def finish(number: int, response: Message | RequestError) -> None:
             self.count(-count, -size)
             if repeats is not None:
                 repeats.repeat_ended(node, store, has_replies=isinstance(response, wire.CommandReply))
@@ -257,6 +268,10 @@ class Forwarding:
 
         on_response.sender = session  # type: ignore[attr-defined]  # for `hypercache.routing._origins`
         writes, sent_at = _may_write(tasks), self._now()
+        # The loss of its link cancels an asynchronous command, so its reply would not show what it has done.
+        outcomes = self.outcomes if writes and cancellable is None and link.peer_keeps_replies else None
+        if outcomes is not None:
+            flags |= CommandFlag.KEEP_REPLY
         if lost is not None:
             flags |= CommandFlag.RESENT
         if writes:

@@ -39,6 +39,7 @@ from hypercache.routing._limits import (
     REDIRECT_DELAY_SECONDS,
     RING_VERSIONS_KEPT_COUNT,
 )
+from hypercache.routing._outcome_queries import OutcomeQueries
 from hypercache.routing._resending import are_repeatable
 from hypercache.routing.bundles import Bundles
 from hypercache.routing.forwarding import (
@@ -175,6 +176,7 @@ class Router:
             is_replica=replicas != 1,
             clock=clock,
             version_at=self._version_at,
+            outcomes=OutcomeQueries(link_to, self._is_down, clock),
         )
         self.forward_queue = Bundles(self.forwarding, clock, timeout).queue
         self.scatter_gather = ScatterGather(self, link_to, clock, flush or FlushOptions())
@@ -592,6 +594,11 @@ class Router:
     def _version_at(self, time: float) -> int:
         """Return the ring version just before a reactor time; 0 if it is forgotten."""
         return next((version for since, version in reversed(self._versions) if since < time), 0)
+
+    def _is_down(self, node: int) -> bool:
+        """Return whether the ring excludes a node. A node that refuses to serve hides all others, which says nothing about them."""
+        up = self._ring.view.live | self._ring.view.syncing
+        return bool(up) and node not in up
 
     def _abandon(self, node: int) -> None:
         """Stop waiting for the replies of a node that is down and silent. A node that shuts down in order still sends them."""

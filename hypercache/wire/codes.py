@@ -110,3 +110,5 @@ class CommandFlag(IntFlag):
     """From now on, replies on this link may begin with a position (`hypercache.wire.positions`)."""
     RESENT = 1 << 6
     """A `hypercache.wire._lost_requests.LostRequest` precedes the commands, which may have run there."""
+    KEEP_REPLY = 1 << 7
+    """The commands may write, so the sender asks for their outcome if the link is lost."""

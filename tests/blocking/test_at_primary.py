@@ -324,7 +324,7 @@ def test_waits_continue_at_the_next_primary_in_their_order(name: str, fault: str
 
 
 @pytest.mark.medium
-def test_a_write_that_a_failed_primary_may_have_run_closes_the_connection() -> None:
+def test_a_write_that_a_failed_primary_may_have_run_has_an_unknown_outcome() -> None:
     route = Route("quorum proxy")
     (client,) = route.block("BLPOP @k 0")
     route.cluster.slow_down(0.2, [1, 2, 3], [1, 2, 3])
@@ -333,7 +333,8 @@ def test_a_write_that_a_failed_primary_may_have_run_closes_the_connection() -> N
     assert not client.replies
     route.cluster.kill(route.primary)
     route.cluster.slow_down(0)
-    route.cluster.wait(lambda: client.is_closed)
+    assert str(route.cluster.wait_reply(client.replies)).startswith("UNKNOWN ")
+    assert not client.is_closed
 
 
 @pytest.mark.medium

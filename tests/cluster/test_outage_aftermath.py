@@ -102,8 +102,8 @@ def test_a_flush_that_has_begun_is_not_reported_as_refused(store):
     client = cluster.client(1, store)
     with patch.object(ScatterGather, "_gather", refuse_at_the_last_node):
         replies = client.send("FLUSHDB")
-        cluster.wait(lambda: replies or client.is_closed)
-    assert (client.is_closed, cluster.node(1).keyspace.stores[store].peek(KEYS[0].encode())) == (True, None)
+        assert str(cluster.wait_reply(replies)).startswith("UNKNOWN ")
+    assert (client.is_closed, cluster.node(1).keyspace.stores[store].peek(KEYS[0].encode())) == (False, None)
 
 
 def test_no_loss_is_reported_while_a_replica_in_sync_is_still_on_the_link_over_which_it_has_joined():

@@ -41,7 +41,7 @@ class Scene:
 
     def assert_unknown(self, client: SimulatedClient, count: int = 1) -> None:
         assert "may or may not" in str(self.replies(client, count)[-1])
-        assert client.is_closed
+        assert not client.is_closed
 
     def final_values(self) -> set[bytes]:
         """Repair all faults, and return the value of the key at each node."""

@@ -27,6 +27,7 @@ class ScriptedLink:
     """
 
     asks_positions = True
+    peer_keeps_replies = False
 
     def __init__(self, clock: Any, *responses: Any) -> None:
         self._clock = clock
@@ -75,7 +76,7 @@ def test_unanswered_read_is_retried_elsewhere_but_a_write_is_not() -> None:
     working = ScriptedLink(net.clock, bulk(b"x"))
     proxy.wires = {1: silent, 2: working}  # type: ignore[dict-item]
     client = proxy.client()
-    assert proxy.client().is_cut_off("INCR", "a")
+    assert proxy.client().gets_unknown("INCR", "a")
     assert len(working.requests) == 0
     assert client.run("GET", "a") == bulk(b"x")
     assert (len(silent.requests), len(working.requests)) == (2, 1)
@@ -88,7 +89,7 @@ def test_commands_time_out_if_no_node_is_reachable() -> None:
     assert proxy.client().run("GET", "a").startswith(b"-CLUSTERDOWN ")
     assert FORWARD_TIMEOUT_SECONDS - 1 < net.clock.seconds() - began <= FORWARD_TIMEOUT_SECONDS
     proxy.wires = {1: ScriptedLink(net.clock, DeadlineError("late"))}  # type: ignore[dict-item]
-    assert proxy.client().is_cut_off("SET", "a", 1)
+    assert proxy.client().gets_unknown("SET", "a", 1)
 
 
 # Cluster-wide commands

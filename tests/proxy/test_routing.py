@@ -308,7 +308,7 @@ def test_a_write_whose_answer_is_lost_is_never_sent_twice(command: tuple[str, ..
     net = RouterNet(1)
     proxy = Proxy(net)
     proxy.wires[1].fault = "unanswered"
-    assert proxy.client().is_cut_off(*command)
+    assert proxy.client().gets_unknown(*command)
     assert proxy.sent() == 1
     assert net.nodes[1].store.get(b"n") == b"1"
 
@@ -321,7 +321,7 @@ def test_breaker_opens_for_a_silent_node_and_probes_one_request_at_a_time() -> N
     clients = [proxy.client() for _ in range(4)]
     for client in clients:
         client.send(request("SET", key, "x"))
-    assert all(client.is_cut_off() for client in clients)
+    assert all(client.gets_unknown() for client in clients)
     clients = [proxy.client() for _ in range(4)]
     assert proxy.breakers.is_open(2)
     proxy.sent()
@@ -336,7 +336,7 @@ def test_breaker_opens_for_a_silent_node_and_probes_one_request_at_a_time() -> N
         client.send(request("SET", key, "x"))
     assert proxy.sent() == 1
     assert [client.replies()[:8] for client in clients].count(b"-CLUSTER") == 3
-    assert clients.pop(0).is_cut_off()
+    assert clients.pop(0).gets_unknown()
     proxy.wires[2].fault = ""
     net.clock.advance(0.3)
     assert clients[0].run("GET", key).startswith(b"-CLUSTERDOWN node 2")

@@ -161,7 +161,7 @@ def test_a_failure_of_another_kind_counts_as_an_unknown_outcome() -> None:
     one.clock.advance(0)
     one.log.fail(StorageError("broken"))
     globalLogPublisher.removeObserver(observe)
-    assert (one.client.raw(b""), one.client.session.withheld_error) == (b"", UNKNOWN)
+    assert one.client.raw(b"") == b"-%b\r\n" % UNKNOWN.encode()
     assert any("log_failure" in event for event in seen)
 
 

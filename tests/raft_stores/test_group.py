@@ -94,12 +94,12 @@ def test_a_node_that_is_cut_off_serves_neither_reads_nor_writes_and_the_others_g
     assert nodes[1].run("get", "a") == b"$3\r\nnew\r\n"
 
 
-def test_write_at_an_isolated_leader_closes_the_connection(nodes: dict[int, Node]) -> None:
+def test_write_at_an_isolated_leader_has_an_unknown_outcome(nodes: dict[int, Node]) -> None:
     group = nodes[1].group
     group.cut.add(1)
     nodes[1].send("set", "a", 1)
-    assert nodes[1].replies() == b""
-    assert nodes[1].client.session.withheld_error.startswith("UNKNOWN ")
+    assert nodes[1].replies().startswith(b"-UNKNOWN ")
+    assert not nodes[1].client.session.closing
 
 
 def test_a_node_comes_back_from_its_snapshot_and_log_with_the_same_records(nodes: dict[int, Node]) -> None:

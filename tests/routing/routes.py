@@ -63,6 +63,7 @@ class Wire:
         self.kept = self
         self.conn = None
         self.asks_positions = True
+        self.peer_keeps_replies = False
         self.last_received = float("inf")
 
     def ask(self, message: Message, sink: Callable[[int, Any], None], *, timeout: float, **options: object) -> int:
@@ -175,10 +176,10 @@ class Client:
         """Run one command."""
         return self.raw(request(*arguments))
 
-    def is_cut_off(self, *arguments: bytes | str | int) -> bool:
-        """Run a command, if one is given. Return whether the connection closes without a reply, for an unknown outcome."""
+    def gets_unknown(self, *arguments: bytes | str | int) -> bool:
+        """Run a command, if one is given. Return whether the replies begin with `-UNKNOWN`, and the connection stays open."""
         replies = self.run(*arguments) if arguments else self.raw(b"")
-        return not replies and self.session.closing and self.session.withheld_error.startswith("UNKNOWN ")
+        return replies.startswith(b"-UNKNOWN ") and not self.session.closing
 
 
 class RouterNet:

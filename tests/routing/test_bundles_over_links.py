@@ -74,10 +74,9 @@ def test_unanswered_write_returns_unknown(cluster: Linked, is_lost: bool) -> Non
     if is_lost:
         # The write waits for a failover, which does not come.
         cluster.link.connectionLost(GONE)
-        assert not cluster.caller.session.withheld_error
+        assert cluster.caller.received() == b""
     cluster.net.clock.pump([1.0] * round(FORWARD_TIMEOUT_SECONDS + 1))
-    assert cluster.caller.received() == b""
-    assert cluster.caller.session.withheld_error.startswith("UNKNOWN node 2")
+    assert cluster.caller.received().startswith(b"-UNKNOWN node 2")
     assert (cluster.forwarding.waiting, cluster.forwarding.waiting_bytes) == (0, 0)
 
 

@@ -1,15 +1,15 @@
-"""A failover as clients of a single Redis server see it: a delay or a closed connection, but no unknown error."""
+"""A failover as clients of a single Redis server see it: a delay, an unknown outcome or a closed connection."""
 
 from typing import Any
 
 import pytest
 
 from hypercache.limits import FORWARD_TIMEOUT_SECONDS
-from hypercache.resp.execution.failover import NO_LEASE
-from hypercache.resp.replies import OK, bulk
+from hypercache.resp.execution.failover import NO_LEASE, NO_PRIMARY
+from hypercache.resp.replies import OK, bulk, error
 from hypercache.ring import View
 from tests.resp.exchange import request
-from tests.routing.routes import LATENCY_SECONDS, RouterNet
+from tests.routing.routes import LATENCY_SECONDS, Client, RouterNet
 
 
 @pytest.mark.parametrize(
@@ -22,30 +22,58 @@ from tests.routing.routes import LATENCY_SECONDS, RouterNet
     ],
     ids=["command", "several keys", "script", "transaction"],
 )
-def test_unknown_outcome_closes_the_connection_after_the_earlier_replies(write: list[tuple[str, ...]], replies: bytes) -> None:
+def test_unknown_outcome_is_an_error_reply_and_the_pipeline_continues(write: list[tuple[str, ...]], replies: bytes) -> None:
     net = RouterNet(2)
     own, remote = net.key_of(1), net.key_of(2).decode()
     net.nodes[1].wires[2].fault = "unanswered"
     client = net.nodes[1].client()
     writes = b"".join(request(*(each.format(remote) for each in command)) for command in write)
-    assert client.raw(request("SET", own, 1) + request("GET", own) + writes + request("GET", own)) == OK + bulk(b"1") + replies
-    assert client.is_cut_off()
+    received = client.raw(request("SET", own, 1) + request("GET", own) + writes + request("GET", own))
+    assert received.startswith(OK + bulk(b"1") + replies + b"-UNKNOWN ")
+    assert received.endswith(b"happened\r\n" + bulk(b"1"))
+    assert not client.session.closing
     assert len(net.nodes[1].wires[2].frames) == 1
 
 
-def test_unknown_outcome_is_an_error_reply_in_a_store_with_version_vectors() -> None:
-    net = RouterNet(2)
-    net.nodes[1].store.conflict_resolver = object()
-    net.nodes[1].wires[2].fault = "unanswered"
-    client = net.nodes[1].client()
-    assert client.run("SET", net.key_of(2), 1).startswith(b"-UNKNOWN ")
-    assert client.run("PING") == b"+PONG\r\n"
+def fail_after_first_batch(*commands: tuple[Any, ...]) -> tuple[bytes, Client]:
+    """Send a pipeline to an unsharded store whose primary becomes unreachable after its first response."""
+    net = RouterNet(2, primary=2)
+    node = net.nodes[1]
+    client = node.client()
+    client.send(b"".join(request(*each) for each in commands))
+    node.wires.clear()
+    return client.raw(b""), client
 
 
-def test_error_of_a_script_does_not_close_the_connection() -> None:
-    net = RouterNet(2)
-    client = net.nodes[1].client()
-    assert client.run("EVAL", "return redis.error_reply('UNKNOWN job')", 1, net.key_of(2)) == b"-UNKNOWN job\r\n"
+@pytest.mark.parametrize(
+    "write",
+    [[("INCR", "n")], [("EVAL", "return redis.call('INCR', 'n')", 0)], [("MULTI",), ("INCR", "n"), ("EXEC",)], [("DEL", "a", "b")]],
+    ids=["command", "script", "transaction", "several keys"],
+)
+def test_connection_without_a_primary_stays_open_if_a_write_of_its_pipeline_has_run(write: list[tuple[Any, ...]]) -> None:
+    replies, client = fail_after_first_batch(*write, ("PING",), ("INCR", "n"))
+    assert replies.endswith(b"+PONG\r\n" + error(NO_PRIMARY))
+    assert not client.session.closing
+    # The client has read those replies, so it would repeat only this command.
+    assert (client.run("INCR", "n"), client.session.closing) == (b"", True)
+
+
+@pytest.mark.parametrize("last", [[("INCR", "n"), ("INCR", "n")], [("MULTI",), ("INCR", "n"), ("EXEC",)], [("BLPOP", "jobs", 0)]])
+def test_connection_without_a_primary_is_closed_if_only_reads_have_run(last: list[tuple[Any, ...]]) -> None:
+    replies, client = fail_after_first_batch(("STRLEN", "n"), ("PING",), *last)
+    assert replies.startswith(b":0\r\n+PONG\r\n")
+    assert (b"-" in replies, client.session.closing) == (False, True)
+
+
+@pytest.mark.parametrize("read", [("GET", "n"), ("OBJECT", "ENCODING", "n")], ids=["compiled", "python"])
+def test_read_without_a_primary_does_not_close_the_connection_before_a_write_that_may_have_run(read: tuple[Any, ...]) -> None:
+    net = RouterNet(2, primary=2)
+    node = net.nodes[1]
+    client = node.client()
+    node.wires[2].fault = "unanswered"
+    client.send(request(*read) + request("INCR", "n"))
+    node.wires.clear()
+    assert client.raw(b"").startswith(error(NO_PRIMARY) + b"-UNKNOWN ")
     assert not client.session.closing
 
 

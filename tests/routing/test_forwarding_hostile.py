@@ -213,7 +213,7 @@ def test_nothing_overtakes_a_fragmented_command() -> None:
     wire.fault = "lost"
     client.send(request("SET", key, bytes(FORWARD_BATCH_BYTES)) + request("APPEND", key, "x"))
     net.clock.pump([0.1] * 200)
-    assert client.is_cut_off()
+    assert client.gets_unknown()
 
 
 def test_command_waiting_on_a_lost_link_never_runs() -> None:

@@ -315,13 +315,13 @@ def test_nothing_overtakes_a_retried_large_command() -> None:
     assert client.raw(b"") == OK + integer(length) * 2
 
 
-def test_write_with_a_lost_response_is_not_retried_and_closes_the_connection() -> None:
+def test_write_with_a_lost_response_is_not_retried() -> None:
     net = RouterNet(2)
     key = net.key_of(2)
     client = net.nodes[1].client()
     client.run("SET", key, 5)
     net.nodes[1].wires[2].fault = "unanswered"
-    assert client.is_cut_off("INCR", key)
+    assert client.gets_unknown("INCR", key)
     assert net.nodes[2].store.get(key) == b"6"
 
 

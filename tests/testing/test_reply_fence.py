@@ -10,6 +10,7 @@ from twisted.internet.defer import Deferred
 from hypercache.cluster._limits import REPLY_ACKS_SECONDS
 from hypercache.net.resp_server.factory import ClientFactory, ClientLimits
 from hypercache.resp import CommandTable, Session, built_in_commands
+from hypercache.resp.execution.failover import as_unknown
 from hypercache.resp.replies import OK
 from hypercache.resp.table import command
 from hypercache.routing.command_handler import CommandHandler
@@ -20,6 +21,7 @@ from tests.testing.test_cluster_partitions import settled
 
 FAILOVER_SECONDS = 6.0
 STALL_SECONDS = 1.2
+UNKNOWN = as_unknown(OK)
 
 
 class Client:
@@ -58,21 +60,21 @@ def own_key(cluster: SimulatedCluster, number: int) -> bytes:
 
 @pytest.mark.medium
 @pytest.mark.parametrize("number", [1, 3], ids=["leader", "follower"])
-def test_a_node_that_was_replaced_during_a_command_closes_the_connection(number: int) -> None:
+def test_a_node_that_was_replaced_during_a_command_reports_an_unknown_outcome(number: int) -> None:
     cluster = settled(3)
     client, key = Client(cluster, number), own_key(cluster, number)
     client.send(("SET", key + b"quick", "v"), ("SLOWSET", key, FAILOVER_SECONDS))
     cluster.run(10.0)
-    assert client.outcome == (b"", True)
+    assert client.outcome == (UNKNOWN * 2, False)
 
 
 @pytest.mark.medium
-def test_a_reply_that_also_waits_for_another_node_is_withheld_too() -> None:
+def test_a_reply_that_also_waits_for_another_node_is_replaced_too() -> None:
     cluster = settled(3)
     client = Client(cluster, 3)
     client.send(("GET", own_key(cluster, 1)), ("SLOWSET", own_key(cluster, 3), FAILOVER_SECONDS))
     cluster.run(10.0)
-    assert client.outcome == (b"", True)
+    assert client.outcome == (UNKNOWN * 2, False)
 
 
 def test_a_stall_without_a_failover_delays_the_reply_until_the_replicas_have_the_write() -> None:
@@ -108,13 +110,13 @@ def test_a_quick_command_needs_no_confirmation() -> None:
 
 
 @pytest.mark.medium
-def test_a_node_that_is_cut_off_during_a_command_closes_the_connection() -> None:
+def test_a_node_that_is_cut_off_during_a_command_reports_an_unknown_outcome() -> None:
     cluster = settled(3)
     client = Client(cluster, 3)
     cluster.partition([3], [1, 2])
     client.send(("SLOWSET", own_key(cluster, 3), FAILOVER_SECONDS))
     cluster.run(20.0)
-    assert client.outcome == (b"", True)
+    assert client.outcome == (UNKNOWN, False)
 
 
 def test_a_single_node_replies_at_once() -> None:

@@ -90,6 +90,8 @@ cdef class Engine:
     cdef object published_route
     # Whether `ClientWrites.is_pipelined` must be cleared because new input has begun, and whether that input has had a local write.
     cdef bint begins_input, input_writes
+    # The same for `ClientWrites.pipeline_wrote`: whether it must be cleared, and whether it must be set after that.
+    cdef bint begins_pipeline, pipeline_wrote
     cdef public bint returns_chunks, shares_memory
     cdef public uint32_t message_number
     # For `running_offset`: the size of the input; the offset of the request that was last made a list, or 0 if the Python engine
@@ -205,6 +207,13 @@ cdef class Engine:
             self.begins_input = self.input_writes = False
         return 0
 
+    cdef inline int report_pipeline(self) except -1:
+        """Update `ClientWrites.pipeline_wrote`, before Python reads or sets it."""
+        if self.begins_pipeline or self.pipeline_wrote:
+            self.session.writes.pipeline_wrote = self.pipeline_wrote
+            self.begins_pipeline = self.pipeline_wrote = False
+        return 0
+
     cdef inline int end_writes(self) except -1:
         """Note the position of the local writes so far. None of them may be running."""
         if self.write_marks & IS_WRITE:
@@ -283,6 +292,7 @@ cdef class Engine:
             # The client may have waited for the earlier replies.
             self.end_writes()
             self.begins_input, self.input_writes = True, False
+            self.begins_pipeline, self.pipeline_wrote = True, False
         if self.arriving is not None:
             used = self.receive_large_arg(data, size)
             if self.arriving is not None:
@@ -296,6 +306,7 @@ cdef class Engine:
         if self.waits:
             self.append_to_buffer(data, size)
             size = 0
+            self.report_pipeline()
             self.add_python_replies(self.python_engine.feed(b"", now_ms), out)
         if self.finishing or self.must_stop():
             return 0
@@ -453,6 +464,8 @@ cdef class Engine:
                     ran = run_tracked(self, &requests[i], out, &stops)
                 else:
                     ran = run_in_core(self, &requests[i], found - i, out, &stops) if mine else 0
+                if ran and self.core.write_marks[requests[i].op] & IS_WRITE and self.queue is None and not self.waits:
+                    self.pipeline_wrote = True
                 if stops:
                     return reader.leave(requests[i + ran - 1].end)
                 if ran:
@@ -597,6 +610,7 @@ cdef class Engine:
         self.core.record_batch_time()
         self.core.has_called = self.may_have_changed = True
         self.listed_offset = 0
+        self.report_pipeline()
         self.add_python_replies(self.python_engine.run(requests, self.last_ms, size), out)
         self.core.since_ns = monotonic_ns()
         return 0
@@ -932,6 +946,7 @@ cdef class Engine:
             start_deferred(self, op)
             return True
         if reply is None:
+            self.report_pipeline()
             self.add_python_replies(self.python_engine.defer_reply(arguments, took), out)
             return True
         if (

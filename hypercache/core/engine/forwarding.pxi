@@ -123,12 +123,14 @@ cdef class ForwardQueue:
         if not number:
             return False
         head[0], head[1], head[2] = <uint8_t>PyBytes_GET_SIZE(store), <uint8_t>batch.resp, 0
+        if batch.may_write and conn.peer.peer_keeps_replies:
+            head[2] = KEEP_REPLY
         conn.begin(COMMAND, IS_NUMBERED, number)
         add(&conn.out, <char*>head, 3)
         add(&conn.out, PyBytes_AS_STRING(store), PyBytes_GET_SIZE(store))
         if not conn.end_with(batch.out.ptr, size):
             return False
-        batch.deadline = <double>conn.seconds() + self.timeout
+        batch.deadline, batch.link = <double>conn.seconds() + self.timeout, conn.peer
         conn.expect(number, COMMAND, COMMAND_REPLY, batch, self.timeout)
         self.forwarding.waiting, self.forwarding.waiting_bytes = waiting, waiting_bytes
         self.forwarding.sent += batch.count
@@ -190,16 +192,19 @@ cdef class NodeBatch:
         resp: the RESP version of the replies.
         count: number of commands.
         writes: whether any command writes.
+        may_write: whether any command writes, or is a script or a transaction.
         written: the keys written; only on a proxy.
         deadline: the reactor time after which nothing is retried.
+        link: the link on which it was sent.
     """
 
     cdef ForwardQueue forward_queue
     cdef readonly object node, store
     cdef readonly int resp, count
-    cdef readonly bint writes
+    cdef readonly bint writes, may_write
     cdef readonly list written
     cdef public double deadline
+    cdef public object link
     # The number of replicas that its clients' next command, WAIT, asks for; 0 if there is no such command (`wait.pxi`).
     cdef int replicas
     cdef list forwarded_batches
@@ -772,7 +777,7 @@ cdef inline int count_forwarded(ForwardQueue queue, PendingBatch pending, int in
     forwarded_batch.last = end
     pending.engine.last_op = op
     if pending.engine.core.write_marks[op] and not forwarded_batch.may_write:
-        forwarded_batch.may_write = True
+        forwarded_batch.may_write = forwarded_batch.bundle.may_write = True
         # `wrote` sets `ClientWrites.is_pipelined`.
         pending.engine.begins_input = False
         pending.engine.session.writes.wrote(forwarded_batch.bundle.store, forwarded_batch.bundle.node)
@@ -860,6 +865,7 @@ cdef bint finish_pending_batch(Engine engine, OutputBuffer* out) except -1:
         engine.session.seen = engine.router.reads.number
     if pending.reads is not None:
         run_cleared(engine, pending, out)
+    note_answered_writes(engine, pending)
     took = max(<int64_t>0, monotonic_ns() - pending.since_ns)
     if took >= core.slow_ns and not (pending.blocks or pending.replicas):
         core.server.monitor.note_cluster_wait(wall_ms(), took)
@@ -914,6 +920,24 @@ cdef bint closes_connection(Engine engine, const char* reply, size_t size, bint 
     if size and reply[0] == c"-" and engine.python_engine.closes_connection(PyBytes_FromStringAndSize(reply, size), blocks):
         engine.closing = True
     return engine.closing
+
+
+cdef inline int note_answered_writes(Engine engine, PendingBatch pending) except -1:
+    """Record whether a write of a completed batch may have run. The connection then stays open, whatever the other replies are."""
+    cdef ForwardedBatch each
+    cdef bint has_own = (pending.writes or pending.blocks) and pending.own.size > 0
+    if not pending.may_have_errors:
+        engine.pipeline_wrote |= has_own
+        for each in pending.forwarded_batches:
+            engine.pipeline_wrote |= each.may_write
+        return 0
+    engine.report_pipeline()
+    if has_own:
+        engine.python_engine.note_write_replies(PyBytes_FromStringAndSize(pending.own.ptr, pending.own.size))
+    for each in pending.forwarded_batches:
+        if each.may_write:
+            engine.python_engine.note_write_replies(each.replies[each.begin:each.end])
+    return 0
 
 
 cdef inline int add_slice(Engine engine, ForwardedBatch forwarded_batch, size_t end, OutputBuffer* out) except -1:

@@ -26,6 +26,7 @@ cdef class PendingResponse:
                 conn.begin(COMMAND_REPLY, IS_NUMBERED | IS_REPLY, self.exchange)
                 add_position(conn, engine)
                 conn.end_with(out.ptr, out.size)
+                self.executor.keep_reply(self.exchange, &out)
                 conn.send_soon()
                 if conn.executor is None and not engine.closing:
                     conn.executor = self.executor
@@ -62,4 +63,6 @@ cdef bint defer_response(PeerConnection conn, CommandExecutor executor, uint32_t
     response.conn, response.executor, response.exchange, response.since_ns = conn, executor, exchange, monotonic_ns()
     response.replies = PyBytes_FromStringAndSize(out.ptr, out.size)
     conn.responder.later += 1
+    if executor.keeps_reply:
+        executor.reply_keeper.table.begin(exchange)
     return True

@@ -392,6 +392,9 @@ cdef class CommandExecutor:
     """Cached executor for a link's commands, reused while messages have the same store and RESP version."""
 
     cdef object runner, reply_budget, departures
+    # The link's `hypercache.net.peers._reply_keeper.ReplyKeeper`, and whether the current message has `KEEP_REPLY`.
+    cdef object reply_keeper
+    cdef bint keeps_reply
     cdef Engine engine
     cdef bytes store
     cdef uint8_t resp
@@ -406,6 +409,12 @@ cdef class CommandExecutor:
             latest = <uint8_t*>PyByteArray_AS_STRING(self.begun) + self.begun_at
             if <uint32_t>(hc_u32(latest) - number) >= BEGUN_WINDOW:
                 hc_put32(latest, number)
+
+    cdef inline int keep_reply(self, uint32_t number, OutputBuffer* out) except -1:
+        """Keep the replies to the current message, if its sender has asked for that."""
+        if self.keeps_reply:
+            self.reply_keeper.keep(number, PyBytes_FromStringAndSize(out.ptr, out.size))
+        return 0
 
     cdef bint serves(self, PeerConnection conn, const uint8_t* head) except -1:
         """Return whether the command handler would return this executor for a message."""
@@ -435,6 +444,7 @@ cdef CommandExecutor executor_for(PeerConnection conn, const uint8_t* head):
     executor = CommandExecutor()
     executor.runner, executor.engine, executor.store, executor.resp = found, found.engine, store, head[1]
     executor.reply_budget, executor.departures = handler.reply_budget, conn.peer.departures
+    executor.reply_keeper = conn.peer.reply_keeper
     if handler.begun is not None:
         executor.begun, executor.begun_at = handler.begun.table, handler.begun.offset_of(conn.peer)
     executor.engine.refresh_cached_state()
@@ -452,13 +462,14 @@ cdef bint handle_command(PeerConnection conn, Frame* frame) except -1:
     cdef size_t head, slice_size
     cdef bint fits
     # The header is the store name's length, the RESP version and flags.
-    if frame.flags != IS_NUMBERED or frame.size < 3 or ptr[2] or conn.peer.is_late:
+    if frame.flags != IS_NUMBERED or frame.size < 3 or ptr[2] & ~KEEP_REPLY or conn.peer.is_late:
         return False
     head = 3 + ptr[0]
     executor = executor_for(conn, ptr) if head <= frame.size else None
     if executor is None:
         return False
     executor.record_begun(frame.exchange)
+    executor.keeps_reply = ptr[2] == KEEP_REPLY
     engine = executor.engine
     engine.message_number = frame.exchange
     fan_out = engine.core.fan_out
@@ -480,6 +491,7 @@ cdef bint handle_command(PeerConnection conn, Frame* frame) except -1:
             conn.begin(COMMAND_REPLY, IS_NUMBERED | IS_REPLY, frame.exchange)
             add_position(conn, engine)
             conn.end_with(out.ptr, out.size)
+            executor.keep_reply(frame.exchange, &out)
             if out.size > LARGE_REPLIES_BYTES and conn.fast_path_only:
                 conn.send(True)
             # Replies count against the budget until they are written.
@@ -501,6 +513,8 @@ cdef bint handle_command(PeerConnection conn, Frame* frame) except -1:
             executor.runner.handler.changed()
     except Exception:
         # A command's bug must not break the link: the peer gets an internal error.
+        if executor.keeps_reply:
+            executor.reply_keeper.keep(frame.exchange, None)
         conn.send(False)
         conn.link.answer(None, COMMAND, frame.exchange)
     finally:
@@ -517,7 +531,10 @@ cdef int respond_in_python(
     # The response may be ready at once and must follow the earlier ones.
     conn.send(False)
     chunks = engine.reply_chunks(out) if engine.large_strings is not None else [PyBytes_FromStringAndSize(out.ptr, out.size)]
-    conn.link.answer(executor.runner.answer(b"".join(chunks), sent_count), COMMAND, exchange)
+    response = executor.runner.answer(b"".join(chunks), sent_count)
+    if executor.keeps_reply:
+        executor.reply_keeper.keep_response(exchange, response)
+    conn.link.answer(response, COMMAND, exchange)
     return 0
 
 

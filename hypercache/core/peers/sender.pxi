@@ -14,6 +14,8 @@ cdef enum:
     IS_REPLY = 0x02
     IS_STAMPED = 0x08
     HAS_TAGGED_FIELDS = 0x80
+    # `hypercache.wire.codes.CommandFlag.KEEP_REPLY`
+    KEEP_REPLY = 0x80
     APPEND_ENTRIES = 0x12
     APPEND_RESPONSE = 0x13
     PROPOSE = 0x19

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from hypercache.limits import KIB, MIB
+from hypercache.limits import KIB, MIB, REQUESTS_MAX_COUNT
 
 RENEWAL_SECONDS: Final = 10.0
 REQUEST_RETRY_FIRST_SECONDS: Final = 0.05
@@ -22,3 +22,9 @@ LANE_RUNNING_MAX_BYTES: Final = 1024 * MIB
 # How long the primary may refer to a value that a replica has forwarded and kept, and how much a replica keeps per link.
 KEPT_COMMANDS_SECONDS: Final = 0.05
 KEPT_COMMANDS_MAX_BYTES: Final = 16 * MIB
+# The replies to a link's forwarded writes that the sender may not have yet. Beyond these limits, their outcome would be unknown.
+KEPT_REPLIES_MAX_BYTES: Final = 256 * MIB
+KEPT_REPLIES_MAX_COUNT: Final = 4 * REQUESTS_MAX_COUNT
+# The sender is asked which of them it still awaits, once they have this size or this age.
+KEPT_REPLIES_RELEASE_BYTES: Final = 256 * KIB
+KEPT_REPLIES_RELEASE_SECONDS: Final = 60.0

@@ -92,6 +92,7 @@ class PeerFactory(Factory):
         before_responses: called when a read has been fully dispatched, before its responses are written.
         after_read: called after each read, before its responses are written.
         prepare: returns a member's reassembled message as it is handled, and the steps that must run first, if any.
+        lost: called with each link that has been closed.
         is_slow: returns whether a large message is fragmented even if it fits into a frame (`hypercache.wire.parts.Pieces`).
         last_response: the response most recently encoded for a base peer.
         last_frame: the encoding of that response.
@@ -133,6 +134,7 @@ class PeerFactory(Factory):
         self.reports = LogLimiter(_log, clock, "peer errors")
         self.links: dict[PeerLink, None] = {}
         self.introduced: Listeners[[PeerLink]] = Listeners()
+        self.lost: Listeners[[PeerLink]] = Listeners()
         self.before_responses = before_responses or _nothing
         self.after_read = after_read or _nothing
         self.prepare = prepare
@@ -173,6 +175,7 @@ class PeerFactory(Factory):
         self.links.pop(link, None)
         self._handshakes.pop(link, None)
         self._non_members.discard(link)
+        self.lost(link)
         if not self.links:
             self._sweep.stop()
 

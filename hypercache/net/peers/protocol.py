@@ -24,6 +24,7 @@ from hypercache.net.auth.gate import Access
 from hypercache.net.layers.pipeline import LayerPipeline
 from hypercache.net.peers._declarations import PeerDeclarations
 from hypercache.net.peers._limits import LINK_LINGER_SECONDS, RENEWAL_SECONDS, TRANSFER_MIN_BYTES
+from hypercache.net.peers._reply_keeper import ReplyKeeper
 from hypercache.net.peers.dispatcher import Dispatcher
 from hypercache.net.peers.fast_path import FastPath
 from hypercache.net.peers.handshake import Negotiation
@@ -89,6 +90,8 @@ class PeerLink(SendingLink):
         max_gap, after_gap: the listeners are called before data is handled that follows a silence of more than so many seconds.
         is_late: whether the requests that arrive may have been given up (`hypercache.cluster.links.late_requests`).
         asks_positions, reports_positions: whether this side has sent `CommandFlag.POSITIONS`, and whether the peer has.
+        peer_keeps_replies: `Hello.keeps_replies` of the peer.
+        reply_keeper: keeps the replies to the peer's forwarded writes.
         unanswered_since: reactor time of the first heartbeat since the last response to one; None if there is none.
         busy_until: reactor time until which requests and incomplete messages do not time out, because one side has been busy.
         layering: the pipeline of frame layers.
@@ -119,7 +122,8 @@ class PeerLink(SendingLink):
         self.last_received = factory.clock.seconds()
         self.max_gap = inf
         self.after_gap: Listeners[[PeerLink]] = Listeners()
-        self.is_late = self.asks_positions = self.reports_positions = False
+        self.is_late = self.asks_positions = self.reports_positions = self.peer_keeps_replies = False
+        self.reply_keeper = ReplyKeeper(self)
         self.unanswered_since: float | None = None
         self.busy_until = -inf
         self.ended = False
@@ -266,6 +270,7 @@ class PeerLink(SendingLink):
             self.sealer, self.unsealer = Sealer(keys[0], own + other, max_frame), Unsealer(keys[1], other + own, max_frame)
             self.outgoing.seal_by(self.sealer.seal)
         self.peer_has_lanes = self.greeting is not None and self.greeting.has_lanes
+        self.peer_keeps_replies = self.greeting is not None and self.greeting.keeps_replies
         if self.peer_has_lanes:
             self.declarations.announce()
         self._enable_fast_path()
@@ -617,6 +622,7 @@ class PeerLink(SendingLink):
         if is_busy:
             return
         self.reassembler.check_time(now)
+        self.reply_keeper.check_time(now)
         late = self.exchanges.expire(now)
         if late:
             self.factory.metrics.deadlines_missed += late

@@ -144,6 +144,16 @@ class OutputBuffer:
         self._held = self._held or None
         self._pump()
 
+    def rewrite(self, hold: Hold, change: Callable[[bytes], bytes]) -> None:
+        """Change the output that was written since a hold began."""
+        is_later = False
+        for each in self._held or ():
+            is_later = is_later or each is hold
+            if is_later:
+                output = change(b"".join(each.replies))
+                self.waiting_bytes += len(output) - sum(map(len, each.replies))
+                each.replies = [output] if output else []
+
     def close(self) -> None:
         """Close the connection once the buffer is empty."""
         socket = socket_under(self._transport)

@@ -22,7 +22,7 @@ from hypercache.net.tls.transport import direct_socket
 from hypercache.resp import RequestParser, Session, engine_for
 from hypercache.resp.acl.account import NODE
 from hypercache.resp.execution._reserved import TOO_MANY_CLIENTS
-from hypercache.resp.execution.failover import REPLACED_MEANWHILE
+from hypercache.resp.execution.failover import REPLACED_MEANWHILE, as_unknown
 from hypercache.resp.replies import error
 
 if TYPE_CHECKING:
@@ -234,17 +234,20 @@ class ClientProtocol(Protocol):
         fence = self.factory.server.cluster.reply_fence
         if fence is None or not self._served or not fence.is_in_doubt(self.session, since_ms):
             return False
-        fence.confirm(since_ms, partial(self._confirmed, self._hold_output()))
+        fence.confirm(since_ms, partial(self._confirmed, self._begin_hold()))
         return True
 
-    def _confirmed(self, release: Callable[[], None], is_confirmed: bool) -> None:
-        if is_confirmed:
-            release()
-        elif self._served:
+    def _confirmed(self, hold: Hold, is_confirmed: bool) -> None:
+        if self._served and not is_confirmed:
             self.factory.failover_log.warn(
-                "closing client {address}: {error}", address=self._addresses[0], error=REPLACED_MEANWHILE
+                "discarding the replies to client {address}: {error}", address=self._addresses[0], error=REPLACED_MEANWHILE
             )
-            self.abort()
+            if self.session.in_subscriber_mode or self._producer is not None:
+                # Its messages look like replies, and it sends no writes.
+                self.abort()
+                return
+            self._replies.rewrite(hold, as_unknown)
+        self._release_output(hold)
 
     def served(self, replies: bytes | list[bytes]) -> None:
         """Write the replies of executed commands, then close, wait, pause or continue as the new state requires."""
@@ -365,10 +368,13 @@ class ClientProtocol(Protocol):
 
     def _hold_output(self) -> Callable[[], None]:
         """Hold back all further output, and return the function that releases it (`Session.hold_output`)."""
+        return partial(self._release_output, self._begin_hold())
+
+    def _begin_hold(self) -> Hold:
         # The compiled loop writes to the socket directly.
         self.refresh_session()
         self.session.holds += 1
-        return partial(self._release_output, self._replies.hold())
+        return self._replies.hold()
 
     def _release_output(self, hold: Hold) -> None:
         self.session.holds -= 1

@@ -4,6 +4,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import CommandError
+from hypercache.resp.execution.failover import must_not_repeat
 from hypercache.resp.execution.import_source import call_as_importer
 from hypercache.resp.execution.read_only import refusal_for, writes_selected_store
 from hypercache.resp.metadata.traits import SKIP_SLOWLOG
@@ -112,6 +113,8 @@ def perform(session: Session, entry: Command, request: list[bytes]) -> bytes | N
         entry.calls = 1
     if reply is not None:
         entry.durations.record(session.server.monitor.took_ns + session.waited_ns)
+        if must_not_repeat(entry):
+            session.writes.pipeline_wrote = True
     if reply and reply[0] == _ERROR:
         session.server.stats.count_error(entry, reply)
     return reply

@@ -12,7 +12,7 @@ from hypercache.resp.execution.call import note_if_large, note_suspended
 from hypercache.resp.execution.confirmation import confirmed
 from hypercache.resp.execution.deferred_reply import PendingBatch, together
 from hypercache.resp.execution.executor import Executor
-from hypercache.resp.execution.failover import closes_connection, may_block
+from hypercache.resp.execution.failover import closes_connection, may_block, must_not_repeat, note_write_replies
 from hypercache.resp.execution.import_source import logged_protocol
 from hypercache.resp.execution.local_run import run_here
 from hypercache.resp.execution.plugin_writes import needs_draft
@@ -196,6 +196,8 @@ class Engine(Executor):
         if not self.stalled_requests:
             # The client may have waited for the earlier replies.
             session.writes.is_pipelined = False
+            if data and not self._parser.buffered_bytes:
+                session.writes.pipeline_wrote = False
         else:
             if data:
                 self._unread.append(data)
@@ -301,6 +303,10 @@ class Engine(Executor):
     def closes_connection(self, reply: bytes, blocks: bool = False) -> bool:
         """Check an error among the compiled engine's deferred replies (`hypercache.resp.execution.failover.closes_connection`)."""
         return closes_connection(self._session, reply, blocks=blocks)
+
+    def note_write_replies(self, replies: bytes) -> None:
+        """Record the replies to the compiled engine's writes (`hypercache.resp.execution.failover.note_write_replies`)."""
+        note_write_replies(self._session, replies)
 
     def hold_until_confirmed(self) -> None:
         """Hold the client's output until the other members have the subscription changes that the compiled engine has made."""
@@ -580,6 +586,7 @@ class Engine(Executor):
         _record(run.entries, took_ns)
         if isinstance(outcome, str):
             outcome = [error(outcome)] * count
+        _note_writes(session, run.entries, outcome)
         if self._audit is not None:
             self._audit.settle(self.stalled_requests, outcome)
         if run.log is not None and not isinstance(outcome, bytes):
@@ -613,6 +620,16 @@ class Engine(Executor):
         server.stats.processed += count
         session.last_command = run.entries[-1].name
         return True
+
+
+def _note_writes(session: Session, entries: list[Command], outcome: Sequence[bytes] | bytes) -> None:
+    """Record whether a write of a batch may have run. ``outcome`` has a reply for each command, or all in one piece."""
+    for index, entry in enumerate(entries):
+        if session.writes.pipeline_wrote:
+            return
+        if must_not_repeat(entry):
+            reply = outcome if isinstance(outcome, bytes) else outcome[index]
+            note_write_replies(session, reply if isinstance(reply, bytes) else b"")
 
 
 def _record(entries: list[Command], took_ns: int) -> None:

@@ -1,17 +1,18 @@
 """The errors of a failover, which clients of a single Redis server do not know (docs/reference/errors.md).
 
-Inside the cluster, and on the Redis Cluster port, they are ordinary error replies. Other clients never get them: the command is
-retried, or the connection is closed after the earlier replies. That is how such a client learns that a Redis server has failed.
+Inside the cluster, and on the Redis Cluster port, they are ordinary error replies. Other clients learn from a closed connection
+that they must find another server. So a node that cannot serve closes the connection after the earlier replies. Queue workers end
+at ``-READONLY``, but reconnect after a lost connection, so a standby closes their connections in the same way.
 
-Stores with version vectors keep the error replies: their applications are written to continue through a partition, and repeat the
-write on the same connection.
-
-Queue workers end at ``-READONLY``, but reconnect after a lost connection. So a standby closes their connections in the same way.
+Clients resend their whole pipeline on a new connection. So a connection is closed only if no write of its pipeline may have run.
+Otherwise it stays open, and gets the error.
 """
 
 from typing import TYPE_CHECKING, Final
 
+from hypercache.resp.metadata.traits import RUNS_TRANSACTION
 from hypercache.resp.replies import error
+from hypercache.resp.reply_scanner import split_all_replies
 
 if TYPE_CHECKING:
     from hypercache.resp.session import Session
@@ -25,8 +26,8 @@ SLOT_LOST: Final = "TRYAGAIN another node serves the key by now"
 STALE_READS: Final = frozenset((error(NO_LEASE), error(SLOT_LOST)))
 """The replies to reads that ran on a node which was no longer the primary. Such a read is routed again."""
 
-REPLACED_MEANWHILE: Final = "a failover may have replaced this node during a slow command or a stall, so the outcome is unknown"
-"""Why the replies that `hypercache.resp.contracts.ReplyFence` cannot confirm are withheld."""
+REPLACED_MEANWHILE: Final = "a failover may have replaced this node during a slow command or a stall"
+"""Why the replies that `hypercache.resp.contracts.ReplyFence` cannot confirm are replaced with errors."""
 
 DISCONNECTED: Final = "ERR the client has disconnected"
 """A command did not run, because its connection is closing."""
@@ -37,9 +38,6 @@ RECONNECT: Final = ", over a new connection"
 _RECONNECT: Final = RECONNECT.encode() + b"\r\n"
 _STANDBY: Final = b"READONLY this cluster is "
 _NO_PRIMARY: Final = error(NO_PRIMARY)
-_UNKNOWN: Final = b"-UNKNOWN "
-_MAYBE: Final = b"may or may not"
-"""Part of every error about an unknown outcome, in all releases. It distinguishes them from the errors of scripts and plug-ins."""
 
 
 def closes_connection(session: Session, reply: bytes, *, blocks: bool = False) -> bool:
@@ -50,20 +48,41 @@ def closes_connection(session: Session, reply: bytes, *, blocks: bool = False) -
     if session.is_finishing and reply == error(DISCONNECTED):
         session.closing = True
         return True
-    if session.forwarded or session.clustered or session.store.has_vectors:
+    if session.forwarded or session.clustered:
         return False
     if _STANDBY in reply:
         read_only = session.server.admission.read_only
         # The key's primary can be ahead of this node.
         is_earlier = read_only.is_earlier_client(session) or not session.store.write_refusal
-        if not (reply.endswith(_RECONNECT) or (blocks and is_earlier)):
+        if session.writes.pipeline_wrote or not (reply.endswith(_RECONNECT) or (blocks and is_earlier)):
             read_only.note_refusal(session)
             return False
         session.server.sentinel.note_writer(session)
-    elif reply != _NO_PRIMARY and not (reply.startswith(_UNKNOWN) and _MAYBE in reply):
+    elif reply != _NO_PRIMARY or session.writes.pipeline_wrote:
         return False
     session.closing, session.withheld_error = True, reply[1:-2].decode(errors="replace")
     return True
+
+
+def note_write_replies(session: Session, replies: bytes) -> None:
+    """Record the replies to writes, before `closes_connection` gets any reply of their batch."""
+    if not (replies.startswith(b"-") and all(map(_is_refusal, replies.splitlines(keepends=True)))):
+        session.writes.pipeline_wrote = True
+
+
+def _is_refusal(reply: bytes) -> bool:
+    return reply == _NO_PRIMARY or (reply.startswith(b"-") and _STANDBY in reply)
+
+
+def must_not_repeat(entry: Command) -> bool:
+    """Return whether a second run of a command may have a second effect."""
+    return entry.may_write or entry.may_publish or RUNS_TRANSACTION in entry.traits
+
+
+def as_unknown(output: bytes) -> bytes:
+    """Replace each reply with the error for `REPLACED_MEANWHILE`. Pushes, and the replies to queued commands, stay."""
+    unknown = error(f"UNKNOWN {REPLACED_MEANWHILE}; the command may or may not have happened")
+    return b"".join(each if each.startswith(b">") or each == b"+QUEUED\r\n" else unknown for each in split_all_replies(output))
 
 
 def may_block(entry: Command, request: list[bytes]) -> bool:

@@ -64,7 +64,7 @@ class NestedRequest:
             self._is_over = True
             engine.stop_waking()
             assert isinstance(reply, bytes), "the engine joins its replies"
-            # A client's connection would be closed instead, because the outcome is unknown.
+            # A client's connection would be closed instead, because this node cannot serve it.
             self._done(error(session.withheld_error) if session.withheld_error else reply)
         elif not engine.waiting:
             steps.clock.callLater(NESTED_REQUEST_POLL_SECONDS if session.server.halts else 0, self._resume)

@@ -8,6 +8,7 @@ from hypercache.cluster.clients.pubsub import ClusterPubSub
 from hypercache.cluster.clients.tracking import RemoteTracking
 from hypercache.levels import RAFT, level_of
 from hypercache.routing._origins import OriginHandler
+from hypercache.routing._outcomes import AwaitedHandler
 
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime
@@ -62,5 +63,5 @@ def connect_notifications(
     cluster_port.add_handler(*pubsub.handlers(), barrier.handler())
     origins = OriginHandler()
     server.cluster.forward_timed_out = origins.timed_out
-    cluster_port.add_handler(origins)
+    cluster_port.add_handler(origins, AwaitedHandler())
     return tracking

@@ -23,6 +23,7 @@ from hypercache.resp.context import Services
 from hypercache.resp.wait.service import WaitService
 from hypercache.roles.wiring._waits import forward_waits
 from hypercache.roles.wiring.notifications import connect_notifications
+from hypercache.routing._outcomes import OutcomeHandler
 from hypercache.routing._waits.primary import WaitHandler
 from hypercache.routing.command_handler import CommandHandler
 from hypercache.routing.router import Router
@@ -233,6 +234,9 @@ class RoutingWiring:
         )
         tracking = connect_notifications(server, cluster_port, self._barrier, self._reactor, sink.interested, deliveries)
         cluster_port.watch_links(sink)
+        outcomes = OutcomeHandler(cluster_port.peers)
+        self._sharding.ring.committed_changed.subscribe(outcomes.ring_changed)
+        cluster_port.add_handler(outcomes)
         commands = CommandHandler(
             server,
             server.table,

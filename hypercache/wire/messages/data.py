@@ -3,7 +3,8 @@
 from typing import Final
 
 from hypercache.wire.codes import Status
-from hypercache.wire.kinds import blob, count, entries, flag, length, reserved, rest, text, u8, u16, u32, u64
+from hypercache.wire.kinds import blob, count, entries, fixed, flag, length, reserved, rest, text, u8, u16, u32, u64
+from hypercache.wire.messages.links import NONCE_BYTES
 from hypercache.wire.messages.quorum import QuorumRecord
 from hypercache.wire.schema import Message
 
@@ -321,6 +322,39 @@ class CommandReply(Message, frozen=True, gc=False):
     TYPE = 0x51
     PARTS = (rest("replies"),)
     replies: bytes
+
+
+class OutcomeQuery(Message, frozen=True, gc=False):
+    """Asks for the outcome of a Command whose link was lost; answered by CommandReply, which is empty if no command has run."""
+
+    TYPE, ANSWER = 0x5B, 0x51
+    PARTS = (u64("node_id"), u64("boot"), fixed("nonce", NONCE_BYTES), u32("number"))
+    node_id: int  # the receiver of the Command
+    boot: int  # its boot number
+    nonce: bytes  # its nonce in the handshake of the lost link
+    number: int  # the request number of the Command
+
+
+class AwaitedQuery(Message, frozen=True, gc=False):
+    """Asks which of the receiver's Commands on this link still await their response; answered by AwaitedRequests."""
+
+    TYPE, ANSWER = 0x5C, 0x5D
+
+
+class AwaitedRequest(Message, frozen=True, gc=False):
+    """The request number of one Command."""
+
+    PARTS = (u32("number"),)
+    number: int
+
+
+class AwaitedRequests(Message, frozen=True, gc=False):
+    """Response to AwaitedQuery. The sender will not ask for the outcome of a request before the end that is not listed."""
+
+    TYPE = 0x5D
+    PARTS = (u32("end"), count("requests", 4), entries("requests", AwaitedRequest))
+    end: int
+    requests: tuple[AwaitedRequest, ...]
 
 
 class OriginQuery(Message, frozen=True, gc=False):

@@ -21,6 +21,7 @@ class KeepAlive(Message, frozen=True, gc=False):
 
 _CUSTOM_FRAGMENTS_LEVEL: Final = 4
 _LANES_LEVEL: Final = 7
+_KEPT_REPLIES_LEVEL: Final = 8
 _HELLO: Final = (
     u8("lowest_version"),
     u8("highest_version"),
@@ -61,6 +62,11 @@ class _Greeting(Message, frozen=True, gc=False):
     def has_lanes(self) -> bool:
         """Whether the peer's release knows Declaration, LanePause and the fragments of a stream's own messages."""
         return self.clock >> 8 & 0xFF >= _LANES_LEVEL
+
+    @property
+    def keeps_replies(self) -> bool:
+        """Whether the peer's release knows `CommandFlag.KEEP_REPLY` and OutcomeQuery. Release 0.7.0 does not."""
+        return self.clock >> 8 & 0xFF >= _KEPT_REPLIES_LEVEL
 
     @property
     def is_program(self) -> bool:

@@ -127,13 +127,13 @@ def test_large_value_gets_a_longer_quorum_timeout(cluster: QuorumGroup, command:
     cluster.net.run(0.01)
     clients[0].send("set", "k", "short")
     cluster.net.until(lambda: not clients[0].waits, TIMEOUT_SECONDS)
-    assert clients[0].session.withheld_error.startswith("UNKNOWN ")
+    assert clients[0].replies().startswith(b"-UNKNOWN ")
     cluster.net.run(2)
     assert clients[1].waits
     assert primary.part.primary.large_writes == 1
     cluster.net.until(lambda: not clients[1].waits, 2)
     assert primary.part.primary.large_writes == 0
-    assert clients[1].session.withheld_error.startswith("UNKNOWN ")
+    assert clients[1].replies().startswith(b"-UNKNOWN ")
 
 
 @pytest.mark.medium

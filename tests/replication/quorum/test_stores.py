@@ -89,8 +89,7 @@ def test_timed_out_write_gets_unknown_and_read_gets_tryagain(cluster: QuorumGrou
     writer.send("set", "k", "new")
     reader.send("get", "k")
     cluster.net.run(TIMEOUT_SECONDS)
-    assert writer.replies() == b""
-    assert writer.session.withheld_error.startswith("UNKNOWN ")
+    assert writer.replies().startswith(b"-UNKNOWN ")
     assert reader.replies().startswith(b"-TRYAGAIN")
     assert primary.stored(b"k") == b"new"
     cluster.net.heal()
