@@ -26,6 +26,10 @@ def test_clients_of_haproxy_survive_the_loss_of_each_node(tmp_path):
             one, other = await asyncio.wait_for(client.pipeline().incr("one").incr("other").execute(), SOON_SECONDS)
         except redis.ConnectionError:
             return False
+        except redis.ResponseError as error:
+            if "UNKNOWN " not in str(error):
+                raise
+            return False
         assert one == other
         return True
 

@@ -188,7 +188,8 @@ def test_proxy_clients_survive_a_node_failure_and_the_proxy_stops_cleanly(cluste
             except redis.ConnectionError:
                 return False
             except redis.ResponseError as error:
-                refusals.add(str(error))
+                if not str(error).startswith("UNKNOWN "):
+                    refusals.add(str(error))
                 return False
 
         wait_until(served, what="the other nodes' answers")

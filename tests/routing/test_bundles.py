@@ -305,7 +305,7 @@ def test_lost_response_retries_reads_but_not_writes(served: ServedNode) -> None:
     served.net.clock.pump([LATENCY_SECONDS] * 3)
     served.node.wires[2].fault = ""
     served.turn(FORWARD_TIMEOUT_SECONDS)
-    assert (writer.received(), writer.session.closing) == (b"", True)
+    assert (writer.received().startswith(b"-UNKNOWN "), writer.session.closing) == (True, False)
     assert reader.received() == bulk(b"1")
 
 

@@ -129,7 +129,7 @@ def test_slot_lost_during_the_poll_batch_is_not_acknowledged(
     monkeypatch.setattr(forwarding, "usable_link", given_up)
     caller.send(request(command, own) + request(command, three.net.key_of(2, 0)))
     three.turn()
-    assert (caller.received(), caller.session.closing) == (b"", command == "INCR")
+    assert (caller.received()[:8], caller.session.closing) == (b"-UNKNOWN" if command == "INCR" else b"", False)
     if command == "GET":
         monkeypatch.undo()
         three.net.change(gone={1}, version=2)
