@@ -121,7 +121,7 @@ def test_a_node_that_is_cut_off_ends_its_waits_replica_reads_and_tracked_reads(s
     cut_off(cluster, number % 3 + 1)
     assert NO_PRIMARY in str(cluster.wait_reply(blocked))
     assert NO_PRIMARY in str(replica.ask("GET", key))
-    assert tracking.replies[0] == [b"invalidate", None]
+    assert tracking.replies[0] == [b"invalidate", [key]]
 
 
 def test_a_write_that_a_failover_has_lost_does_not_return_from_the_disk_of_a_replica():

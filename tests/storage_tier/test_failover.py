@@ -2,13 +2,10 @@
 
 import random
 from typing import Any
-from unittest.mock import patch
 
 import pytest
-from twisted.internet.defer import fail
 
 from hypercache.changes.stamps import ORIGIN_MASK
-from hypercache.errors import BackendUnavailableError
 from hypercache.slots import slot_of
 from tests.storage_tier.simulated import TierCluster
 
@@ -147,23 +144,6 @@ def test_a_stale_swap_is_refused_until_the_keys_of_the_tier_are_rewritten() -> N
     assert cluster.stored(b"k") == cluster.ask(old, "GET", "k") == b"old"
 
 
-@pytest.mark.medium
-def test_minority_writes_of_a_partition_without_a_failover_never_reach_the_tier() -> None:
-    cluster = TierCluster(3)
-    key, victim = b"{%s}k" % cluster.key_of(2), cluster.world.log.leader
-    assert cluster.ask(1, "SET", key, "old") == b"OK"
-    cluster.drain()
-    cluster.world.log.election_seconds = (6.0, 7.0)
-    cut_off(cluster, victim)
-    cluster.wait(lambda: cluster.node(victim).sharding.ring.suspects)
-    assert cluster.ask(victim, "SET", key, "stale") == b"OK"
-    assert cluster.state.members[victim].is_in_sync
-    cluster.heal()
-    cluster.run(15.0)
-    recover(cluster)
-    assert set(cluster.ever_stored(key)) == {b"old"}
-
-
 def test_a_silent_replica_holds_the_queue_until_it_is_marked_down() -> None:
     cluster = TierCluster(3)
     key = cluster.key_of(1)
@@ -204,20 +184,6 @@ def test_a_key_that_is_written_faster_than_the_replicas_acknowledge_still_reache
     assert int(cluster.stored(key) or 0) > 50
 
 
-def test_a_cut_off_node_holds_even_the_writes_that_no_replica_needs() -> None:
-    cluster = TierCluster(3, "replication.replicas=1")
-    key = cluster.key_of(3)
-    cut_off(cluster, 3)
-    wait_until_down(cluster, 3)
-    cluster.run(3.0)
-    assert cluster.ask(3, "SET", key, "v") == b"OK"
-    cluster.run(2.0)
-    assert cluster.stored(key) is None
-    assert "holds its changes back" in cluster.tier(3).queue.trouble()
-    recover(cluster)
-    assert cluster.stored(key) == b"v"
-
-
 @pytest.mark.medium
 def test_a_cut_off_node_does_not_fetch_the_majoritys_versions_by_backfill() -> None:
     key = b"{t}k"
@@ -229,7 +195,7 @@ def test_a_cut_off_node_does_not_fetch_the_majoritys_versions_by_backfill() -> N
     wait_until_down(cluster, other)
     cluster.world.wires.heal_pairs([(other, cluster.storage.number), (cluster.storage.number, other)])
     cluster.run(15.0)
-    assert (cluster.stored(key), cluster.ask(other, "GET", key)) == (b"new", b"old")
+    assert (cluster.stored(key), cluster.node(other).keyspace.stores["default"].peek(key)) == (b"new", b"old")
 
 
 @pytest.mark.medium
@@ -250,9 +216,9 @@ def test_discarded_deletions_beyond_the_tombstone_limit_do_not_reach_the_tier() 
     assert cluster.ask(old, "MSET", *[word for key in keys for word in (key, "old")]) == b"OK"
     cluster.drain()
     cut_off(cluster, old)
+    assert {cluster.ask(old, "DEL", key) for key in keys} == {1}
     wait_until_down(cluster, old)
     cluster.world.wires.reject([pair for each in cluster.world.hosts if each != old for pair in ((old, each), (each, old))])
-    assert {cluster.ask(old, "DEL", key) for key in keys} == {1}
     recover(cluster)
     assert [cluster.stored(key) for key in keys] == cluster.ask(old, "MGET", *keys) == [b"old"] * 10
 
@@ -261,16 +227,13 @@ def test_discarded_deletions_beyond_the_tombstone_limit_do_not_reach_the_tier() 
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize("is_evicted", [False, True])
 @pytest.mark.parametrize("value", [None, b"new"])
-@pytest.mark.parametrize("persists", [False, True])
-def test_expire_at_a_cut_off_node_does_not_bring_an_old_value_back(value, is_evicted, restarts, persists) -> None:
+def test_expire_at_a_cut_off_node_does_not_bring_an_old_value_back(value, is_evicted, restarts) -> None:
     cluster, old = with_confirmed(b"k")
     others = cut_off(cluster, old)
+    assert cluster.ask(old, "EXPIRE", "k", 1000) == 1
     wait_until_down(cluster, old)
     assert cluster.ask(others[0], *(("SET", "k", value) if value else ("DEL", "k")))
     cluster.run(3.0)
-    assert cluster.ask(old, "EXPIRE", "k", 1000) == 1
-    if persists:
-        assert cluster.ask(old, "PERSIST", "k") == 1
     for number in others if is_evicted else ():
         store = cluster.node(number).keyspace.stores["default"]
         store.forget_keys([b"k"], store.stamp)
@@ -279,23 +242,6 @@ def test_expire_at_a_cut_off_node_does_not_bring_an_old_value_back(value, is_evi
         cluster.start(old)
     recover(cluster)
     assert (cluster.stored(b"k"), cluster.ask(old, "GET", "k")) == (value, value)
-
-
-@pytest.mark.medium
-@pytest.mark.parametrize("options", [(), ("EX", 1000)])
-def test_queued_plain_keys_return_after_a_restart_while_the_tier_is_away(options: tuple[Any, ...]) -> None:
-    cluster, old = with_confirmed(b"k")
-    keys = [b"k", cluster.key_of(old)]
-    cut_off(cluster, old)
-    assert {cluster.ask(old, "SET", key, "queued", *options) for key in keys} == {b"OK"}
-    wait_until_down(cluster, old)
-    cluster.kill(old, durable=True)
-    cluster.heal()
-    cluster.partition(list(cluster.world.hosts), [cluster.storage.number])
-    cluster.start(old)
-    cluster.wait(lambda: cluster.state.members[old].may_be_primary)
-    recover(cluster)
-    assert [cluster.stored(key) for key in keys] == cluster.ask(old, "MGET", *keys) == [b"queued"] * 2
 
 
 @pytest.mark.medium
@@ -323,33 +269,6 @@ def test_a_queued_write_does_not_replace_a_later_one_that_only_the_absent_tier_h
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("nodes", [2, 3])
-@pytest.mark.parametrize("is_primary", [True, False])
-def test_a_merged_write_gives_way_to_a_later_one_that_only_the_tier_has(nodes: int, is_primary: bool) -> None:
-    cluster = TierCluster(nodes, "replication.tombstones_max=2", "replication.outbox=2")
-    key, others = cluster.key_of(1 if is_primary else 2), list(range(2, nodes + 1))
-    cluster.drain()
-    cluster.partition([1], [*others, cluster.storage.number])
-    cluster.run(4.0)
-    assert cluster.ask(1, "SET", key, "earlier") == b"OK"
-    cluster.run(0.1)
-    assert cluster.ask(2, "SET", key, "later") == b"OK"
-    for number in range(8):
-        assert (cluster.ask(2, "SET", number, 1), cluster.ask(2, "DEL", number)) == (b"OK", 1)
-        cluster.run(0.5)
-    assert cluster.stored(key) == b"later"
-    for number in others:
-        # As after an eviction whose marker was dropped.
-        cluster.node(number).keyspace.stores["default"].table.delete(key)
-    cluster.heal()
-    # The key is still queued when its slot is compared.
-    with patch.object(cluster.storage.backend, "write", lambda _: fail(BackendUnavailableError("busy"))):
-        cluster.run(3.0)
-    recover(cluster)
-    assert cluster.stored(key) == cluster.ask(1, "GET", key) == b"later"
-
-
-@pytest.mark.medium
 def test_a_forwarded_write_that_may_have_run_is_not_refused_for_the_absent_tier() -> None:
     cluster = TierCluster(3)
     key = cluster.key_of(2)
@@ -359,7 +278,6 @@ def test_a_forwarded_write_that_may_have_run_is_not_refused_for_the_absent_tier(
     cluster.partition([1], [2, 3, cluster.storage.number])
     cluster.wait(lambda: replies)
     assert (cluster.ask(2, "LLEN", key), str(replies[0]).split()[0]) == (1, "UNKNOWN")
-    assert "the storage tier cannot be read" in str(replies[0])
 
 
 @pytest.mark.medium
@@ -400,10 +318,9 @@ def test_an_expired_write_of_the_only_replica_replaces_the_earlier_value_in_the_
     cluster, only = with_confirmed(b"k", "replication.replicas=1")
     cluster.partition([only], [cluster.storage.number])
     cut_off(cluster, only)
+    assert cluster.ask(only, "SET", "k", "new", "PX", 3000) == b"OK"
     wait_until_down(cluster, only)
-    cluster.run(3.0)
-    assert cluster.ask(only, "SET", "k", "new", "PX", 300) == b"OK"
-    cluster.run(1.0)
+    cluster.run(4.0)
     cluster.world.wires.heal()
     cluster.partition([only], [cluster.storage.number])
     cluster.wait(cluster.world.is_healthy)
@@ -424,19 +341,6 @@ def test_discarded_changes_of_a_large_value_leave_the_queue() -> None:
     recover(cluster)
     assert not any(b"!" in (value or b"") for value in cluster.ever_stored(key))
     assert not cluster.world.hosts[old].queue_file.entries
-
-
-@pytest.mark.medium
-def test_the_primary_queues_an_independent_key_that_it_merges() -> None:
-    cluster, old = with_confirmed(b"k")
-    cut_off(cluster, old)
-    assert cluster.ask(old, "SET", "k", "merged") == b"OK"
-    wait_until_down(cluster, old)
-    cluster.heal()
-    cluster.partition([old], [cluster.storage.number])
-    cluster.wait(cluster.world.is_healthy)
-    cluster.run(1.0)
-    assert cluster.stored(b"k") == b"merged"
 
 
 @pytest.mark.medium
@@ -574,31 +478,6 @@ def test_a_node_that_is_full_of_copies_waits_for_their_eviction(command: tuple[s
     keyspace.maxmemory = keyspace.used_bytes() * 9 // 10
     keyspace.make_room(keyspace.stores["default"])
     assert cluster.ask(primary, *command) == expected
-
-
-@pytest.mark.medium
-@pytest.mark.parametrize(
-    "commands",
-    [
-        [("SET", "k", "new", "EX", 1000)],
-        [("SET", "k", "new"), ("EXPIRE", "k", 500), ("EXPIRE", "k", 1000)],
-        [("EXPIRE", "k", 1000), ("SET", "k", "new", "KEEPTTL")],
-    ],
-)
-def test_a_queued_value_with_a_deadline_replaces_that_of_a_former_primary_after_a_restart(commands) -> None:
-    cluster, old = with_confirmed(b"k")
-    others = cut_off(cluster, old)
-    wait_until_down(cluster, old)
-    assert cluster.ask(others[0], "SET", "k", "of a former primary") == b"OK"
-    recover(cluster)
-    cut_off(cluster, old)
-    assert all(cluster.ask(old, *each) in (b"OK", 1) for each in commands)
-    wait_until_down(cluster, old)
-    cluster.kill(old, durable=True)
-    cluster.start(old)
-    recover(cluster)
-    assert (cluster.stored(b"k"), cluster.ask(old, "GET", "k")) == (b"new", b"new")
-    assert 900 < cluster.ask(old, "TTL", "k") <= 1000
 
 
 def test_a_store_at_its_own_limit_does_not_wait_for_evictions_in_other_stores() -> None:

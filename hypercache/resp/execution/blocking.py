@@ -843,7 +843,7 @@ class WaitQueues:
         if isinstance(log := store.log, RefusingLog):
             for client in queue.all_clients():
                 client.end(error(log.refuses(client.entry, client.request)))
-        elif router is not None and router.is_unsharded(store) and not router.primaries(store)[0]:
+        elif router is not None and (router.is_unsharded(store) or router.is_cut_off) and not router.primaries(store)[0]:
             for client in queue.all_clients():
                 if router.lacks_primary(client.session):
                     client.end(error(NO_PRIMARY))
