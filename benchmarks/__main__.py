@@ -28,6 +28,7 @@ NAMES = (
     "safe_writes",
     "failover",
     "false_failovers",
+    "faults",
     "blocked",
     "pauses",
     "peers",
@@ -79,7 +80,7 @@ def _numbers(text: str) -> list[int]:
     type=click.IntRange(1),
     help="Rounds per median.  "
     "[default: 5; commands, deployments, external_replicas, full-cache, restart, safe_writes, standby, transfer, workers 3; "
-    "eviction 15; failover, false_failovers, fragmentation, large-cache, pauses, --quick 1]",
+    "eviction 15; failover, false_failovers, faults, fragmentation, large-cache, pauses, --quick 1]",
 )
 @click.option("--quick", is_flag=True, help="Do much less work, to see that it runs.")
 @click.option("--json", "file", type=click.Path(), help="Write the figures to a file as well.")
@@ -94,8 +95,10 @@ def _numbers(text: str) -> list[int]:
 @click.option(
     "--seconds",
     type=click.FloatRange(0, min_open=True),
-    help="The length of one run (commands, deployments, safe_writes, consensus, false_failovers, full-cache, large-cache).",
+    help="The length of one run (commands, deployments, safe_writes, consensus, false_failovers, full-cache, large-cache), "
+    "or of one fault (faults).",
 )
+@click.option("--seed", default=1, show_default=True, help="Determines the order of the faults, and their machines (faults).")
 @click.option(
     "--traces", type=click.Path(exists=True, file_okay=False, path_type=Path), help="The folder of the traces (eviction)."
 )
@@ -116,6 +119,7 @@ def main(
     depth: str | None,
     clients: str,
     seconds: float | None,
+    seed: int,
     traces: Path | None,
     capacity: float,
     scale: float,
@@ -139,6 +143,7 @@ def main(
         "eviction": {"only": selection["only"], "folder": traces, "capacity": capacity},
         "failover": {"only": selection["only"]},
         "false_failovers": {"only": selection["only"], "seconds": seconds},
+        "faults": {"only": selection["only"], "seconds": seconds, "seed": seed},
         "fragmentation": {"only": selection["only"]},
         "full-cache": {"only": selection["only"], "nodes": _numbers(nodes), "megabytes": _numbers(memory), "seconds": seconds},
         "large-cache": {"only": selection["only"], "size": size, "seconds": seconds},

@@ -239,11 +239,11 @@ def answers(port: int) -> bool:
     return False
 
 
-def wait_for(condition: object, what: str, seconds: float = 120) -> None:
+def wait_for(condition: object, what: str, seconds: float = 120, every: float = 0.02) -> None:
     """Wait until a condition is true; exit on timeout."""
     assert callable(condition)
     deadline = time.monotonic() + seconds
     while not condition():
         if time.monotonic() > deadline:
             raise SystemExit(f"{what} did not start")
-        time.sleep(0.02)
+        time.sleep(every)

@@ -246,7 +246,8 @@ class Lane:
                 self._wires.lanes.discard(self)
                 return
             self.held -= len(data)
-            self.writer.write(data)
+            if not self.writer.is_closing():
+                self.writer.write(data)
         if (
             self.held <= HELD_MAX_BYTES
             and self.reader is not None
