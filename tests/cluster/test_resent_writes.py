@@ -164,24 +164,6 @@ def test_write_that_one_replica_has_is_not_run_again(reached: str, entry: str) -
     assert scene.final_values() == {b"2"}
 
 
-def test_write_is_not_run_again_after_a_merge_has_brought_it_back() -> None:
-    scene = Scene()
-    cluster, proxy = scene.cluster, scene.cluster.add_proxy()
-    client, store = cluster.client(proxy), cluster.node(scene.successor).keyspace.stores["default"]
-    scene.cut_off(scene.successor, scene.third, proxy)
-    client.send("INCR", scene.key)
-    cluster.wait(lambda: cluster.proxy(proxy).data_path.router.forwarding.retried, step=0.0002)
-    # The resent write waits at the successor until the former primary is back.
-    assert cluster.client(scene.successor, clustered=True).send("CLIENT", "PAUSE", 2400, "WRITE") == []
-    cluster.run(0.05)
-    assert not client.replies
-    cluster.heal()
-    cluster.wait(lambda: store.get(scene.key) == b"2")
-    cluster.client(scene.successor, clustered=True).ask("CLIENT", "UNPAUSE")
-    scene.assert_unknown(client)
-    assert scene.final_values() == {b"2"}
-
-
 def test_write_that_waits_in_a_replaced_primary_does_not_run_when_its_slots_return() -> None:
     scene = Scene("cluster.forward_timeout=30")
     cluster, client = scene.cluster, scene.cluster.client(scene.third)

@@ -235,7 +235,7 @@ class RoutingWiring:
         tracking = connect_notifications(server, cluster_port, self._barrier, self._reactor, sink.interested, deliveries)
         cluster_port.watch_links(sink)
         outcomes = OutcomeHandler(cluster_port.peers)
-        self._sharding.ring.committed_changed.subscribe(outcomes.ring_changed)
+        self._sharding.ring.changing.subscribe(outcomes.ring_changed)
         cluster_port.add_handler(outcomes)
         commands = CommandHandler(
             server,

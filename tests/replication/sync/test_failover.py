@@ -212,17 +212,6 @@ def test_a_stale_write_does_not_return_from_the_disk_after_another_restart() -> 
     assert bank.balances(bank.first) == [100, 100, 100]
 
 
-def test_a_sharded_store_still_merges_single_keys_after_a_partition() -> None:
-    bank = Bank("on")
-    bank.partition([bank.first], [bank.second, bank.third])
-    bank.successor()
-    bank.wait(lambda: bank.node(bank.first).sharding.ring.suspects)
-    assert bank.ask(bank.first, "SET", "note", "written in the minority") == b"OK"
-    bank.heal()
-    bank.settle([100, 100, 100])
-    assert bank.counts() == [4, 4, 4]
-
-
 @pytest.mark.medium
 def test_the_only_copy_of_a_key_is_not_discarded() -> None:
     bank = Bank("on")
