@@ -19,6 +19,7 @@ image:
 imagePullPolicy: ""
 imagePullSecrets: []
 
+# Three nodes survive the failure of one. Two survive only a graceful stop, as in a rolling update.
 replicas: 3
 # The number of nodes that form a new cluster: more than half of the initial replicas. Leave it as it is when you scale.
 bootstrapExpect: 3

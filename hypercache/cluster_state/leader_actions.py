@@ -21,6 +21,7 @@ from hypercache.cluster_state.commands import (
 )
 from hypercache.cluster_state.feature_level import Announcement, next_raise
 from hypercache.cluster_state.former_rings import next_forgetting
+from hypercache.cluster_state.pairs import PAIR, voters_in_sync
 from hypercache.cluster_state.plans import target_of
 from hypercache.cluster_state.ring_actions import PlanProgress, RingView, next_ring_action
 from hypercache.cluster_state.state import MemberState, NodeKind
@@ -228,8 +229,15 @@ def _desired_voters(state: ControlState, view: GroupView, policy: Policy, belong
     if out and _failures_tolerated(state, view, wanted) <= _failures_tolerated(state, view, present):
         # No node can replace the voters that are out, so they stay.
         wanted = present
+    if len(wanted) == PAIR:
+        wanted = list(voters_in_sync(state, [*stay, *ready]) or _current_if_fewer(view, wanted))
     # A change to voters without a live majority would block the log until they have one.
     return set(wanted) if _failures_tolerated(state, view, wanted) >= 0 else set()
+
+
+def _current_if_fewer(view: GroupView, wanted: Collection[int]) -> Collection[int]:
+    """Keep a single voter while no node is in sync. The other node may be stopping."""
+    return view.voters if set(view.voters) < set(wanted) else wanted
 
 
 def _by_preference(state: ControlState, view: GroupView, nodes: Iterable[int]) -> list[int]:

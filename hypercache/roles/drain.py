@@ -57,7 +57,7 @@ class Drain(Service):
         self._persistence = persistence
 
     def stopService(self) -> Deferred[None]:
-        """Finish the running script, hand over the slots, close the clients and resign as the Raft leader."""
+        """Finish the running script, hand over the slots, close the clients, and give up the Raft roles that others need."""
         super().stopService()
         return ensureDeferred(self._drain())
 
@@ -76,6 +76,7 @@ class Drain(Service):
             # This node's own replicas are clients.
             await self._deliver_feeds()
         await self.close_clients(last_copy.deadline)
+        await self._control.give_up_vote()
         await self._control.resign()
 
     async def _step_down(self) -> None:

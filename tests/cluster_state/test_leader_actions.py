@@ -32,7 +32,7 @@ def cluster(states: str, voters: str, learners: str = "", **view_fields: Any) ->
         states: one letter per member, ``-`` for none; ``B`` is a joining base peer.
         voters: the digits of the voters.
         learners: the digits of the learners.
-        view_fields: other fields of the `GroupView` or the `ControlState`.
+        view_fields: other fields of the `GroupView` or the `ControlState`. ``in_sync`` has the digits of members with slots.
     """
     members = {}
     for node_id, letter in enumerate(states, 1):
@@ -41,6 +41,9 @@ def cluster(states: str, voters: str, learners: str = "", **view_fields: Any) ->
             members[node_id] = Member(node_id, f"10.0.0.{node_id}:1", state=held, extended=letter != "B", boot=1, vnodes=0)
     voting, learning = tuple(map(int, voters)), tuple(map(int, learners))
     of_state = {name: view_fields.pop(name) for name in ("plan", "removed", "ring") if name in view_fields}
+    for node_id in map(int, view_fields.pop("in_sync", "")):
+        members[node_id] = msgspec.structs.replace(members[node_id], vnodes=1, synced_boot=1)
+        of_state["ring"] = (*of_state.get("ring", ()), RingMember(node_id, 1))
     given: dict[str, Any] = {
         "commit": COMMIT,
         "match": {each: COMMIT for each in (*voting, *learning) if each != 1},
@@ -109,7 +112,6 @@ def test_down_member_becomes_a_learner_once_reachable() -> None:
 @pytest.mark.parametrize(
     ("states", "voters", "learners", "wanted"),
     [
-        ("uu", "1", "2", "12/"),
         ("uuu", "1", "23", "123/"),
         ("uuu", "12", "3", "123/"),
         ("uuuu", "123", "4", None),
@@ -129,7 +131,23 @@ def test_caught_up_learners_are_promoted_in_odd_numbers_up_to_seven(
     ("limit", "wanted"), [(1, None), (2, "12/345"), (3, "123/45"), (4, "123/45"), (5, "12345/"), (9, "12345/")]
 )
 def test_settings_limit_the_voters(limit: int, wanted: str | None) -> None:
-    assert group("uuuuu", "1", "2345", Policy(voters=limit)) == wanted
+    assert group("uuuuu", "1", "2345", Policy(voters=limit), in_sync="12345") == wanted
+
+
+@pytest.mark.parametrize(
+    ("voters", "learners", "in_sync", "wanted"),
+    [
+        ("1", "2", "12", "12/"),
+        ("1", "2", "1", None),
+        ("1", "2", "2", "2/1"),
+        ("1", "2", "", None),
+        ("12", "", "1", "1/2"),
+        ("12", "", "2", "2/1"),
+        ("12", "", "", None),
+    ],
+)
+def test_of_two_nodes_those_vote_that_are_in_sync(voters: str, learners: str, in_sync: str, wanted: str | None) -> None:
+    assert group("uu", voters, learners, in_sync=in_sync) == wanted
 
 
 def test_most_up_to_date_learner_is_promoted() -> None:
@@ -139,7 +157,7 @@ def test_most_up_to_date_learner_is_promoted() -> None:
 
 @pytest.mark.parametrize(("lacks", "wanted"), [(0, "12/"), (1024, "12/"), (1025, None), (COMMIT, None)])
 def test_lagging_learner_is_not_promoted(lacks: int, wanted: str | None) -> None:
-    assert group("uu", "1", "2", match={2: COMMIT - lacks}) == wanted
+    assert group("uu", "1", "2", match={2: COMMIT - lacks}, in_sync="12") == wanted
 
 
 def test_a_learner_whose_log_lacks_the_configuration_is_not_promoted() -> None:

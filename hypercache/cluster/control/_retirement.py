@@ -1,12 +1,14 @@
-"""Before a node stops, it hands its primary roles and its Raft leadership to other nodes."""
+"""Before a node stops, it hands its primary roles, its Raft leadership and, as one of two voters, its vote to other nodes."""
 
 from typing import TYPE_CHECKING
 
 from twisted.internet import defer
 from twisted.internet.defer import Deferred
+from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
-from hypercache.cluster._limits import RAFT_RESIGN_SECONDS
+from hypercache.cluster._limits import GIVE_UP_VOTE_POLL_SECONDS, GIVE_UP_VOTE_SECONDS, RAFT_RESIGN_SECONDS
+from hypercache.cluster_state.pairs import heirs_of_vote
 from hypercache.errors import HyperCacheError
 from hypercache.limits import STEP_DOWN_SECONDS
 
@@ -23,7 +25,7 @@ _log = Logger()
 
 
 class Retirement:
-    """Implements `ControlPlane.step_back` and `ControlPlane.resign`. ``is_reporting_in_sync`` is that of the `Reconciler`."""
+    """Implements `ControlPlane.step_back`, `give_up_vote` and `resign`. ``is_reporting_in_sync`` is that of the `Reconciler`."""
 
     def __init__(
         self, own_id: int, state: Callable[[], ControlState], is_reporting_in_sync: Callable[[], bool], clock: IReactorTime
@@ -63,6 +65,15 @@ class Retirement:
 
     def _has_successor(self) -> bool:
         return any(each.may_be_primary for each in self._state().members.values() if each.node_id != self._own_id)
+
+    async def give_up_vote(self, reaches: Callable[[int], bool]) -> None:
+        """Wait while the leader can take this node's vote away (`hypercache.cluster_state.pairs`), and has not done so."""
+        deadline = self._clock.seconds() + GIVE_UP_VOTE_SECONDS
+        while self.is_stepping_back and (heirs := heirs_of_vote(self._state(), self._own_id)) and all(map(reaches, heirs)):
+            if self._clock.seconds() >= deadline:
+                _log.warn("this node stops as one of two voters, so the cluster has no majority until it starts again")
+                return
+            await deferLater(self._clock, GIVE_UP_VOTE_POLL_SECONDS)
 
     def resign(self, consensus: Consensus, linked: set[int], sick: Collection[int]) -> Deferred[None]:
         """Transfer this node's leadership to the most up-to-date of the linked voters, and prefer one whose disks are healthy."""

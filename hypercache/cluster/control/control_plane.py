@@ -430,6 +430,11 @@ class ControlPlane:
     def _is_reporting_in_sync(self) -> bool:
         return self._reconciler is not None and self._reconciler.is_reporting_in_sync
 
+    async def give_up_vote(self) -> None:
+        """After `step_back`, wait until this node is no longer one of two voters, so that the other one keeps a majority."""
+        if self._settings.raft.voters > 1:
+            await self._retirement.give_up_vote(self.reaches)
+
     def resign(self) -> Deferred[None]:
         """If this node leads, transfer leadership to the most up-to-date healthy voter. Fires when done or on timeout."""
         if self.consensus is None or not self.consensus.leads:
