@@ -39,8 +39,8 @@ _VERDICTS: Final = {CRITICAL: "unavailable", WARNING: "degraded", NOTICE: "healt
 _DAY_SECONDS: Final = 86_400
 _REPEATED_FULL_COPIES_COUNT: Final = 3  # to one external replica within an hour
 _NO_MAJORITY_ADVICE: Final = (
-    "start the missing voters, or restore the network between them; if they are lost for good, run hypercache recover on one "
-    "survivor. But if hypercache recover has been run on another node, empty this node's data directory and join that node"
+    "start the missing voters, or restore the network between them; if they are lost for good, run hypercache recover --url on "
+    "one survivor. But if hypercache recover has been run on another node, empty this node's data directory and join that node"
 )
 _VOTERS_ADVICE: Final = "check the network between the voters, and their logs"
 _LINK_ADVICE: Final = "repair the network between the two, or restart them with cluster.relay = true"

@@ -85,9 +85,9 @@ def token_option(prefix: str, server: str) -> Decorator:
     )
 
 
-def client_options(*more: Decorator) -> Decorator:
-    """Return a decorator that adds the options for the cluster's client port, and ``more``."""
-    url = click.option(
+def client_options(*more: Decorator, url: Decorator | None = None) -> Decorator:
+    """Return a decorator that adds the options for the cluster's client port, and ``more``. ``url`` replaces ``--url``."""
+    url = url or click.option(
         "--url",
         default="redis://127.0.0.1:6379",
         envvar="HYPERCACHE_URL",

@@ -2,56 +2,61 @@
 
 import json
 import os
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
+from click.core import ParameterSource
 from rich.console import Console
 
+from hypercache.cli.client_port import client_options, connect
 from hypercache.cli.confirmation import YES_OPTION, confirm_loss
 from hypercache.cli.paths import HomePath
 from hypercache.cluster.control.recovery import open_survivor
-from hypercache.cluster_state.state import Level, NodeKind
 from hypercache.config import Settings
 from hypercache.errors import HyperCacheError
-from hypercache.slots import SLOTS
 
 if TYPE_CHECKING:
-    from hypercache.cluster.control.recovery import Survivor
+    from collections.abc import Callable
+
+Report = dict[str, Any]
 
 
 @click.command()
-@click.option(
-    "--data-dir",
-    type=HomePath(exists=True, file_okay=False, path_type=Path),
-    default=Settings().node.data_dir,
-    envvar="HYPERCACHE_NODE_DATA_DIR",
-    show_default=True,
-    help="The data directory of the survivor, which must be stopped.",
+@client_options(
+    click.option(
+        "--data-dir",
+        type=HomePath(file_okay=False, path_type=Path),
+        default=Settings().node.data_dir,
+        envvar="HYPERCACHE_NODE_DATA_DIR",
+        show_default=True,
+        help="Without --url: the data directory of a survivor that is stopped.",
+    ),
+    click.option("--dry-run", is_flag=True, help="Only state what may be lost."),
+    YES_OPTION,
+    url=click.option("--url", help="Client port of a running survivor: redis[s]://[USER:PASSWORD@]HOST:PORT, as an admin user."),
 )
-@click.option("--dry-run", is_flag=True, help="Only state what may be lost.")
-@YES_OPTION
-@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
-def recover(data_dir: Path, dry_run: bool, yes: bool, as_json: bool) -> None:
-    """Make a stopped node the start of a new majority, after most voters are lost for good.
+def recover(data_dir: Path, dry_run: bool, yes: bool, as_json: bool, **port: Any) -> None:
+    """Make a node the start of a new majority, after most voters are lost for good.
 
-    It keeps its raft stores, users and functions, and what it has persisted of other stores. All other cache nodes and proxies are
-    removed, and can join again only with empty data directories. If several nodes survive, compare them with --dry-run.
+    With --url, the node keeps running, and keeps its keys. A stopped node keeps its raft stores, users and functions, and what it
+    has persisted of other stores. All other cache nodes and proxies are removed, and can join again only with empty data
+    directories. If several nodes survive, compare them with --dry-run.
     """
-    if data_dir.stat().st_uid != os.geteuid():
-        raise click.ClickException(f"{data_dir} belongs to another user; run this as the user of the node")
+
+    def is_confirmed(report: Report) -> bool:
+        needs_confirmation = not (yes or dry_run)
+        if needs_confirmation or not as_json:
+            click.echo(_text(report), err=as_json)
+        if needs_confirmation:
+            confirm_loss()
+        return not dry_run
+
+    is_running = port["url"] is not None
+    if is_running and click.get_current_context().get_parameter_source("data_dir") is ParameterSource.COMMANDLINE:
+        raise click.UsageError("give either --url or --data-dir")
     try:
-        with open_survivor(data_dir) as survivor:
-            report = _report(survivor)
-            needs_confirmation = not (yes or dry_run)
-            if needs_confirmation or not as_json:
-                click.echo(_text(report), err=as_json)
-            if needs_confirmation:
-                confirm_loss()
-            if not dry_run:
-                with Console(stderr=True).status("writing the snapshot"):
-                    survivor.recover()
+        report = _recover_running(port, is_confirmed) if is_running else _recover_stopped(data_dir, is_confirmed)
     except HyperCacheError as error:
         raise click.ClickException(str(error)) from None
     if as_json:
@@ -59,47 +64,34 @@ def recover(data_dir: Path, dry_run: bool, yes: bool, as_json: bool) -> None:
     elif dry_run:
         click.echo("nothing was changed")
     else:
-        click.echo("recovered: start this node, then add nodes with empty data directories")
+        click.echo(f"recovered: {'now' if is_running else 'start this node, then'} add nodes with empty data directories")
 
 
-def _report(survivor: Survivor) -> dict[str, Any]:
-    state = survivor.state
-    others = (each for node_id, each in sorted(state.members.items()) if node_id != survivor.node_id)
-    last_change = datetime.fromtimestamp(survivor.last_change_ms // 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
-    return {
-        "id": str(survivor.node_id),
-        "name": state.name_of(survivor.node_id),
-        "cluster_id": str(state.cluster_id),
-        "last_term": survivor.last_term,
-        "last_index": survivor.last_index,
-        "last_change": last_change,
-        "raft_keys": survivor.raft_keys(),
-        "slots": survivor.slot_count(),
-        "removes": [
-            {"id": str(each.node_id), "name": state.name_of(each.node_id)} for each in others if each.node_type != NodeKind.STORAGE
-        ],
-        "may_be_lost": _losses(survivor, last_change),
-    }
+def _recover_running(port: dict[str, Any], is_confirmed: Callable[[Report], bool]) -> Report:
+    # Both commands use one connection, so that a load balancer cannot send them to different nodes.
+    with connect(port) as node:
+        node.socket.settimeout(None)
+        report: Report = json.loads(node.call("HYPERCACHE.NODE", "RECOVER", "DRY-RUN"))
+        if is_confirmed(report):
+            with Console(stderr=True).status("checking that the majority stays away, then writing the snapshot"):
+                report = json.loads(node.call("HYPERCACHE.NODE", "RECOVER", "ACCEPT-LOSS"))
+        return report
 
 
-def _losses(survivor: Survivor, last_change: str) -> list[str]:
-    losses = [f"changes to raft stores, users, functions and store definitions after {last_change}, even if acknowledged"]
-    if not survivor.has_store_files:
-        return [*losses, "all keys of async and quorum stores that are not in a storage tier: this node has not persisted them"]
-    losses.append("writes to async stores that this node had not received and persisted")
-    quorum = sorted(name for name, each in survivor.state.stores.items() if each.level is Level.QUORUM)
-    if quorum:
-        losses.append(f"acknowledged writes to the quorum stores {', '.join(quorum)} that only other nodes had")
-    state = survivor.state
-    fewest = min(state.replicas_of(name) for name in ("default", *state.stores))
-    if fewest < len(state.ring) or not state.in_ring(survivor.node_id):
-        missing = SLOTS - survivor.slot_count()
-        share = f" ({missing:,} of {SLOTS:,} slots of a sharded store with {state.replicas} replicas)" if missing else ""
-        losses.append(f"all keys of async and quorum stores of which this node was not a replica{share}")
-    return losses
+def _recover_stopped(data_dir: Path, is_confirmed: Callable[[Report], bool]) -> Report:
+    if not data_dir.exists():
+        raise click.UsageError(f"{data_dir} does not exist; give --url for a running node, or --data-dir for a stopped one")
+    if data_dir.stat().st_uid != os.geteuid():
+        raise click.ClickException(f"{data_dir} belongs to another user; run this as the user of the node")
+    with open_survivor(data_dir) as (survivor, save):
+        report = survivor.report()
+        if is_confirmed(report):
+            with Console(stderr=True).status("writing the snapshot"):
+                save()
+        return report
 
 
-def _text(report: dict[str, Any]) -> str:
+def _text(report: Report) -> str:
     stores = ", ".join(f"{name} (keys: {count:,})" for name, count in report["raft_keys"].items())
     lines = [
         f"survivor: {report['name']} of cluster {report['cluster_id']}",

@@ -55,7 +55,7 @@ def status(as_json: bool, strict: bool, **port: Any) -> None:
 def _unavailable_reason(report: dict[str, Any]) -> str:
     """Return why the node cannot confirm the state that it reports; empty if it can."""
     if not report["majority"]:
-        return "this node cannot reach a majority of the voters"
+        return "this node cannot reach a majority of the voters; start them, or if they are lost for good, see hypercache recover"
     # Proxies and storage nodes do not track the leader.
     if not report["leader"] and report["node"]["role"] not in ("proxy", "storage"):
         return "this node knows no leader"

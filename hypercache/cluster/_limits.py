@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from hypercache.limits import DRAIN_SECONDS, KIB, SMALL_FRAME_BYTES
+from hypercache.limits import DRAIN_SECONDS, KIB, RECONNECT_MAX_SECONDS, SMALL_FRAME_BYTES
 
 # Wire protocol (wire-protocol.md, section 2)
 
@@ -62,6 +62,10 @@ REPLY_ACKS_SECONDS: Final = 2.0
 
 BUSY_KEEPALIVE_SECONDS: Final = 60
 PLAN_REPORT_SECONDS: Final = 3.0
+
+# Before it recovers, a running node waits this long for a majority, which covers one attempt to reconnect.
+RECOVERY_WATCH_SECONDS: Final = RECONNECT_MAX_SECONDS + 1.0
+RECOVERY_POLL_SECONDS: Final = 0.05
 
 # Start and shutdown
 

@@ -16,16 +16,18 @@ _VERSION_GAP: Final = 1024
 """The versions skip this far, to pass those that the lost majority committed without the survivor."""
 
 
-def recovered_state(state: ControlState, survivor: int, *, index: int, history: int) -> ControlState:
+def recovered_state(state: ControlState, survivor: int, *, index: int, history: int, is_running: bool = False) -> ControlState:
     """Return the state in which a member is the only voter and holds all slots.
 
     The other cache nodes and the proxies are removed. Storage nodes stay, because they would otherwise have to discard their data.
     ``index`` is the log index of the recovery. The new ``history`` makes the handshake refuse all nodes that have the old log.
+    A boot that ``is_running`` and is not in sync reports that itself, once it has taken over its copies.
     """
     own = state.members[survivor]
     vnodes = own.vnodes or own.configured_vnodes or VNODES_COUNT
     members = {node_id: member for node_id, member in state.members.items() if member.node_type == NodeKind.STORAGE}
-    members[survivor] = replace(own, state=MemberState.UP, reason="recovered", gone=False, vnodes=vnodes, synced_boot=own.boot)
+    own = replace(own, state=MemberState.UP, reason="recovered", gone=False, vnodes=vnodes, unfenced_since=0, fenced_by=())
+    members[survivor] = own if is_running and not own.is_in_sync else replace(own, synced_boot=own.boot, synced_until=0)
     stores = {
         name: replace(store, accepted_index=index) if store.level is Level.QUORUM else store for name, store in state.stores.items()
     }

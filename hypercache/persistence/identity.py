@@ -245,7 +245,7 @@ def stopped_node(directory: Path) -> Iterator[tuple[int, int, bool]]:
     path = directory / FILE_NAME
     if not path.exists():
         raise ConfigurationError(f"{directory} is not the data directory of a node: it has no {FILE_NAME}")
-    with _lock(directory, "stop that node first"):
+    with _lock(directory, "recover it with --url, or stop that node first"):
         stored = _read(path, 0, 0)
         assert stored is not None
         yield stored.node_id, stored.cluster_id, _has_current_manifests(path, stored)

@@ -238,5 +238,9 @@ class ProxyMembers:
         """Raise the cluster's feature level, and call ``done`` with the reply."""
         self._request("raise-feature-level", done=done)
 
+    def recover(self, done: Done, *, is_dry_run: bool) -> None:
+        """Reply with an error: the operator must choose the survivor."""
+        self._client.when(lambda _: True, lambda: done(error("ERR this is a proxy; send this command to the surviving cache node")))
+
     def _request(self, subcommand: str, *arguments: int, done: Done) -> None:
         self._client.request([b"hypercache.node", subcommand.encode(), *(b"%d" % number for number in arguments)], done)

@@ -277,6 +277,13 @@ class Raft:
         self.has_ready = True
         role.transfer(target)
 
+    def force_snapshot(self, snapshot: SnapshotMeta, chunks: Iterable[Chunk]) -> None:
+        """Replace the log and the configuration without consensus, for disaster recovery. Its term and index must be new."""
+        self.has_ready = True
+        self.become_follower(snapshot.term, 0)
+        for chunk in chunks:
+            self.receive_chunk(chunk, snapshot if chunk.done else None)
+
     def send_commits(self) -> None:
         """On the leader, send the commit index to all followers now, regardless of `Options.prompt_commits`."""
         if isinstance(self.role, Leader):

@@ -31,11 +31,12 @@ from hypercache.raft_driver.snapshots import Snapshots
 from hypercache.wire.messages import AppendEntries, InstallSnapshot, Propose, ReadIndex
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Iterable, Iterator
 
     from twisted.internet.defer import Deferred
     from twisted.internet.interfaces import IReactorTime
 
+    from hypercache.raft import Chunk, SnapshotMeta
     from hypercache.raft_driver.contracts import Journal, StateMachine, Storage, Transport
     from hypercache.serving import Verdict
     from hypercache.wire.schema import Message
@@ -106,6 +107,7 @@ class Consensus:
         self._disk = Disk.HEALTHY
         self.disk_watch = DiskWatch(clock, self._probe_disk, self._bytes_in_write)
         self.disk_watch.changed.subscribe(self._disk_changed)
+        self._forced_index = -1  # the index of the snapshot of `force_snapshot`
         self._turning = False
         self._turn_call: Any = None
         self._tick_call: Any = None
@@ -201,7 +203,7 @@ class Consensus:
         ``sender`` is the authenticated peer. ``exchange`` identifies a request, and its response has the same number. Raises
         MalformedMessageError for a message that no correct member sends; the caller should then close the link.
         """
-        if self.stopped:
+        if self.stopped or self.raft.log.configuration_index == self._forced_index:
             return
         self._catch_up()
         if self.leads:
@@ -253,6 +255,25 @@ class Consensus:
         self._catch_up()
         self.raft.transfer_leadership(target)
         self.schedule_turn()
+
+    def force_snapshot(self, snapshot: SnapshotMeta, chunks: Iterable[Chunk]) -> None:
+        """Install a snapshot in which this node is the only member (`Raft.force_snapshot`).
+
+        Until the group changes again, all messages are dropped, because they come from the former group.
+        """
+        self._catch_up()
+        self._forced_index = snapshot.index
+        self.raft.force_snapshot(snapshot, chunks)
+        self.schedule_turn()
+
+    def load_snapshot(self) -> Iterator[bytes]:
+        """Return the data of the log's snapshot. It blocks, and must not be used while `is_snapshot_changing`."""
+        return self._storage.load_snapshot()
+
+    @property
+    def is_snapshot_changing(self) -> bool:
+        """Whether a snapshot is being saved or installed."""
+        return self._snapshots.is_saving or self.applying.applied < self.raft.log.snapshot.index
 
     def send_commits(self) -> None:
         """As leader, send the commit index now instead of with the next entries or heartbeat."""

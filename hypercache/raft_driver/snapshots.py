@@ -46,6 +46,11 @@ class Snapshots:
         self._wanted_bytes = limits.snapshot_after
         self._kept_max_bytes = UNLIMITED_BYTES
 
+    @property
+    def is_saving(self) -> bool:
+        """Whether a snapshot of this node's state machine is in progress."""
+        return bool(self._saving_index)
+
     def shrink(self, max_bytes: int) -> None:
         """Start a snapshot if the applied entries take more memory than a size, and from now on keep fewer than that."""
         self._kept_max_bytes = max_bytes // 4

@@ -458,6 +458,9 @@ class ClusterMembers(Protocol):
     def raise_feature_level(self, done: Callable[[bytes], None]) -> None:
         """Raise the feature level to the lowest that a member supports. ``done`` is called later with the reply."""
 
+    def recover(self, done: Callable[[bytes], None], *, is_dry_run: bool) -> None:
+        """Make this node the start of a new majority. ``done`` is called later with the reply."""
+
 
 class FillLeasesLike(Protocol):
     """The fill leases of a store. Implemented by `hypercache.store.fill_leases.FillLeases`."""

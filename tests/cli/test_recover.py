@@ -91,3 +91,8 @@ def test_unsuitable_directories_are_refused(net: Network) -> None:
     assert "stop that node first" in recover(net.directory / "node2", "--yes").stderr
     node.kill()
     assert "has no Raft log" in recover(net.directory / "node2", "--yes").stderr
+
+
+def test_a_running_and_a_stopped_survivor_exclude_each_other(tmp_path: Path) -> None:
+    assert "either --url or --data-dir" in recover(tmp_path, "--url", "redis://127.0.0.1:1").stderr
+    assert "give --url for a running node" in recover(tmp_path / "missing").stderr

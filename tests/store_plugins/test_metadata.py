@@ -215,8 +215,8 @@ def test_entries_survive_disaster_recovery_and_reach_new_nodes_in_a_snapshot(net
     change(nodes[0], None, b"v")
     for each in nodes:
         each.kill()
-    with open_survivor(net.directory / "node2") as survivor:
-        survivor.recover()
+    with open_survivor(net.directory / "node2") as (_, recover):
+        recover()
     node = start(net, 2)
     assert state(node).seen == [ENTRY]
     joined = start(net, 4, join=[node])

@@ -3,6 +3,7 @@
 from typing import TYPE_CHECKING
 
 import msgspec
+from twisted.internet.defer import ensureDeferred
 from twisted.logger import Logger
 
 from hypercache.cluster_state.commands import Command, RecordImport, SetWeight, decode_outcome, proposal
@@ -11,7 +12,7 @@ from hypercache.cluster_state.state import ControlState, Import, Member, NodeKin
 from hypercache.errors import HyperCacheError
 from hypercache.raft_stores.gateway import NO_LEADER, UNKNOWN, Log, refusal_line
 from hypercache.resp.definitions import MemberFacts
-from hypercache.resp.replies import OK, error, integer
+from hypercache.resp.replies import OK, bulk, error, integer
 from hypercache.wire import Status
 
 if TYPE_CHECKING:
@@ -94,6 +95,18 @@ class MemberCommands:
             done(error(f"ERR the feature level cannot be raised: {listed}"))
         else:
             done(integer(state.feature_level) if state.feature_level else error(NO_LEADER))
+
+    def recover(self, done: Callable[[bytes], None], *, is_dry_run: bool) -> None:
+        """Make this node the start of a new majority. ``done`` is called later with the reply: the report, as JSON."""
+
+        async def run() -> None:
+            try:
+                reply = bulk(msgspec.json.encode(await self._plane.recover(is_dry_run=is_dry_run)))
+            except HyperCacheError as exc:
+                reply = error(f"ERR {exc}")
+            done(reply)
+
+        self._clock.callLater(0, lambda: ensureDeferred(run()))
 
     def record_import(self, data: bytes | None, done: Callable[[bytes], None]) -> None:
         """Commit the record of an import, given as JSON; None forgets all. ``done`` is called later with the reply."""

@@ -19,6 +19,7 @@ from hypercache.cluster.control.data_plane import DataPlane
 from hypercache.cluster.control.departure import Departure
 from hypercache.cluster.control.leader_log import LeaderLog, log_removal
 from hypercache.cluster.control.level_raise import LevelRaise
+from hypercache.cluster.control.live_recovery import LiveRecovery
 from hypercache.cluster.control.raft_stats import group_status
 from hypercache.cluster.control.reconciler import Reconciler
 from hypercache.cluster.control.state_push import StatePusher
@@ -35,7 +36,7 @@ from hypercache.cluster_state.plans import reported_view
 from hypercache.cluster_state.report import GroupStatus, status_report
 from hypercache.cluster_state.sharding import affects_sharding, is_held_by_all, unsharded_in_use
 from hypercache.cluster_state.state import Sharding, decode_state, format_node
-from hypercache.errors import HyperCacheError, NotLeaderError, StorageError
+from hypercache.errors import ConfigurationError, HyperCacheError, NotLeaderError, StorageError
 from hypercache.limits import FAILOVER_AFTER_SECONDS, HEARTBEAT_INTERVAL_SECONDS, JOIN_TIMEOUT_SECONDS
 from hypercache.listeners import Listeners
 from hypercache.net.peers.handlers import OneWayHandler
@@ -124,6 +125,7 @@ class ControlPlane:
         self._reconciler: Reconciler | None = None
         self._succession: Succession | None = None
         self._level_raise: LevelRaise | None = None
+        self._recovery: LiveRecovery | None = None
         self._ended = False
         self._leader_log = LeaderLog()
         self._journals = journals  # write queues for the log and for snapshots
@@ -273,6 +275,15 @@ class ControlPlane:
         consensus.changed.subscribe(self._changed)
         consensus.applying.batch_applied.subscribe(self.batch_applied, self._refuse_reused_boot)
         membership.authority = self.admission
+        self._recovery = LiveRecovery(
+            consensus,
+            membership,
+            state=lambda: self.state,
+            reaches=self.reaches,
+            has_store_files=settings.persistence.mode in ("log", "snapshot"),
+            clock=self._clock,
+            rng=self._rng,
+        )
         consensus.start()
         if self.is_only_member:
             consensus.campaign()
@@ -441,6 +452,12 @@ class ControlPlane:
             return defer.succeed(None)
         linked = {node for node in self.state.voters if self._link_to(node) is not None}
         return self._retirement.resign(self.consensus, linked, self.data.sick_members())
+
+    async def recover(self, *, is_dry_run: bool) -> dict[str, Any]:
+        """Make this node the start of a new majority (`LiveRecovery.run`). Raises ConfigurationError if it must not be."""
+        if self._recovery is None:
+            raise ConfigurationError("this node has not joined a cluster")
+        return await self._recovery.run(is_dry_run=is_dry_run)
 
     def propose(self, data: bytes, admit: Callable[[], Verdict] | None = None, *, is_removal: bool = False) -> Deferred[bytes]:
         """Propose an entry (`Consensus.propose`). Fails with NotLeaderError if the node is in no Raft group.

@@ -1,4 +1,4 @@
-"""Offline recovery: turns the data directory of a stopped member into the start of a new majority.
+"""Disaster recovery: turns the log of one member into the start of a new majority.
 
 The member's whole log is applied, including entries that it does not know to be committed, since they may have been acknowledged.
 The result is saved as one snapshot in a new term, so that a crash leaves either the old or the new cluster.
@@ -7,11 +7,12 @@ The result is saved as one snapshot in a new term, so that a crash leaves either
 import random
 import time
 from contextlib import ExitStack, contextmanager
-from typing import TYPE_CHECKING
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING, Any
 
 from hypercache.cluster_state.machine import ControlMachine
 from hypercache.cluster_state.recovery import recovered_state
-from hypercache.cluster_state.state import Level
+from hypercache.cluster_state.state import Level, NodeKind
 from hypercache.errors import ConfigurationError, StorageError
 from hypercache.persistence.directory_probe import LOG_DIRECTORY, STORES_DIRECTORY
 from hypercache.persistence.disk import DirectoryDisk
@@ -23,69 +24,113 @@ from hypercache.raft_driver.applier import EntryApplier
 from hypercache.raft_stores.machine import ClusterMachine
 from hypercache.raft_stores.stores import RaftStores
 from hypercache.ring import SlotTable
+from hypercache.slots import SLOTS
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterable, Iterator
     from pathlib import Path
 
     from hypercache.cluster_state.state import ControlState
-    from hypercache.persistence.raft.log import RaftStorage, Recovered
+    from hypercache.persistence.raft.log import Recovered
 
 
 class Survivor:
-    """A stopped member with its log applied. Create it with `open_survivor`."""
+    """A member's log, applied to a state machine of its own.
 
-    def __init__(self, node_id: int, storage: RaftStorage, log: Recovered, *, has_store_files: bool) -> None:
-        self.node_id = node_id
-        self.has_store_files = has_store_files  # whether it has persisted async and quorum stores
-        self._storage = storage
-        self._rng = random.SystemRandom()
-        self._machine = ClusterMachine(ControlMachine(), RaftStores(), time.time, self._rng)
+    ``snapshot`` has the data of the log's snapshot. ``has_store_files`` is whether the member has persisted its async and quorum
+    stores. ``running_boot`` is 0 if it is stopped. Raises ConfigurationError if the log does not list it as a member.
+    """
+
+    def __init__(
+        self,
+        node_id: int,
+        log: Recovered,
+        snapshot: Iterator[bytes],
+        *,
+        has_store_files: bool,
+        running_boot: int,
+        rng: random.Random,
+    ) -> None:
+        self._node_id = node_id
+        self._rng = rng
+        self._machine = ClusterMachine(ControlMachine(), RaftStores(), time.time, rng)
         self._applier = applier = EntryApplier(self._machine, node_id, lambda *_: None)
         if log.snapshot.index:
-            applier.adopt(applier.load(storage.load_snapshot()), log.snapshot)
+            applier.adopt(applier.load(snapshot), log.snapshot)
         applier.apply(log.snapshot.index + 1, log.entries)
-        # The position of its last entry. Of two survivors, the one with the greater pair has the more recent log.
-        self.last_term = log.entries[-1].term if log.entries else log.snapshot.term
-        self.last_index = applier.applied
+        self._state: ControlState = self._machine.control.state
+        if node_id not in self._state.members:
+            raise ConfigurationError("the log of this node does not list it as a member; recover another node")
+        self._last_term = log.entries[-1].term if log.entries else log.snapshot.term
         self._term = log.hard_state.term
+        self._has_store_files = has_store_files
+        self._has_memory = self._state.members[node_id].boot == running_boot  # of the last boot that the cluster knows
 
-    @property
-    def state(self) -> ControlState:
-        """The cluster state after its last entry."""
-        return self._machine.control.state
+    def report(self) -> dict[str, Any]:
+        """Describe the recovery as JSON. Of two survivors, the one with the greater last term and index has the more recent log."""
+        state, stores = self._state, self._machine.stores
+        others = (each for node_id, each in sorted(state.members.items()) if node_id != self._node_id)
+        last_change = datetime.fromtimestamp(stores.now_ms // 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+        return {
+            "id": str(self._node_id),
+            "name": state.name_of(self._node_id),
+            "cluster_id": str(state.cluster_id),
+            "last_term": self._last_term,
+            "last_index": self._applier.applied,
+            "last_change": last_change,
+            "raft_keys": {name: len(stores.stores[name]) for name in self._stores_of(Level.RAFT)},
+            "slots": self._slot_count(),
+            "removes": [
+                {"id": str(each.node_id), "name": state.name_of(each.node_id)}
+                for each in others
+                if each.node_type != NodeKind.STORAGE
+            ],
+            "may_be_lost": [
+                f"changes to raft stores, users, functions and store definitions after {last_change}, even if acknowledged",
+                *self._lost_keys(),
+            ],
+        }
 
-    @property
-    def last_change_ms(self) -> int:
-        """When its last command was logged, in Unix milliseconds."""
-        return self._machine.stores.now_ms
-
-    def raft_keys(self) -> dict[str, int]:
-        """Return the number of keys of each store of level raft."""
-        stores = self._machine.stores.stores
-        return {name: len(stores[name]) for name, each in sorted(self.state.stores.items()) if each.level is Level.RAFT}
-
-    def slot_count(self) -> int:
-        """Return how many slots it has a copy of, in a sharded store with the default number of replicas."""
-        state = self.state
-        table = SlotTable.of(state.ring, state.replicas, state.placement)
-        return sum(size for order, size in zip(table.orders, table.sizes, strict=True) if self.node_id in order)
-
-    def recover(self) -> None:
-        """Durably make it the only voter. Raises StorageError if the disk is full or fails."""
-        before, index = self.state, self.last_index + 1
-        after = recovered_state(before, self.node_id, index=index, history=self._rng.randrange(1, 1 << 64))
+    def snapshot(self) -> tuple[SnapshotMeta, Iterable[bytes]]:
+        """Return the snapshot in which the member is the only voter. Call it once, and after `report`."""
+        before, index, history = self._state, self._applier.applied + 1, self._rng.randrange(1, 1 << 64)
+        after = recovered_state(before, self._node_id, index=index, history=history, is_running=self._has_memory)
         self._machine.control.adopt(after)
         self._applier.sessions.forget(before.members.keys() - after.members.keys())
-        # When the storage is next opened, it drops the log, which does not lead up to this snapshot.
-        self._storage.save_snapshot(SnapshotMeta(index, self._term + 1, Configuration((self.node_id,))), self._applier.freeze())
+        return SnapshotMeta(index, self._term + 1, Configuration((self._node_id,))), self._applier.freeze()
+
+    def _stores_of(self, level: Level) -> list[str]:
+        return sorted(name for name, each in self._state.stores.items() if each.level is level)
+
+    def _slot_count(self) -> int:
+        """Return how many slots the member has a copy of, in a sharded store with the default number of replicas."""
+        state = self._state
+        table = SlotTable.of(state.ring, state.replicas, state.placement)
+        return sum(size for order, size in zip(table.orders, table.sizes, strict=True) if self._node_id in order)
+
+    def _lost_keys(self) -> Iterator[str]:
+        state = self._state
+        if not (self._has_memory or self._has_store_files):
+            yield "all keys of async and quorum stores that are not in a storage tier: this node has not persisted them"
+            return
+        yield f"writes to async stores that this node had not received{'' if self._has_memory else ' and persisted'}"
+        if not state.members[self._node_id].may_be_primary:
+            yield "all writes that other nodes have accepted since this node was last in sync"
+        if quorum := self._stores_of(Level.QUORUM):
+            yield f"acknowledged writes to the quorum stores {', '.join(quorum)} that only other nodes had"
+        fewest = min(state.replicas_of(name) for name in ("default", *state.stores))
+        if fewest < len(state.ring) or not state.in_ring(self._node_id):
+            missing = SLOTS - self._slot_count()
+            share = f" ({missing:,} of {SLOTS:,} slots of a sharded store with {state.replicas} replicas)" if missing else ""
+            yield f"all keys of async and quorum stores of which this node was not a replica{share}"
 
 
 @contextmanager
-def open_survivor(directory: Path) -> Iterator[Survivor]:
-    """Lock a data directory and apply its log.
+def open_survivor(directory: Path) -> Iterator[tuple[Survivor, Callable[[], None]]]:
+    """Lock the data directory of a stopped member, and apply its log. Yields the survivor, and a function that recovers it durably.
 
-    Raises ConfigurationError if the node is running or is no voting member, and another HyperCacheError if its log is damaged.
+    Raises ConfigurationError if the node is running or is no voting member, and another HyperCacheError if its log is damaged or
+    the disk fails.
     """
     with ExitStack() as stack:
         node_id, cluster_id, manifests_count = stack.enter_context(stopped_node(directory))
@@ -97,7 +142,9 @@ def open_survivor(directory: Path) -> Iterator[Survivor]:
         except OSError as error:
             raise StorageError(f"{directory} cannot be used: {error.strerror}") from None
         stack.callback(storage.close)
-        survivor = Survivor(node_id, storage, log, has_store_files=any((directory / STORES_DIRECTORY).glob("*.hc")))
-        if node_id not in survivor.state.members:
-            raise ConfigurationError(f"the log in {directory} does not list this node as a member; use another node's directory")
-        yield survivor
+        has_files = any((directory / STORES_DIRECTORY).glob("*.hc"))
+        survivor = Survivor(
+            node_id, log, storage.load_snapshot(), has_store_files=has_files, running_boot=0, rng=random.SystemRandom()
+        )
+        # When the storage is next opened, it drops the log, which does not lead up to this snapshot.
+        yield survivor, lambda: storage.save_snapshot(*survivor.snapshot())

@@ -1,4 +1,4 @@
-"""HYPERCACHE.NODE: list, weight and remove cluster members, and raise their feature level."""
+"""HYPERCACHE.NODE: list, weight and remove cluster members, raise their feature level, and recover a survivor."""
 
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -115,10 +115,25 @@ def raise_feature_level(session: Session, args: list[bytes]) -> None:
     session.later = _members(session).raise_feature_level
 
 
+@_command(
+    "hypercache.node|recover",
+    3,
+    _ADMIN,
+    "Makes this node the start of a new majority.",
+    complexity="O(N) for N keys in raft stores",
+)
+def recover(session: Session, args: list[bytes]) -> None:
+    """Remove all other cache nodes without a majority: ``RECOVER DRY-RUN|ACCEPT-LOSS``. Replies with a report as JSON."""
+    mode = args[2].upper()
+    if mode not in (b"DRY-RUN", b"ACCEPT-LOSS"):
+        raise CommandError("ERR acknowledged writes may be lost; check with DRY-RUN, and confirm with ACCEPT-LOSS")
+    session.later = partial(_members(session).recover, is_dry_run=mode == b"DRY-RUN")
+
+
 node = container(
     "hypercache.node",
     "A container for commands about the members.",
-    (list_, remove, leave, transfer, weight, drain, raise_feature_level, continuity),
+    (list_, remove, leave, transfer, weight, drain, raise_feature_level, recover, continuity),
     flags=_ADMIN,
     group=_GROUP,
     since="7.0.0",
@@ -140,5 +155,7 @@ node = container(
         "    Move a member's data to others; it stays a member. WEIGHT gives it data again.",
         "RAISE-FEATURE-LEVEL",
         "    Finish an upgrade that cluster.max_feature_level holds back. Older releases cannot be used afterwards.",
+        "RECOVER DRY-RUN|ACCEPT-LOSS",
+        "    Make this node the start of a new majority, after most voters are lost for good. Return what may be lost, as JSON.",
     ),
 )
