@@ -60,7 +60,11 @@ def take_tour(tmp_path):
 def test_an_operator_sees_load_data_rebalancing_and_a_killed_node(start_node, take_tour, tmp_path):
     nodes = []
     for number in (1, 2, 3):
-        settings = [part for each in (*SETTINGS, *member_key(tmp_path), f"node.name=node-{number}") for part in ("--set", each)]
+        settings = [
+            part
+            for each in (*SETTINGS, "cluster.sharding=on", *member_key(tmp_path), f"node.name=node-{number}")
+            for part in ("--set", each)
+        ]
         nodes.append(start_node("--admin", "0", *settings, *(("--join", nodes[0].cluster) if nodes else ())))
     with ExitStack() as stack:
         client = stack.enter_context(redis.Redis(port=nodes[1].resp_port, password="secret", client_name=MARKUP))

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
-OPTIONS = ("--resp", "0", "--listen", "0", "--admin", "off")
+OPTIONS = ("--resp", "0", "--listen", "0", "--admin", "off", "--set=cluster.sharding=on")
 KEYS = [f"key:{number}" for number in range(100)]
 
 

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 pytestmark = [pytest.mark.process, pytest.mark.trial]
-OPTIONS = ("--resp", "0", "--listen", "0", "--admin", "off")
+OPTIONS = ("--resp", "0", "--listen", "0", "--admin", "off", "--set=cluster.sharding=on")
 
 
 @pytest.fixture(scope="module", params=[1, 3])

@@ -27,6 +27,7 @@ DUMP_WITH_TIMES = re.compile(rb"\$\d+\r\n[\x0f\x13\x15-\x19]")
 
 def start_three(start_node: Callable[..., NodeProcess], level: str, *options: str) -> list[int]:
     """Start a cluster with a store `books`; return the client ports."""
+    options = ("--set=cluster.sharding=on", *options)
     first = start_node(*options)
     ports = [node.resp_port for node in (first, *(start_node(*options, "--join", first.cluster) for _ in range(2)))]
     for port in ports:

@@ -170,7 +170,7 @@ def test_clients_blocked_on_one_key_are_served_in_order(most: int, start_node: C
 
 
 def test_clients_blocked_on_remote_keys_do_not_stall_peer_links(most: int, start_node: Callable[..., NodeProcess]) -> None:
-    nodes = [start_node()]
+    nodes = [start_node("--set=cluster.sharding=on")]
     nodes += [start_node("--join", nodes[0].cluster) for _ in range(2)]
     count = min(most, 6000)
     clients = [redis.Redis(port=node.resp_port, socket_timeout=SLOW_SECONDS) for node in nodes]

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 pytestmark = [pytest.mark.process, pytest.mark.trial]
-OPTIONS = ("--resp", "0", "--listen", "0", "--admin", "off")
+OPTIONS = ("--resp", "0", "--listen", "0", "--admin", "off", "--set=cluster.sharding=on")
 DATABASE = 5
 
 

@@ -86,7 +86,7 @@ def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[NodeProcess
     try:
         for number in range(3):
             join = ("--join", nodes[-1].cluster) if nodes else ()
-            options = ("--resp", "0", "--listen", "0", "--admin", "off", *join)
+            options = ("--resp", "0", "--listen", "0", "--admin", "off", "--set=cluster.sharding=on", *join)
             nodes.append(NodeProcess(tmp_path_factory.mktemp(f"node{number}"), *options).wait_ready())
             if not join:
                 with client_of(nodes[0]) as client:

@@ -26,7 +26,7 @@ PIPELINES_COUNT = 20
 def test_any_sequence_is_answered_as_redis_does(
     start_node: Callable[..., NodeProcess], redis_port: int, seed: int, nodes: int, level: str
 ) -> None:
-    options = ("--resp", "0", "--listen", "0", "--admin", "off")
+    options = ("--resp", "0", "--listen", "0", "--admin", "off", "--set=cluster.sharding=on")
     first = last = start_node(*options).wait_ready()
     for _ in range(nodes - 1):
         last = start_node(*options, "--join", first.cluster).wait_ready()

@@ -19,9 +19,9 @@ if TYPE_CHECKING:
 pytestmark = [pytest.mark.process, pytest.mark.trial]
 
 
-def start_with_proxy(directory: Path, stack: ExitStack, settings: list[str], *, tls: bool) -> ProcessCluster:
+def start_with_proxy(directory: Path, stack: ExitStack, settings: list[str], *, tls: bool, sharded: bool = True) -> ProcessCluster:
     """Start three nodes, a storage node if they need one, and a proxy with a near cache."""
-    cluster = stack.enter_context(ProcessCluster(directory, tls=tls, sharded=False))
+    cluster = stack.enter_context(ProcessCluster(directory, tls=tls, sharded=sharded))
     for _ in range(3):
         cluster.add(*settings, "resp_cluster.listen=0")
     if "persistence.mode=storage" in settings:
@@ -62,7 +62,7 @@ def transfer(member: NodeProcess, stop: Event) -> int:
     ],
 )
 def test_restarts_cause_no_error_and_lose_nothing(tmp_path: Path, stack: ExitStack, mode: str, fsync: str, tls: bool) -> None:
-    cluster = start_with_proxy(tmp_path, stack, [f"persistence.mode={mode}", f"persistence.fsync={fsync}"], tls=tls)
+    cluster = start_with_proxy(tmp_path, stack, [f"persistence.mode={mode}", f"persistence.fsync={fsync}"], tls=tls, sharded=False)
     proxy: Any = stack.enter_context(client_of(cluster.proxies[0]))
     assert is_unsharded(cluster.proxies[0])
     count = 0
@@ -88,3 +88,14 @@ def test_restarts_cause_no_error_and_lose_nothing(tmp_path: Path, stack: ExitSta
         node.wait_ready()
     with client_of(cluster.nodes[1]) as client:
         assert client.pipeline().decr("debit").incr("credit").execute() == [-count - 1, count + 1]
+
+
+def test_a_new_cluster_is_unsharded_from_its_first_command_and_while_it_grows(tmp_path: Path, stack: ExitStack) -> None:
+    cluster = stack.enter_context(ProcessCluster(tmp_path, sharded=False))
+    for count in range(1, 5):
+        node = cluster.add()
+        assert is_unsharded(node)
+        with client_of(node) as client:
+            assert client.pipeline().decr("debit").incr("credit").execute() == [-count, count]
+    wait_until(lambda: "SHARDING on would use all" in cluster.node(1).log.read_text())
+    assert not any("store default is unsharded" in line for line in cluster.node(1).log.read_text().splitlines() if "plan" in line)

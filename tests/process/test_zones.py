@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.process, pytest.mark.trial]
 
 
 def test_a_zone_with_one_node_has_a_vote_and_a_copy_of_every_key(start_node: Callable[..., NodeProcess]) -> None:
-    first = start_node("--set", "replication.replicas=2")
+    first = start_node("--set=cluster.sharding=on", "--set", "replication.replicas=2")
     client = redis.Redis(port=first.resp_port, protocol=2)
     keys = [f"key:{number}" for number in range(200)]
     assert all(client.set(key, key) for key in keys)

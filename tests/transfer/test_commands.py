@@ -12,6 +12,7 @@ from hypercache.cli import main
 from hypercache.errors import TransferError
 from hypercache.transfer.connection import Connection, Server, pack
 from hypercache.transfer.psync.replica import Replica
+from hypercache.transfer.rdb_file import BACKUP_HEADER, DATABASE_FIELD, STORE_FIELD, RdbWriter
 from hypercache.transfer.report import Report
 from tests.conftest import free_port, program, redis_server, wait_until
 from tests.transfer.data import FAR, connect, contents, fill, hypercache
@@ -198,7 +199,7 @@ def test_backup_restores_stores_definitions_users_and_functions(port, tmp_path):
 
     fill_cluster(port)
     connect(port).execute_command("HYPERCACHE.STORE", "MAP", 7, "accounts")
-    connect(port).execute_command("HYPERCACHE.STORE", "SET", 3, "SHARDING", "off")
+    connect(port).execute_command("HYPERCACHE.STORE", "SET", 3, "SHARDING", "on")
     before, file = state(), tmp_path / "backup"
     assert hypercache(port, "backup", file)["keys"] == len(contents(port, (0, 3, "accounts")))
     assert stat.S_IMODE(file.stat().st_mode) == 0o600
@@ -325,7 +326,7 @@ def test_restore_of_some_stores_leaves_the_rest_alone(port, tmp_path):
     fill_cluster(port)
     run, file = connect(port).execute_command, tmp_path / "backup"
     run("HYPERCACHE.STORE", "MAP", 7, "accounts")
-    run("HYPERCACHE.STORE", "SET", 3, "SHARDING", "off")
+    run("HYPERCACHE.STORE", "SET", 3, "SHARDING", "on")
     before = contents(port, (3, "accounts"))
     hypercache(port, "backup", file)
     wipe(port)
@@ -334,8 +335,20 @@ def test_restore_of_some_stores_leaves_the_rest_alone(port, tmp_path):
     assert "pass --merge" in hypercache(port, "restore", file, "--store", 0, status=1)
     assert "MAP 7 accounts" in hypercache(port, "restore", file, "--store", 3, "--store", 7)["notes"][0]
     assert contents(port, (3, 7, "accounts")) == before
-    assert b"off" in run("HYPERCACHE.STORE", "INFO", 3)
+    assert b"on" in run("HYPERCACHE.STORE", "INFO", 3)
     assert (run("KEYS", "*"), run("FUNCTION", "LIST"), run("ACL", "USERS")) == ([b"mine"], [], [b"default"])
+
+
+def test_stores_that_had_the_mode_auto_are_restored_unsharded(port, tmp_path):
+    run = connect(port).execute_command
+    run("HYPERCACHE.STORE", "SET", 3, "SHARDING", "on")
+    with (tmp_path / "backup").open("wb") as file:
+        writer = RdbWriter(file, BACKUP_HEADER)
+        writer.field(STORE_FIELD, b"accounts LEVEL async SHARDING auto")
+        writer.field(DATABASE_FIELD, b"USED db3 CROSS-SLOT")
+        writer.finish()
+    hypercache(port, "restore", tmp_path / "backup")
+    assert all(b"off" in run("HYPERCACHE.STORE", "INFO", store) for store in (3, "accounts"))
 
 
 def test_user_with_a_key_pattern_cannot_dump_slots(port):

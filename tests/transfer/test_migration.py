@@ -123,6 +123,7 @@ def ready_cluster(start_node, count, prefix="node"):
 @pytest.mark.parametrize("is_sharded", [True, False])
 def test_migration_survives_faults_and_then_a_backup_and_restore(start_node, tmp_path, seed, is_sharded):
     nodes = ready_cluster(start_node, 3)
+    run(nodes[0].resp_port, f"HYPERCACHE.STORE SET 0 SHARDING {'on' if is_sharded else 'off'}")
     with source_server(tmp_path / "source", binary=newer_server("Valkey")) as source:
         fill(source)
         with contextlib.ExitStack() as stack:
