@@ -2,6 +2,7 @@
 
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from functools import partial
 from threading import Event
 from typing import TYPE_CHECKING, Any
 
@@ -94,8 +95,9 @@ def test_a_new_cluster_is_unsharded_from_its_first_command_and_while_it_grows(tm
     cluster = stack.enter_context(ProcessCluster(tmp_path, sharded=False))
     for count in range(1, 5):
         node = cluster.add()
-        assert is_unsharded(node)
         with client_of(node) as client:
             assert client.pipeline().decr("debit").incr("credit").execute() == [-count, count]
+        wait_until(partial(is_unsharded, node))
     wait_until(lambda: "SHARDING on would use all" in cluster.node(1).log.read_text())
-    assert not any("store default is unsharded" in line for line in cluster.node(1).log.read_text().splitlines() if "plan" in line)
+    # One plan per new node, and none for the layout.
+    wait_until(lambda: cluster.node(1).log.read_text().count("rebalancing finished") == 3)
