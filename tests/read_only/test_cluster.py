@@ -189,7 +189,8 @@ def test_writer_that_is_about_to_block_gets_the_error(place):
     replies = cluster.send(entrance, "BLPOP", cluster.key_of(1), 0)
     cluster.run(0.15)
     set_read_only(cluster, "default")
-    cluster.run(0.1 if place == "node" else 2 * BLOCKED_SLICE_SECONDS)
+    # The reply travels 0.1 s, plus the latency of an unslowed link.
+    cluster.run(0.11 if place == "node" else 2 * BLOCKED_SLICE_SECONDS)
     assert [*map(str, replies)] == [REFUSAL]
 
 

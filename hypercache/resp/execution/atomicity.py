@@ -33,8 +33,3 @@ def named_databases(session: Session, entry: Command, request: list[bytes]) -> l
     numbers = () if entry.databases is None else map(int, filter(is_integer, entry.databases(request)))
     stores = (session.keyspace.by_index(number) for number in numbers if number not in session.keyspace.mapped)
     return [store for store in stores if store is not None]
-
-
-def other_databases(session: Session, entry: Command, request: list[bytes]) -> list[StoreLike]:
-    """Return the numbered stores that a command names, other than the selected one."""
-    return [store for store in named_databases(session, entry, request) if store is not session.store]

@@ -26,7 +26,7 @@ from hypercache.resp.placement import key_positions
 from hypercache.resp.replies import array, bulks, error, null_array
 from hypercache.resp.reply_limit import transaction_replies
 from hypercache.resp.session import Session
-from hypercache.resp.table import Command, CommandTable, command
+from hypercache.resp.table import Command, command
 from hypercache.slots import slot_of
 
 if TYPE_CHECKING:
@@ -69,15 +69,6 @@ def parse_batch(args: list[bytes]) -> tuple[dict[bytes, bytes], list[list[bytes]
         raise CommandError("ERR truncated command batch")
     marks = dict(zip(args[2 : 2 + marked], args[3 + count : 3 + count + marked], strict=True))
     return marks, _commands_in(args, 3 + count + marked)
-
-
-def batched_commands(table: CommandTable, request: list[bytes]) -> list[tuple[Command, list[bytes]]]:
-    """Return the known commands of a batch request; none if it is malformed."""
-    try:
-        _, requests = parse_batch(request)
-    except CommandError:
-        return []
-    return [(entry, each) for each in requests if (entry := table.resolve(each)) is not None]
 
 
 def _commands_in(args: list[bytes], i: int) -> list[list[bytes]]:
