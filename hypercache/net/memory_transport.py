@@ -36,8 +36,14 @@ class _MemoryTransport:
 
     def _deliver(self) -> None:
         unsent, self._unsent = self._unsent, []
-        if unsent and self._receiver is not None:
+        if not unsent or self._receiver is None:
+            return
+        try:
             self._receiver.dataReceived(b"".join(unsent))
+        except Exception:
+            # As the reactor does for a socket. The other side would wait forever.
+            self.loseConnection()
+            raise
 
     def loseConnection(self) -> None:
         self._clock.callLater(0, self._close)
