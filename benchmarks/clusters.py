@@ -34,7 +34,7 @@ class Cluster:
     def __init__(self, directory: Path, *settings: str, twistd: str = TWISTD) -> None:
         self.nodes: list[Server] = []
         self._directory = directory
-        self._settings = ("cluster.sharding=on", *settings)
+        self._settings = ("cluster.sharding=on", "persistence.mode=none", *settings)
         self._twistd = twistd
         self._started: dict[str, subprocess.Popen[bytes]] = {}
         self._admin: dict[int, int] = {}

@@ -146,10 +146,11 @@ def memcached(megabytes: int) -> Iterator[Server]:
 
 @contextlib.contextmanager
 def node(*options: str, twistd: str = TWISTD) -> Iterator[Server]:
-    """Run a HyperCache node."""
+    """Run a HyperCache node. Like the servers that it is compared with, it has no log unless the options ask for one."""
     with tempfile.TemporaryDirectory() as directory:
         log = Path(directory) / "log"
         command = [twistd, "-n", "--pidfile=", "hypercache", "node", "--resp", "0", "--listen", "0", "--admin", "off"]
+        command += ["--set", "persistence.mode=none"]
         with _running(pinned(SERVER_CORE, [*command, "--data-dir", f"{directory}/data", *options]), log) as process:
             wait_for(lambda: _READY.search(log.read_text()), "the node")
             match = _READY.search(log.read_text())

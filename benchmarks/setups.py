@@ -120,8 +120,7 @@ def create_credentials(setup: Setup, directory: Path) -> None:
 def node_settings(setup: Setup, directory: Path) -> list[str]:
     """Return the settings of our nodes, for `benchmarks.clusters.cluster`. ``directory`` has the credentials."""
     settings = [f"cluster.sharding={setup.sharding}"]
-    if setup.production or setup.log:
-        settings.append("persistence.mode=log")
+    settings.append(f"persistence.mode={'log' if setup.production or setup.log else 'none'}")
     if setup.production:
         settings += [f"resp.password={PASSWORD}", "security.auth=hmac", f"security.key_file={directory}/keys"]
     if setup.tls:

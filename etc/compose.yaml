@@ -13,7 +13,6 @@ x-environment: &environment
   HYPERCACHE_SECURITY_AUTH: hmac
   HYPERCACHE_SECURITY_KEY_FILE: /run/secrets/keys
   HYPERCACHE_MEMORY_MAXMEMORY: 512mb
-  HYPERCACHE_PERSISTENCE_MODE: log
 
 x-node: &node
   image: hypercache:0.8.0

@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from hypercache.net.streams.fragments import Fragmenter
     from hypercache.net.tls.transport import TLSTransport
     from hypercache.persistence.stores.fsync_guard import LogGuard
+    from hypercache.persistence.stores.log import StoreLog
     from hypercache.proxy.forwarding import ProxyForwarding
     from hypercache.proxy.reads import ProxyReads
     from hypercache.proxy.router import ProxyRouter, _ChangeToken
@@ -111,6 +112,7 @@ if TYPE_CHECKING:
     tagged: list[contracts.TaggedLike] = [cast("Tagged", ...)]
     operation_log: list[contracts.OperationLogLike] = [cast("OperationLog", ...)]
     guard: list[contracts.GuardLike[Command]] = [cast("Guards", ...), cast("QuorumGuard", ...), cast("LogGuard", ...)]
+    gated_log: list[contracts.GatedLogLike] = [cast("StoreLog", ...)]
     store_log: list[contracts.StoreLogLike[Command]] = [cast("_StoreLog", ...), cast("RefusingLog", ...)]
     pressure: list[contracts.PressureLike[Store, Command]] = [cast("BackPressure", ...)]
     freshness: list[contracts.FreshnessLike] = [cast("_Freshness", ...)]

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 _EXPECTED: Final = "a single node without persistence restarts empty; if you need its data, "
 _REFILL: Final = "restore a backup, promote a standby or load the keys again"
 _DISMISS: Final = ", and clear this with HYPERCACHE.STORE RECOVER <store> ACCEPT-LOSS"
-_PREVENT: Final = ". More replicas, or persistence.mode = log, protect against a restart"
+_PREVENT: Final = ". More replicas protect against a lost disk, and the log (persistence.mode) against a restart"
 
 
 class LossMessage(NamedTuple):

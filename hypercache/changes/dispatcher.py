@@ -109,6 +109,7 @@ class Changes:
         active: whether journaling is on.
         script_suspended: returns True while a script is paused mid-run. Its writes are held back, so that sinks get all
             of them or none. The owner of this callback calls `schedule_dispatch` when the script ends.
+        floors: the floors that the sinks have seen, by store name. The dict is never replaced.
         plans: cache for sinks that read journals directly. `schedule_dispatch` and `drain` clear it.
         on_changes: called with each store whose changes `drain` reports.
     """
@@ -119,7 +120,7 @@ class Changes:
         self._sinks: list[Sink] = []
         self._received_sinks: list[Sink] = []
         self._invalidation_sinks: list[Sink] = []
-        self._floors: dict[str, int] = {}
+        self.floors: dict[str, int] = {}
         self._local_flushes: dict[str, int] = {}
         self._logged: dict[str, Store] = {}  # the raft stores at the last report
         self._scheduled = False
@@ -156,7 +157,8 @@ class Changes:
         self._logged = dict(self._keyspace.logged)
         if not self.active:
             self.active = True
-            self._floors = {store.name: store.floor for store in self._keyspace.kept()}
+            self.floors.clear()
+            self.floors |= {store.name: store.floor for store in self._keyspace.kept()}
 
     def remove(self, sink: Sink) -> None:
         """Remove a sink. Removing the last one turns journaling off."""
@@ -226,7 +228,7 @@ class Changes:
     def has_changed(self, ignored: Store | None = None) -> bool:
         """Return whether a floor, or a journal of any store but ``ignored``, has changes that the sinks have not seen."""
         for store in self._keyspace.stores.values():
-            if (store is not ignored and (store.dirty or store.received)) or store.floor != self._floors.get(store.name, 0):
+            if (store is not ignored and (store.dirty or store.received)) or store.floor != self.floors.get(store.name, 0):
                 return True
         return False
 
@@ -247,8 +249,8 @@ class Changes:
         self.plans.clear()
         include_local = not self.script_suspended()
         for store in list(self._keyspace.stores.values()):
-            if store.floor != self._floors.get(store.name, 0):
-                self._floors[store.name] = store.floor
+            if store.floor != self.floors.get(store.name, 0):
+                self.floors[store.name] = store.floor
                 self._reported = True
                 is_exchanged = bool(self._invalidation_sinks) and store.invalidated is None
                 _report_whole(store, self._sinks, is_flush=not is_exchanged and store.floor & ORIGIN_MASK != ORIGIN_MASK)
@@ -316,7 +318,7 @@ class Changes:
         sinks = [] if self._closed else [each for each in self._sinks if not each.swapping(swap)]
         swap.run_silently()
         for store in swap.stores:
-            self._floors[store.name] = store.floor
+            self.floors[store.name] = store.floor
             for sink in sinks:
                 sink.replaced(store)
                 if sink.needs_swapped_keys and sink in self._sinks_of(swap) and sink.wants_changes(store):
@@ -348,7 +350,7 @@ class Changes:
         """Run `Store.reset` and notify the sinks. No script may be suspended."""
         self.drain()
         store.reset(floor, store.floor)
-        self._floors[store.name] = floor
+        self.floors[store.name] = floor
         for sink in self._sinks:
             sink.forgot(store, None)
             sink.replaced(store)

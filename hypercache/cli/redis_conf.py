@@ -165,6 +165,8 @@ def _convert_persistence(values: dict[str, str], saves: list[str], result: Conve
     elif numbers:
         settings["persistence.mode"] = "snapshot"
         settings["persistence.snapshot_after"] = [" ".join(pair) for pair in zip(numbers[::2], numbers[1::2], strict=True)]
+    else:
+        settings["persistence.mode"] = "none"
     if "dir" in values:
         # A directory of its own, so that Redis can keep running during the migration.
         settings["node.data_dir"] = str(Path(values["dir"]) / "hypercache-data")

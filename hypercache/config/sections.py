@@ -202,7 +202,7 @@ class ReplicationSettings(_Section, frozen=True):
 class PersistenceSettings(_Section, frozen=True):
     """``[persistence]``: the node's own log and snapshots."""
 
-    mode: Annotated[str, Spec(choices=("none", "snapshot", "log", "storage"))] = "none"
+    mode: Annotated[str, Spec(choices=("none", "snapshot", "log", "storage"))] = "log"
     fsync: Annotated[str, Spec(choices=("always", "everysec", "no"))] = "everysec"
     snapshot_after: tuple[str, ...] = _limits.PERSIST_SNAPSHOTS
     rewrite_after: Annotated[int, Spec(unit="bytes")] = _limits.PERSIST_REWRITE_BYTES

@@ -72,17 +72,26 @@ class SegmentedLog:
 
         Raises DiskFullError, or NoFileError if access is denied; the current segment then remains the last.
         """
+        self._switch(self._create(number), number, head, known, syncs=True)
+
+    def _create(self, number: int) -> AppendFile:
+        """Durably create the empty file of the next segment. It must exist before the previous one may be trimmed."""
         name = segment_name(number)
         try:
-            # The new, empty file must exist before the previous one may be trimmed to its last batch.
             file = self._disk.create(name, self._segment_bytes)
             self._disk.sync()
         except OSError as error:
             self._refuse(error, f"{name} cannot be made")
+        return file
+
+    def _switch(self, file: AppendFile, number: int, head: bytes, known: int, *, syncs: bool) -> None:
+        """Finish the current segment and continue in the file from `_create`. ``syncs`` makes the header durable."""
+        name = segment_name(number)
         self._finish()
         try:
             file.append(head)
-            file.sync()
+            if syncs:
+                file.sync()
         except OSError as error:
             if translate_error(error, name) is not None:
                 # Leave an empty file, which does not count as a segment and is reused once there is space.

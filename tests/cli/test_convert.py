@@ -81,8 +81,8 @@ def test_port_is_exposed_only_if_redis_served_other_machines(convert, text, list
     [("", "snapshot", 3), ("save 900 1\nsave 300 10", "snapshot", 2), ('save 900 1\nsave ""', "none", 0)],
 )
 def test_save_points_accumulate_as_in_redis(convert, text, mode, points):
-    persistence = tomllib.loads(convert(text)).get("persistence", {})
-    assert (persistence.get("mode", "none"), len(persistence.get("snapshot_after", ()))) == (mode, points)
+    persistence = tomllib.loads(convert(text))["persistence"]
+    assert (persistence["mode"], len(persistence.get("snapshot_after", ()))) == (mode, points)
 
 
 def test_directives_without_a_counterpart_are_named_without_their_values(convert, tmp_path):

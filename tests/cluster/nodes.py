@@ -68,6 +68,8 @@ class Peer(ABC):
         sections = {
             "node": {"id": node_id, "data_dir": net.directory / (directory or f"node{number}")},
             "resp": {"databases": 1},
+            # A restart is empty, unless the test asks for files.
+            "persistence": {"mode": "none"},
             # A relay would bypass the links that a test cuts.
             "cluster": {"relay": "false", "id": cluster_id, "join": seeds, "max_nodes": max_nodes, "max_frame": max_frame},
             "replication": {"outbox": outbox, "window": 200, "repair_interval": repair},

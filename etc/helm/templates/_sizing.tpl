@@ -14,7 +14,7 @@
 {{- if and (gt $limit 0.0) (gt $maxmemory (float64 $fitting)) }}
 WARNING: a memory limit of {{ div (int64 $limit) $mib }} MiB holds a memory.maxmemory of at most {{ div $fitting $mib }}mb, not {{ div (int64 $maxmemory) $mib }}mb. Nodes may evict keys or refuse writes earlier.
 {{- end }}
-{{- $mode := regexFind `--set=persistence\.mode=\s*\w+` $arguments | trimPrefix "--set=persistence.mode=" | trim }}
+{{- $mode := regexFind `--set=persistence\.mode=\s*\w+` $arguments | trimPrefix "--set=persistence.mode=" | trim | default "log" }}
 {{- $needed := add (mul (int64 $maxmemory) (get (dict "log" 4 "snapshot" 2) $mode | default 0)) (mul 256 $mib) }}
 {{- if and $maxmemory (has $mode (list "log" "snapshot")) (gt (float64 $needed) (include "hypercache.quantity" .Values.storage.size | float64)) }}
 WARNING: storage.size is {{ .Values.storage.size }}, but a memory.maxmemory of {{ div (int64 $maxmemory) $mib }}mb needs up to {{ div $needed $mib }}Mi with persistence.mode {{ $mode }}.

@@ -29,8 +29,8 @@ cdef class ClientConnection:
     Args:
         engine: runs its requests.
         protocol: the Python fallback. `served(rest)` gets unsent replies, `dataReceived(data)` gets input that did not run,
-            `replies_delayed(since_ms)` and `await_deliveries(since)` may hold the output, and `failed(error)` gets unexpected
-            exceptions.
+            `replies_delayed(since_ms)`, `await_deliveries(since)` and `await_log()` may hold the output, and `failed(error)` gets
+            unexpected exceptions.
         tls: its TLS records; None without TLS.
     """
 
@@ -50,6 +50,8 @@ cdef class ClientConnection:
     # Whether those commands may have caused notifications, and `FanOut.sent_count` before them.
     cdef bint may_have_notified
     cdef int64_t sent_before
+    # `OutputGate.is_stalled` before them.
+    cdef bint was_stalled
 
     def __cinit__(self, Engine engine, protocol, TLSRecords tls=None):
         self.engine = engine
@@ -74,7 +76,7 @@ cdef class ClientConnection:
         size = self.buffered_size
         if size:
             self.buffered_size = 0
-            is_held = self.await_deliveries()
+            is_held = self.await_deliveries() | self.await_log()
             if (is_delayed(self.since_ms) and self.protocol.replies_delayed(self.since_ms)) or is_held:
                 self.protocol.push(PyBytes_FromStringAndSize(self.buffered, size))
             else:
@@ -88,6 +90,13 @@ cdef class ClientConnection:
         self.may_have_notified = False
         return self.engine.core.fan_out.sent_count != self.sent_before and self.protocol.await_deliveries(self.sent_before)
 
+    cdef inline bint await_log(self) except -1:
+        """Hold the output if the log could not write the changes of the commands. Return whether Python has taken it over."""
+        if not self.loop.gate.is_cut_off(self.was_stalled):
+            return False
+        self.protocol.await_log()
+        return True
+
     cdef ssize_t write(self, const char* data, size_t size) except -1:
         """Send data and return the number of bytes sent. After a partial write, the protocol takes over the connection."""
         cdef ssize_t sent = self.send(data, size)
@@ -96,8 +105,8 @@ cdef class ClientConnection:
         return sent
 
     cdef inline ssize_t send(self, const char* data, size_t size) except -1:
-        """Send what the socket accepts and return its size. If the socket is full, Python serves the connection from now on."""
-        cdef ssize_t sent = send_some(self.fd, self.tls, data, size)
+        """Send what the socket accepts and return its size. If anything remains, Python serves the connection from now on."""
+        cdef ssize_t sent = 0 if self.loop.gate.is_closed() else send_some(self.fd, self.tls, data, size)
         if <size_t>sent < size or (self.tls is not None and self.tls.has_queued):
             self.loop.clients[self.fd] = None
         return sent
@@ -112,6 +121,8 @@ cdef class ClientConnection:
         cdef size_t pos = 0, end
         cdef int count = 0
         if len(strings) > LARGE_STRINGS_MAX_COUNT or out.size + engine.large_bytes > LARGE_STRINGS_MAX_BYTES:
+            return 0
+        if self.loop.gate.is_closed():
             return 0
         for end, data in strings:
             if end > pos:

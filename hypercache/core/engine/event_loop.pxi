@@ -92,6 +92,7 @@ cdef class EventLoop:
         yield_ns: an iteration ends with the first round after this time. Unlike a shorter iteration, that keeps the waits long.
         batch_ns: the time from the last flush of changes to the next, while requests keep coming.
         cycles: times the work between two polls; None for no timing.
+        gate: what all output to the sockets passes.
     """
 
     cdef int epoll
@@ -117,6 +118,7 @@ cdef class EventLoop:
     cdef public int64_t yield_ns
     cdef public bint is_busy
     cdef public CycleClock cycles
+    cdef readonly OutputGate gate
     # The tables changed in this iteration, each with the object to notify, and the time of the last flush of changes.
     cdef dict changed
     cdef int64_t flushed_ns
@@ -142,6 +144,7 @@ cdef class EventLoop:
             if self.timer < 0 or epoll_ctl(epoll, EPOLL_CTL_ADD, self.timer, &event):
                 PyErr_SetFromErrno(OSError)
         self.busy_wait_ns, self.longest_ns = <int64_t>(busy_wait * 1e9), <int64_t>((longest or busy_wait) * 1e9)
+        self.gate = OutputGate()
         self.changed = {}
         self.round_calls = []
         self.readers = []
@@ -174,7 +177,7 @@ cdef class EventLoop:
         while len(self.peers) <= fd:
             self.peers.append(None)
         self.peers[fd] = conn
-        conn.fd = fd
+        conn.fd, conn.gate = fd, self.gate
 
     def close(self, int fd):
         """Stop serving a connection; its events go to Python."""
@@ -343,6 +346,7 @@ cdef class EventLoop:
     cdef inline int flush_forwards(self) except -1:
         cdef ForwardQueue queue
         if self.forward_queue is not None:
+            self.gate.open(True)
             queue, self.forward_queue = self.forward_queue, None
             queue.loop_will_flush, queue.ends_round = False, True
             try:
@@ -363,6 +367,8 @@ cdef class EventLoop:
 
     cdef int send_replies(self) except -1:
         cdef ClientConnection conn
+        if self.replied:
+            self.gate.open(True)
         for conn in self.replied:
             try:
                 conn.release()
@@ -581,8 +587,11 @@ cdef class EventLoop:
         cdef FanOut fan_out = engine.core.fan_out
         cdef OutputBuffer out = engine.core.acquire_buffer()
         try:
-            conn.release()
+            if conn.buffered_size:
+                self.gate.open(self.serving)
+                conn.release()
             now_ms = wall_ms()
+            conn.was_stalled = self.gate.is_stalled
             conn.since_ms = engine.last_ms if engine.waits else now_ms
             conn.sent_before = fan_out.sent_count
             engine.run(data, size, now_ms, &out)
@@ -592,6 +601,9 @@ cdef class EventLoop:
             has_changes = fan_out.note_changes(engine)
             conn.may_have_notified = has_changes or fan_out.sent_count != conn.sent_before
             is_buffered = self.serving and 0 < out.size <= READ_BYTES and engine.large_strings is None and not engine.must_stop()
+            if out.size and not is_buffered:
+                self.gate.open(self.serving)
+                conn.await_log()
             if conn.may_have_notified and not (is_buffered and self.clients[fd] is conn):
                 fan_out.send_invalidations()
                 conn.await_deliveries()

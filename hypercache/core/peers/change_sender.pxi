@@ -104,6 +104,12 @@ cdef class ReplicationPlan:
         self.recipients = list(senders.values())
         self.builders = self.recipients[: 1 if targets is None else None]
 
+    cdef int send_units(self) except -1:
+        cdef ReplicaSender sender
+        for sender in self.recipients:
+            sender.conn.send_soon()
+        return 0
+
 
 @cython.final
 cdef class ChangeSender:
@@ -140,20 +146,20 @@ cdef class ChangeSender:
             if plan is None:
                 return
             self.plans[table] = plan
-        if self.send_dirty(plan, table.dirty, requests_acks):
+        if self.send_dirty(plan, table.dirty, requests_acks, True):
             table.dirty.clear()
 
     cpdef int64_t flush_journals(self, Table table) except -1:
         """Like `send_journal`, and also pass the table's journals to the log. Return the number of units sent.
 
-        Only the event loop may call it, between rounds.
+        Only the event loop may call it, between commands.
         """
         cdef int64_t before = self.units_count
         self.route_journals(table)
         return self.units_count - before
 
     cdef route_journals(self, Table table):
-        cdef ReplicationPlan plan
+        cdef ReplicationPlan plan = None
         cdef tuple route = self.plans.get((table,))
         if route is None:
             route = self.route_for(table)
@@ -170,9 +176,14 @@ cdef class ChangeSender:
             plan = self.plans.get(store)
             if plan is None or plan.replicas != store.replicas:
                 plan = self.plans[store] = self.complete_plan(store)
-            if plan is None or not self.send_dirty(plan, table.dirty, False):
+            if plan is None or not self.send_dirty(plan, table.dirty, False, False):
                 return
-        self.changes.report_directly(store, sinks)
+        try:
+            self.changes.report_directly(store, sinks)
+        finally:
+            # The units follow the log's write, because they take acks and responses along.
+            if plan is not None:
+                plan.send_units()
 
     cdef bint has_only_changes_of(self, Table table) except -1:
         """Return whether the table's journals have all local changes, and only those of whole commands."""
@@ -184,10 +195,10 @@ cdef class ChangeSender:
                 return False
         return True
 
-    cdef bint send_dirty(self, ReplicationPlan plan, dict dirty, bint requests_acks) except -1:
+    cdef bint send_dirty(self, ReplicationPlan plan, dict dirty, bint requests_acks, bint writes) except -1:
         retimed = {key: follows for key, follows in dirty.items() if follows}
         # A revision needs a change with its own stamp (`hypercache.changes.journal`).
-        if (retimed and min(retimed.values()) < 0) or not self.send(plan, list(dirty), retimed, requests_acks):
+        if (retimed and min(retimed.values()) < 0) or not self.send(plan, list(dirty), retimed, requests_acks, writes):
             return False
         if retimed:
             self.note_retimed(plan.store, retimed)
@@ -202,11 +213,12 @@ cdef class ChangeSender:
                 return True
         return False
 
-    cpdef bint send(self, ReplicationPlan plan, list keys, dict retimed, bint requests_acks=False) except -1:
+    cpdef bint send(self, ReplicationPlan plan, list keys, dict retimed, bint requests_acks=False, bint writes=True) except -1:
         """Send each replica a unit with the current state of its keys. Return False if Python must send the keys instead.
 
         ``retimed`` has the keys of which only the deadline has changed, each with the stamp that it had before. With
-        ``requests_acks``, an ack request follows each unit in the same write.
+        ``requests_acks``, an ack request follows each unit in the same write. Without ``writes``, the caller calls
+        `ReplicationPlan.send_units`.
         """
         cdef Table table = plan.store.table
         cdef ReplicaSender sender
@@ -218,7 +230,11 @@ cdef class ChangeSender:
                 sender.keys = keys if plan.targets is None else []
                 sender.deltas, sender.deltas_size, sender.full_values = [], 0, []
                 begin_batch(&sender.batch, plan.store.name, UNIT_BATCH_MAX_BYTES)
-            return self.encode(plan, table, keys, retimed, change) and self.transmit(plan, table, change, requests_acks)
+            if not (self.encode(plan, table, keys, retimed, change) and self.transmit(plan, table, change, requests_acks)):
+                return False
+            if writes:
+                plan.send_units()
+            return True
         finally:
             for sender in plan.builders:
                 sender.keys = sender.deltas = sender.full_values = None
@@ -277,7 +293,7 @@ cdef class ChangeSender:
         return builder.add_part(delta)
 
     cdef bint transmit(self, ReplicationPlan plan, Table table, change, bint requests_acks) except -1:
-        """Send the units. Return False, with nothing sent, if a replica cannot take its unit now."""
+        """Append the units to the links' output. Return False, with nothing done, if a replica cannot take its unit now."""
         cdef ReplicaSender sender, builder, source = None
         cdef uint64_t position, settled, previous, source_previous = 0
         cdef size_t size, begin = 0
@@ -320,7 +336,6 @@ cdef class ChangeSender:
         for sender in plan.recipients:
             if requests_acks and sender.window.last_sent == boxed_position:
                 add_ack_request(sender.conn, plan.store.name, position)
-            sender.conn.send_soon()
         return True
 
 

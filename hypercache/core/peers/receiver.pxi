@@ -331,6 +331,8 @@ cdef class PeerConnection(Sender):
     cdef int settle(self) except -1:
         """Send the responses to the handled messages and update the metrics."""
         self.is_reading = False
+        if self.complete_size and self.gate is not None:
+            self.gate.open(self.loop is not None)
         self.send(self.fast_path_only)
         return self.count_handled()
 

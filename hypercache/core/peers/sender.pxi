@@ -58,6 +58,8 @@ cdef class Sender:
     cdef uint32_t[256] max_payload
     # The socket while the event loop reads it, which guarantees that it belongs to this link; otherwise -1.
     cdef int fd
+    # The gate of that event loop; None until it has read the socket.
+    cdef OutputGate gate
     # The link's TLS records; None without TLS.
     cdef TLSRecords tls
     # Frames waiting to be sent, and the end of the last complete one.
@@ -331,5 +333,5 @@ cdef class Sender:
         return self.fd >= 0 and self.layers is None and self.sealer is None and self.is_clear() and self.is_drained()
 
     cdef bint is_drained(self) except -1:
-        """Return whether the transport is open and has no buffered data (`hypercache.net.reactor.direct_send`)."""
-        return self.transport.connected and self.transport.is_drained
+        """Return whether the socket may be written directly: it is open, nothing is buffered, and the gate is open."""
+        return self.transport.connected and self.transport.is_drained and not self.gate.is_closed()

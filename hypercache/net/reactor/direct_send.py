@@ -1,5 +1,6 @@
 """TCP connections that write to the socket immediately, which saves a reactor iteration and two system calls."""
 
+from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet import tcp
@@ -14,11 +15,12 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IConnector
     from twisted.internet.protocol import ClientFactory
 
+    from hypercache.core._compiled import OutputGate
     from hypercache.net.reactor.interfaces import IReactor
 
 
 class DirectSend(tcp.Connection):
-    """A TCP connection that tries a direct ``send`` before it queues data.
+    """A TCP connection that tries a direct ``send`` before it queues data. Its output passes the reactor's `OutputGate`.
 
     Attributes:
         is_drained: whether Twisted has nothing queued, so that data may be written to the socket directly. It follows the public
@@ -29,6 +31,11 @@ class DirectSend(tcp.Connection):
     is_drained = True
     is_opening = False
     _always_queues = False
+
+    @cached_property
+    def _gate(self) -> OutputGate | None:
+        event_loop = event_loop_of(self)
+        return None if event_loop is None else event_loop.gate
 
     def startWriting(self) -> None:
         """Wait for the socket to become writable: data is queued, or the connection is closing."""
@@ -58,6 +65,10 @@ class DirectSend(tcp.Connection):
         # A pull producer is resumed only when the queue drains, so its data must go through the queue.
         direct = self.producer is None or self.streamingProducer
         if data and self.connected and direct and self.is_drained and not self.TLS and not self.disconnecting:
+            if self._gate is not None and self._gate.is_closed():
+                self._gate.call_when_open(self._send_queued)
+                super().write(data)
+                return
             try:
                 sent = self.socket.send(data)
             except OSError:
@@ -68,6 +79,17 @@ class DirectSend(tcp.Connection):
             if sent:
                 data = data[sent:]
         super().write(data)
+
+    def doWrite(self) -> Any:
+        """Send queued data. The reactor calls this between commands, so the log may be written first."""
+        if self._gate is not None:
+            self._gate.open()
+        return super().doWrite()
+
+    def _send_queued(self) -> None:
+        """Send what has waited for the gate, ahead of later output to other sockets. The reactor does anything more than that."""
+        if self.connected and not (self.disconnecting or self.producerPaused or self._always_queues or self.is_drained):
+            super().doWrite()
 
     def doRead(self) -> ConnectionDone | ConnectionLost | None:  # type: ignore[override]
         """Read from the socket once. Return the reason if the connection has ended."""

@@ -22,6 +22,7 @@ from hypercache.net._limits import FOREIGN_REPORTS_SECONDS, REFUSED_CLIENTS_MAX_
 from hypercache.net.exposure import is_other_machine
 from hypercache.net.log_limiter import LogLimiter
 from hypercache.net.reactor.close import hang_up
+from hypercache.net.reactor.epoll import output_gate_of
 from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.net.resp_server._client_memory import ClientMemory
 from hypercache.net.resp_server._reserve import Reserve
@@ -95,6 +96,7 @@ class ClientFactory(Factory):
         self.table = table
         self.limits = limits
         self.clock = clock
+        self.gate = output_gate_of(clock)
         self.wall = wall
         self.clients: dict[int, ClientProtocol] = {}
         self.user_of = user_of

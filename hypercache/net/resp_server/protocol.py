@@ -181,7 +181,12 @@ class ClientProtocol(Protocol):
             self._engine.finish()
         channels = factory.server.channels
         sent_count = channels.sent_count
+        was_stalled = factory.gate.is_stalled
         replies = self._engine.feed(data, now_ms)
+        if replies:
+            factory.gate.open()
+            if factory.gate.is_cut_off(was_stalled):
+                self.await_log()
         if channels.is_tracked:
             channels.send_invalidations()
         if channels.sent_count != sent_count:
@@ -228,6 +233,19 @@ class ClientProtocol(Protocol):
     def _restore_eof(self) -> None:
         if self._socket is not None:
             vars(self._socket).pop("readConnectionLost", None)
+
+    def await_log(self) -> None:
+        """Hold the output until the stalled log has the changes so far. If the disk is full, close the connection instead."""
+        log = self.factory.gate.log
+        if self._served and log is not None:
+            log.wait(partial(self._logged, self._hold_output()))
+
+    def _logged(self, release: Callable[[], None], error: str | None) -> None:
+        if error is None:
+            release()
+        elif self._served:
+            self.factory.failover_log.warn("closing client {address}: {error}", address=self._addresses[0], error=error)
+            self.abort()
 
     def replies_delayed(self, since_ms: int) -> bool:
         """Hold the output if a failover may have discarded the commands that began at a time. Return whether it is held."""

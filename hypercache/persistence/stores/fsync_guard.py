@@ -1,4 +1,4 @@
-"""Implements ``fsync = always``: delays replies until their writes are on disk, and rejects writes if the disk is full."""
+"""Delays replies until their writes are on disk, for ``fsync = always``, and rejects writes if the disk is full."""
 
 from functools import partial
 from typing import TYPE_CHECKING, Final

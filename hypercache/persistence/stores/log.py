@@ -1,8 +1,10 @@
-"""Writer of the store log: one batch for the changes of each reactor iteration (docs/internals/durability.md).
+"""Writer of the store log (docs/internals/durability.md).
 
-The writer queues keys, not values, and reads each value when it builds the batch, so a slow disk costs memory only for keys. One
-operation runs at a time (a write, a sync or a segment rotation); changes made meanwhile wait. A batch has all waiting changes, read
-between two commands, and recovery applies all of it or nothing. So the log never has half a transaction.
+The writer queues keys, not values, and reads each value when it builds a batch. A batch has all waiting changes, read between two
+commands, and recovery applies all of it or nothing. So the log never has half a transaction.
+
+The event loop appends each batch itself, before any output that reflects it (`hypercache/core/engine/output_gate.pxi`). Appending
+does not wait for the operations that wait for the disk, of which one runs at a time: a sync, a rotation or the removal of segments.
 """
 
 import sys
@@ -15,9 +17,10 @@ from twisted.logger import Logger
 from hypercache.changes.acked_stamps import AcknowledgedStamps
 from hypercache.changes.dispatcher import Changes, Sink
 from hypercache.changes.outbox import Change, Outbox
-from hypercache.errors import DiskFullError, NoFileError, StorageError
+from hypercache.errors import DiskFullError, StorageError
 from hypercache.levels import QUORUM
 from hypercache.limits import DELTA_VALUE_MIN_BYTES, PERSIST_DEADLINE_ONLY_MIN_BYTES
+from hypercache.listeners import Listeners
 from hypercache.persistence._disk_watch import FULL, DiskWatch
 from hypercache.persistence.stores._limits import (
     PERSIST_ARRIVALS_MAX_BYTES,
@@ -27,13 +30,15 @@ from hypercache.persistence.stores._limits import (
     PERSIST_SYNC_SECONDS,
 )
 from hypercache.persistence.stores.records import Batch, Buffers, batch_of_journals
-from hypercache.persistence.stores.segments import ALWAYS, EVERYSEC, StoreSegments
+from hypercache.persistence.stores.segments import ALWAYS, EVERYSEC, StoreSegments, Sync
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Mapping
 
     from twisted.internet.interfaces import IReactorTime
 
+    from hypercache.core._compiled import OutputGate
+    from hypercache.persistence.disk import AppendFile
     from hypercache.persistence.io_worker import JournalThread, KernelJournal
     from hypercache.persistence.stores.synced_epochs import SyncedEpochs
     from hypercache.store import Store
@@ -75,6 +80,7 @@ class StoreLog(Sink):
         journal: JournalThread | KernelJournal,
         changes: Changes,
         *,
+        gate: OutputGate,
         stores: Callable[[], Iterable[Store]],
         levels: SyncedEpochs,
         fsync: int,
@@ -83,6 +89,7 @@ class StoreLog(Sink):
         failed: Callable[[BaseException], None],
     ) -> None:
         self._segments = segments
+        self._gate = gate
         self._stores = stores
         self._levels = levels
         # By store name, the creation index of the latest incarnation in the log.
@@ -99,26 +106,30 @@ class StoreLog(Sink):
         self._waiting: list[Callable[[str | None], None]] = []
         # The callbacks that also wait for changes in the stores' journals, which a suspended script holds back.
         self._journal_waiters: list[Callable[[str | None], None]] = []
-        # The write in progress, and the callbacks that wait for it.
+        # The batch that the disk has yet to accept, and the callbacks that wait for it or for an earlier one.
         self._batch: bytes | Buffers | None = None
         self._awaited: list[Callable[[str | None], None]] = []
+        # The callbacks that wait for the next sync, and for the running one.
         self._sync_waiters: list[Callable[[str | None], None]] = []
+        self._syncing_waiters: list[Callable[[str | None], None]] = []
         self._rotation_waiters: list[Callable[[int, str], None]] = []
+        self._obsolete_before = 0  # the segments before this number are to be removed; 0 for none
         self._busy = False
+        self._is_ended = False  # whether the log is closed or has failed
         self._sync_timer: Any = None
         self._sync_due = False
         self._stopped: Callable[[], None] | None = None
-        self._retry_due = False
         self._may_write_parts = False  # until the disk has refused a part of the current batch
         # The stamps of large values in the log, on which deltas can build.
         self._acknowledged = AcknowledgedStamps()
         # Earliest time for the next attempt to create a segment.
         self._next_segment_at = 0.0
         self.full = False  # whether the disk is full, so that writing is suspended
+        self.on_full_changed: Listeners[[]] = Listeners()
         # The current error, or empty. If creating a segment is denied, writing continues in the current one.
         self.fault = ""
-        self.disk_watch = DiskWatch(clock, self._probe_disk, lambda: len(self._batch or b"") + segments.unsynced_bytes)
-        self.delayed = self.batches = 0  # `delayed`: how often changes had to wait for a running sync
+        self.disk_watch = DiskWatch(clock, self._probe_disk, lambda: segments.unsynced_bytes)
+        self.batches = 0
 
     @property
     def pending_keys(self) -> int:
@@ -129,7 +140,8 @@ class StoreLog(Sink):
     def unwritten(self) -> bool:
         """Whether a change is still unwritten or, under `ALWAYS`, not yet durable."""
         has_changes = self._pending or self._copies or self._batch is not None
-        return bool(self._busy or has_changes or self._awaited or self._waiting or self._journal_waiters)
+        is_unsynced = self._fsync == ALWAYS and not self._segments.is_synced
+        return bool(has_changes or is_unsynced or self._awaited or self._waiting or self._journal_waiters)
 
     @property
     def is_syncing(self) -> bool:
@@ -185,12 +197,13 @@ class StoreLog(Sink):
 
     def read_journals(self, store: Store) -> bool:
         """Write the journaled keys at once if nothing else is due and the compiled core can encode them."""
-        if self.unwritten or self._fsync == ALWAYS or store.created > self._latest.get(store.name, 0):
+        if self.unwritten or self._is_ended or self._fsync == ALWAYS or store.created > self._latest.get(store.name, 0):
             return False
         batch = batch_of_journals(store, self._acknowledged)
         if batch:
-            self._batch = batch
             self._write(batch)
+            if not self._busy and self._is_segment_due():
+                self._rotate()
         return batch is not None
 
     def changed(self, store: Store, whole: Mapping[bytes, Change], deadlines: Mapping[bytes, Change]) -> None:
@@ -225,17 +238,26 @@ class StoreLog(Sink):
             self._head.forget(name, key, store.stamp)
 
     def on_iteration_end(self) -> None:
-        """Write this reactor iteration's changes, unless the disk is busy."""
-        if not self._busy:
-            self._advance()
-        elif self._pending and self._fsync != ALWAYS:
-            self.delayed += 1
+        """Write this reactor iteration's changes."""
+        self._advance()
 
     def _pending_of(self, store: Store) -> _Pending:
+        self._gate.has_pending = True
         pending = self._pending.get(store.name)
         if pending is None or pending.store is not store:
             pending = self._pending[store.name] = _Pending(store)
         return pending
+
+    # The output gate
+
+    def write_changes(self) -> None:
+        """Write the changes so far, unless the log `is_stalled`. No command may be running. It calls no waiting callback."""
+        self._append()
+        self._changes.schedule_dispatch()
+
+    def is_stalled(self) -> bool:
+        """Return whether changes cannot be written now."""
+        return self.full or self._changes.script_suspended()
 
     # Waiting and control
 
@@ -264,13 +286,14 @@ class StoreLog(Sink):
             else:
                 # `_advance` is the caller, and starts the sync.
                 self._sync_waiters.append(done)
-                self._sync_due = True
 
         self.wait(written)
 
     def abandon_waiters(self) -> None:
         """Fail the callbacks of `wait` that have not run yet. The changes are still written."""
-        self._refuse_waiters(_NOT_SYNCED)
+        waiters = self._syncing_waiters + self._sync_waiters + self._take_waiters()
+        self._syncing_waiters, self._sync_waiters = [], []
+        self._refuse(waiters, _NOT_SYNCED)
 
     def rotate(self, done: Callable[[int, str], None]) -> None:
         """Rotate to a new segment as soon as possible.
@@ -279,8 +302,7 @@ class StoreLog(Sink):
         rotation fails.
         """
         self._rotation_waiters.append(done)
-        if not self._busy:
-            self._advance()
+        self._advance()
 
     def note_loaded(self, large_keys: Mapping[str, Iterable[bytes]]) -> None:
         """Let deltas build on the values that were just recovered. If there are too many, the largest are remembered."""
@@ -299,18 +321,14 @@ class StoreLog(Sink):
 
     def drop_before(self, number: int) -> None:
         """Remove the segments before ``number``."""
-        self._journal.run(partial(self._segments.drop_before, number), self._dropped)
-
-    def _dropped(self, _: object, error: BaseException | None) -> None:
-        if error is not None:
-            self._failed(error)
+        self._obsolete_before = number
+        self._advance()
 
     def stop(self, done: Callable[[], None]) -> None:
         """Write the remaining changes, close the log and call ``done``. No changes may follow."""
         self._stopped = done
         self.disk_watch.stop()
-        if not self._busy:
-            self._advance()
+        self._advance()
 
     # Writing
 
@@ -341,8 +359,8 @@ class StoreLog(Sink):
                 self._latest[store.name] = store.created
                 batch.begun(store.name.encode(), store.created, store.stamp)
 
-    def _begin_batch(self) -> bool:
-        """Encode the changes that can be written now. Returns False if there are none, and no caller waits."""
+    def _begin_batch(self) -> None:
+        """Encode the changes that can be written now."""
         if self._changes.has_changed():
             self._changes.drain()
         generation, held, is_suspended = self._pending, {}, self._changes.script_suspended()
@@ -354,68 +372,78 @@ class StoreLog(Sink):
             generation = {name: pending for name, pending in generation.items() if name not in held}
             # Their keys may build on a move in `_head`, which waits for the end too.
             if any(pending.placed or pending.keys.has_any(None, pending.store.dirty or {}) for pending in generation.values()):
-                return False
+                return
         elif self._journal_waiters:
             self._waiting += self._journal_waiters
             self._journal_waiters = []
         levels = self._levels.changed()
         if not (generation or self._waiting or levels or copies):
-            return False
+            return
         self._pending, self._copies = held, b"" if copies else self._copies
-        self._awaited, self._waiting = self._waiting, []
-        self._may_write_parts = not self.full
+        self._awaited, self._waiting = self._awaited + self._waiting, []
+        self._may_write_parts = True
         try:
             batch = self._encode_changes(generation, levels, copies)
         except StorageError as error:
             self._fail(error)
-            return True
+            return
         if batch.count:
             self._batch = batch.take_buffers()
-        return True
+
+    def _append(self) -> None:
+        """Write the changes that can be written now."""
+        if self._is_ended or self.full:
+            return
+        self._begin_batch()
+        if self._batch is not None:
+            self._write(self._batch)
+        self._gate.has_pending = bool(self._pending) or self._batch is not None
 
     def _advance(self) -> None:
-        """Run the next operations until one has to wait for the disk."""
-        while not self._busy:
-            if self._batch is not None:
-                if self.full and not self._retry_due:
-                    self._fail_rotations()
-                    if self._stopped is not None:
-                        self._end()
-                    return
-                self._retry_due = False
-                self._write(self._batch)
-                continue
-            awaited, self._awaited = self._awaited, []
-            for done in awaited:
+        """Write the changes, call the callbacks that have waited for that, and start the next operation."""
+        while not self._is_ended:
+            self._append()
+            written, self._awaited = self._awaited, []
+            if self._fsync == ALWAYS:
+                self._sync_waiters += written
+                written = []
+            if not self._busy and self._segments.is_synced:
+                written += self._sync_waiters
+                self._sync_waiters, self._sync_due = [], False
+            if not written:
+                break
+            for done in written:
                 done(None)
-            if self._begin_batch():
-                continue
-            if self._rotation_waiters:
-                self._begin_segment()
-            elif self._stopped is not None:
-                self._end()
-                return
-            elif self._sync_due:
-                self._sync()
-            else:
-                return
+        if self.full:
+            self._fail_rotations()
+        if self._busy or self._is_ended:
+            return
+        if self._obsolete_before:
+            self._drop_segments()
+        elif self._rotation_waiters or self._is_segment_due():
+            self._rotate()
+        elif self._sync_waiters or (self._sync_due and self._stopped is None):
+            self._sync()
+        elif self._stopped is not None:
+            self._end()
 
     def _write(self, batch: bytes | Buffers) -> None:
-        segments = self._segments
-        if not segments.has_room(len(batch)) and self._clock.seconds() >= self._next_segment_at:
-            self._begin_operation()
-            self._journal.run(partial(segments.begin, self._now_hlc()), self._begun)
-        elif self._fsync == ALWAYS:
-            self._begin_operation()
-            self._journal.write(segments, batch, self._written)
-        else:
-            # Even a large batch is written here. Replies do not wait for it, so a kill would lose the changes that follow it.
-            error: BaseException | None = None
-            try:
-                segments.append_unsynced(batch)
-            except Exception as fault:  # noqa: BLE001 - handled like an error from the journal
-                error = fault
-            self._on_write_result(error)
+        """Append a batch. Even a large one is written here, because replies wait for it."""
+        self._batch = batch
+        try:
+            self._segments.append_unsynced(batch)
+        except DiskFullError as error:
+            self._on_disk_full(error)
+            return
+        except Exception as error:  # noqa: BLE001 - handled like an error from the journal
+            self._fail(error)
+            return
+        self.batches += 1
+        self._batch = None
+        if self._fsync == ALWAYS:
+            self._sync_due = True
+        elif self._fsync == EVERYSEC and self._sync_timer is None:
+            self._sync_timer = self._clock.callLater(PERSIST_SYNC_SECONDS, self._sync_later)
 
     def _begin_operation(self) -> None:
         self._busy = True
@@ -427,132 +455,142 @@ class StoreLog(Sink):
 
     def _probe_disk(self) -> None:
         """Write an empty batch, and sync it."""
-        if not self._busy and self._batch is None:
-            self._batch, self._sync_due = b"", True
+        if not (self._busy or self._is_ended or self.full):
+            self._sync_due = True
+            self._write(b"")
             self._advance()
 
-    def _written(self, _: object, error: BaseException | None) -> None:
-        self._end_operation()
-        self._on_write_result(error)
+    # A full disk
+
+    def _on_disk_full(self, error: DiskFullError) -> None:
+        """Fail the waiters, and retry the same batch later."""
+        self.fault = str(error)
+        self._clock.callLater(PERSIST_RETRY_SECONDS, self._try_again)
+        if not self.full:
+            _log.error("{reason}; writes are refused until there is space", reason=error)
+            self._set_full(is_full=True)
+            # The caller may be the gate.
+            self._clock.callLater(0, self._refuse, self._take_waiters(), NOT_KEPT)
+
+    def _set_full(self, *, is_full: bool) -> None:
+        self.full = self._gate.has_pending = is_full
+        self._gate.is_stalled = self.is_stalled()
+        self.on_full_changed()
+        self.disk_watch.set_refusal(FULL if is_full else "")
+
+    def _take_waiters(self) -> list[Callable[[str | None], None]]:
+        waiters = self._awaited + self._waiting + self._journal_waiters
+        self._awaited, self._waiting, self._journal_waiters = [], [], []
+        return waiters
+
+    def _refuse(self, waiters: list[Callable[[str | None], None]], error: str) -> None:
+        for done in waiters:
+            done(error)
+
+    def _try_again(self) -> None:
+        if self._is_ended or self._batch is None:
+            return
+        self._write(self._batch)
+        if self._batch is None:
+            self.fault = ""
+            _log.info("the log of the stores is writable again")
+            self._set_full(is_full=False)
         self._advance()
 
-    def _on_write_result(self, error: BaseException | None) -> None:
-        """Handle the result of writing a batch."""
-        if error is None:
-            self.batches += 1
-            self._batch = None
-            if self.full:
-                self.full = False
-                self.fault = ""
-                _log.info("the log of the stores is writable again")
-                self.disk_watch.set_refusal("")
-            if self._fsync == EVERYSEC and self._sync_timer is None:
-                self._sync_timer = self._clock.callLater(PERSIST_SYNC_SECONDS, self._sync_later)
-        elif isinstance(error, DiskFullError):
-            self._on_disk_full(error)
-        else:
-            self._fail(error)
+    # Segments
 
-    def _begun(self, _: object, error: BaseException | None) -> None:
+    def _is_segment_due(self) -> bool:
+        """Return whether the last segment has reached its size. It keeps growing until the next one is ready."""
+        return not (self._segments.has_room(1) or self.full or self._stopped or self._clock.seconds() < self._next_segment_at)
+
+    def _rotate(self) -> None:
+        self._begin_operation()
+        self._journal.run(self._segments.prepare, self._prepared)
+
+    def _prepared(self, file: AppendFile, error: BaseException | None) -> None:
+        self._append()
+        if self._is_ended:
+            return
+        waiters, self._rotation_waiters = self._rotation_waiters, []
+        if error is None and self.full:
+            # The refused batch may have its start in the current segment.
+            file.close()
+            error = DiskFullError(self.fault)
+        if error is None:
+            try:
+                number = self._segments.switch(file, self._now_hlc())
+            except Exception as fault:  # noqa: BLE001 - handled like an error from the journal
+                error = fault
+            else:
+                self._journal.run(self._segments.confirm, partial(self._rotated, waiters, number))
+                return
+        self._rotated(waiters, 0, None, error)
+
+    def _rotated(self, waiters: list[Callable[[int, str], None]], number: int, _: object, error: BaseException | None) -> None:
         self._end_operation()
-        if isinstance(error, NoFileError):
+        if isinstance(error, DiskFullError):
             self._on_segment_denied(error)
-        elif isinstance(error, DiskFullError):
-            self._on_disk_full(error)
         elif error is not None:
             self._fail(error)
-        else:
-            self._on_segment_created()
-        # There may be space now, in the new segment or the current one: retry the batch to find out.
-        self._retry_due = self.full and (error is None or isinstance(error, NoFileError))
+            return
+        elif self.fault and not self.full:
+            self.fault = ""
+            _log.info("the log of the stores has a new segment")
+        for done in waiters:
+            done(number, "" if error is None else str(error))
         self._advance()
 
-    def _on_segment_denied(self, error: NoFileError) -> None:
+    def _on_segment_denied(self, error: StorageError) -> None:
         """Keep writing to the current segment, and retry creating a new one later."""
         if not self.fault:
             _log.error("{reason}; the log continues in the current segment; will retry", reason=error)
         self.fault = str(error)
         self._next_segment_at = self._clock.seconds() + PERSIST_RETRY_SECONDS
 
-    def _on_segment_created(self) -> None:
-        if self.fault and not self.full:
-            self.fault = ""
-            _log.info("the log of the stores has a new segment")
-
-    def _on_disk_full(self, error: DiskFullError) -> None:
-        """Fail the waiters, and retry the same batch later."""
-        if not self.full:
-            _log.error("{reason}; changes are kept in memory until there is space", reason=error)
-        self.full = True
-        self.fault = str(error)
-        self._clock.callLater(PERSIST_RETRY_SECONDS, self._try_again)
-        self.disk_watch.set_refusal(FULL)
-        self._refuse_waiters(NOT_KEPT)
-
-    def _refuse_waiters(self, error: str) -> None:
-        refused = self._awaited + self._waiting + self._journal_waiters
-        self._awaited, self._waiting, self._journal_waiters = [], [], []
-        for done in refused:
-            done(error)
-
-    def _try_again(self) -> None:
-        self._retry_due = True
-        if not self._busy:
-            self._advance()
-
-    def _begin_segment(self) -> None:
-        self._begin_operation()
-        rotation_waiters, self._rotation_waiters = self._rotation_waiters, []
-
-        def begun(number: int, error: BaseException | None) -> None:
-            self._end_operation()
-            if isinstance(error, NoFileError):
-                self._on_segment_denied(error)
-            elif error is None:
-                self._on_segment_created()
-            elif not isinstance(error, DiskFullError):
-                self._fail(error)
-                return
-            for done in rotation_waiters:
-                done(number or 0, "" if error is None else str(error))
-            self._advance()
-
-        self._journal.run(partial(self._segments.begin, self._now_hlc()), begun)
-
     def _fail_rotations(self) -> None:
         rotation_waiters, self._rotation_waiters = self._rotation_waiters, []
         for done in rotation_waiters:
             done(0, self.fault)
+
+    def _drop_segments(self) -> None:
+        number, self._obsolete_before = self._obsolete_before, 0
+        self._busy = True
+        self._journal.run(partial(self._segments.drop_before, number), self._dropped)
+
+    def _dropped(self, _: object, error: BaseException | None) -> None:
+        if error is not None:
+            self._fail(error)
+            return
+        self._busy = False
+        self._advance()
 
     # Syncing
 
     def _sync_later(self) -> None:
         self._sync_timer = None
         self._sync_due = True
-        if not self._busy:
-            self._advance()
+        self._advance()
 
     def _sync(self) -> None:
         self._sync_due = False
-        waiters, self._sync_waiters = self._sync_waiters, []
-        if self._segments.is_synced:
-            for done in waiters:
-                done(None)
-        else:
-            self._begin_operation()
-            self._journal.run(self._segments.sync, partial(self._synced, waiters))
+        self._syncing_waiters, self._sync_waiters = self._sync_waiters, []
+        self._begin_operation()
+        sync = self._segments.begin_sync()
+        self._journal.write(sync, None, partial(self._synced, sync))
 
-    def _synced(self, waiters: list[Callable[[str | None], None]], _: object, error: BaseException | None) -> None:
+    def _synced(self, sync: Sync, _: object, error: BaseException | None) -> None:
         if error is not None:
             self._fail(error)
             return
+        self._segments.end_sync(sync)
+        waiters, self._syncing_waiters = self._syncing_waiters, []
         for done in waiters:
             done(None)
         self._end_operation()
         self._advance()
 
     def _end(self) -> None:
-        self._busy = True
+        self._busy = self._is_ended = True
         stopped, self._stopped = self._stopped, None
         if self._sync_timer is not None:
             self._sync_timer.cancel()
@@ -567,8 +605,7 @@ class StoreLog(Sink):
         self._journal.run(partial(self._segments.close, self._now_hlc(), whole=self._batch is None and not self._pending), ended)
 
     def _fail(self, error: BaseException) -> None:
-        # Stay busy, so that nothing more is written.
-        self._busy = True
+        self._busy = self._is_ended = True
         self._failed(error)
 
 

@@ -8,17 +8,15 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import StorageError
-from hypercache.persistence._limits import RAFT_LOOP_WRITE_MAX_BYTES
-from hypercache.persistence.raft.records import BATCH_END_BYTES
 from hypercache.persistence.segments import SegmentedLog, segment_name
 from hypercache.persistence.stores._high_water_mark import NO_FILES
 from hypercache.persistence.stores.records import END, FORMAT, SEGMENT, Buffers
 from hypercache.wire.messages import LogBatch, StoreFile
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Callable, Iterable, Iterator
 
-    from hypercache.persistence.disk import Disk
+    from hypercache.persistence.disk import AppendFile, Disk
     from hypercache.persistence.manifest import Manifest
 
 NO: Final = 0
@@ -41,11 +39,37 @@ def snapshot_numbers(names: Iterable[str]) -> list[int]:
     return sorted(int(found[1]) for name in names if (found := _SNAPSHOT.fullmatch(name)))
 
 
+class Sync:
+    """One sync of a segment up to the offset ``end``, as a `hypercache.persistence.io_worker.Storage` with nothing to write."""
+
+    def __init__(self, file: AppendFile, end: int, translate: Callable[[BaseException], StorageError]) -> None:
+        self.end = end
+        self._file = file
+        self._translate = translate
+
+    def write(self, _: None, /) -> None:
+        """Sync. Raises StorageError."""
+        try:
+            self._file.sync()
+        except OSError as error:
+            self.synced(error)
+
+    def append(self, _: None, /) -> int | None:
+        """Return the descriptor to sync, or None if `write` must be used."""
+        return self._file.descriptor()
+
+    def synced(self, error: BaseException | None) -> None:
+        """Raise StorageError if the sync has failed."""
+        if error is not None:
+            raise self._translate(error) from error
+
+
 class StoreSegments(SegmentedLog):
     """The segments of the store log, each with its size.
 
-    Calls must be serialized but may come from any thread. `append` and `append_unsynced` do not wait for the disk. After any
-    StorageError other than DiskFullError the state of the disk is unknown.
+    `append_unsynced` and `append_part` do not wait for the disk, and may run while another thread is in `prepare`, `confirm`,
+    `drop_before` or a `Sync`. All other calls must be serialized. After any StorageError other than DiskFullError the state of the
+    disk is unknown.
     """
 
     def __init__(
@@ -65,6 +89,7 @@ class StoreSegments(SegmentedLog):
         self._boot = boot
         self._fsync = fsync
         self._next = next_number
+        self._reserved_bytes = 0  # the size of the last segment's file when it was begun
         self._manifest = manifest
         # The durable offset of the last segment, which each batch end marker records.
         self._durable = 0
@@ -94,38 +119,44 @@ class StoreSegments(SegmentedLog):
 
         Raises DiskFullError if it does not fit; the current segment then remains the last.
         """
+        number = self.switch(self.prepare(), hlc)
+        self.confirm()
+        self._durable = self.end
+        return number
+
+    def prepare(self) -> AppendFile:
+        """Do the first step of `begin`: create the next file, and sync the current one, so that `switch` has little to sync."""
+        with self._translate_errors():
+            if self._file is not None:
+                self._file.sync()
+            return self._create(self._next)
+
+    def switch(self, file: AppendFile, hlc: int) -> int:
+        """Do the second step. It syncs the current segment, because only the last one may have a torn end."""
         number = self._next
         head = self._mark(SEGMENT, number, hlc) + LogBatch(0).encode_frame()
         with self._translate_errors():
-            self._follow(number, head, len(head))
-            self._next = number + 1
-            self._durable = len(head)
-            self.size += len(head)
-            self.position = self._boot, number, self.end
-            self._update_manifest(self._disk.size(self.name))
+            self._switch(file, number, head, len(head), syncs=False)
+            self._reserved_bytes = self._disk.size(self.name)
+        self._next = number + 1
+        self._durable = 0
+        self.size += len(head)
+        self.position = self._boot, number, self.end
         return number
 
-    def has_room(self, size: int) -> bool:
-        """Return whether a batch of ``size`` bytes goes into the last segment."""
-        return bool(self._batch_begin) or super().has_room(size + BATCH_END_BYTES)
+    def confirm(self) -> None:
+        """Do the last step: make the new segment durable, and list it in the manifest."""
+        with self._translate_errors():
+            self._opened.sync()
+            self._update_manifest(self._reserved_bytes)
 
-    def append(self, batch: bytes | Buffers) -> int | None:
-        """Append a small batch to the page cache.
+    def begin_sync(self) -> Sync:
+        """Return the job that makes the batches so far durable. The caller passes it to `end_sync` when it has succeeded."""
+        return Sync(self._opened, self.end, self._failed)
 
-        Returns the descriptor that must be synced before any other call, after which the caller calls `synced`. Returns None if
-        `write` must be used instead. Raises DiskFullError, with nothing written, if the batch does not fit.
-        """
-        descriptor = self._opened.descriptor()
-        if descriptor is None or len(batch) > RAFT_LOOP_WRITE_MAX_BYTES:
-            return None
-        self.append_unsynced(batch)
-        return descriptor
-
-    def synced(self, error: BaseException | None) -> None:
-        """Handle the result of syncing an appended batch. Raises StorageError if the sync failed."""
-        if error is not None:
-            raise self._failed(error) from error
-        self._durable = self.end
+    def end_sync(self, sync: Sync) -> None:
+        """Note what a job from `begin_sync` has made durable."""
+        self._durable = max(self._durable, sync.end)
 
     def write(self, batch: bytes | Buffers) -> None:
         """Append a batch and sync it. Raises DiskFullError, with nothing written, if it does not fit."""
@@ -176,7 +207,8 @@ class StoreSegments(SegmentedLog):
         before = sum(self._segments.values())
         with self._translate_errors():
             super().drop_before(number)
-        self.size -= before - sum(self._segments.values())
+        dropped = before - sum(self._segments.values())
+        self.size -= dropped
 
     def close(self, hlc: int, *, whole: bool = True) -> None:
         """Sync and close the log. No other call may follow.

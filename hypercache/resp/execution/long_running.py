@@ -48,6 +48,7 @@ class ScriptScheduler:
         # The suspended command, if known, and a callback that runs before its reply is delivered.
         self.entry: Command | None = None
         self.on_end: Callable[[], None] | None = None
+        self.on_suspension_changed: Listeners[[]] = Listeners()
         self.on_idle: Listeners[[]] = Listeners()  # called after suspended work has ended
         # The frozen time that the work sees, and the end of its time slice (0 until it first checks the clock).
         self._began_ms = 0
@@ -161,6 +162,7 @@ class ScriptScheduler:
 
     def _set_suspended(self, *, suspended: bool) -> None:
         self.suspended = suspended
+        self.on_suspension_changed()
         self._server.choose_engine()
 
     def _resume(self) -> None:

@@ -58,6 +58,7 @@ if TYPE_CHECKING:
     from hypercache.changes.dispatcher import Changes
     from hypercache.cluster_state.state import ControlState
     from hypercache.config import MemorySettings, RespSettings, Settings
+    from hypercache.core._compiled import OutputGate
     from hypercache.persistence.identity import Identity
     from hypercache.resp.context import Services
     from hypercache.resp.contracts import OtherWorkers
@@ -175,8 +176,13 @@ def script_environment(reactor: IReactorTime, slices: IReactorTime) -> ScriptEnv
     )
 
 
-def hold_script_changes(server: ServerContext, changes: Changes) -> None:
-    """Dispatch the changes of a suspended script only when it has ended."""
+def hold_script_changes(server: ServerContext, changes: Changes, gate: OutputGate) -> None:
+    """Dispatch and log the changes of a suspended script only when it has ended."""
+
+    def update_gate() -> None:
+        gate.is_stalled = gate.log is not None and gate.log.is_stalled()
+
+    server.scheduler.on_suspension_changed.subscribe(update_gate)
     server.scheduler.on_idle.subscribe(changes.schedule_dispatch)
     changes.script_suspended = partial(getattr, server.scheduler, "suspended")
 

@@ -10,6 +10,7 @@ from twisted.logger import Logger
 from hypercache.changes.stamps import ORIGIN_BITS
 from hypercache.errors import StorageError
 from hypercache.limits import TOMBSTONE_SETTLE_SECONDS
+from hypercache.net.reactor.epoll import output_gate_of
 from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.persistence._disk_watch import WatchedDisk
 from hypercache.persistence.directory_probe import STORES_DIRECTORY
@@ -97,6 +98,7 @@ class LocalPersistence:
         self._changes = changes
         self._directory = data_dir / STORES_DIRECTORY
         self._reactor = reactor
+        self._gate = output_gate_of(reactor)
         self._failed = failed
         self._stop = stop
         self._replicated = replicated
@@ -267,6 +269,7 @@ class LocalPersistence:
                 self._segments,
                 journal,
                 self._changes,
+                gate=self._gate,
                 stores=keyspace.kept,
                 levels=self.levels,
                 fsync=fsync,
@@ -274,8 +277,9 @@ class LocalPersistence:
                 now_hlc=self._clock_hlc,
                 failed=self._failed,
             )
-            if fsync == ALWAYS:
-                keyspace.guard_stores(partial(self._guard, self._log, DiskFullPressure(self._log, self._reactor)))
+            keyspace.guard_stores(partial(self._guard, self._log, DiskFullPressure(self._log, self._reactor)))
+            if fsync != ALWAYS:
+                self._log.on_full_changed.subscribe(keyspace.refresh_guards)
         self.levels.begin(recovery.levels if recovery.complete else {}, self._log if self._must_wait else None)
         self._saver = Saver(
             disk,
@@ -302,14 +306,19 @@ class LocalPersistence:
         if self._log is not None:
             self._log.note_loaded(recovery.large_keys)
             self._changes.add(self._log)
+            self._gate.attach(self._log, keyspace.stores, self._changes.floors)
         self._changes.add(self._saver)
         self.loading = False
         self._load_seconds = self._timer() - self._load_began
         self._check.start(PERSIST_CHECK_SECONDS, now=False)
         self._log_loaded(recovery)
 
-    def _guard(self, log: StoreLog, full: DiskFullPressure, store: Store) -> LogGuard:
-        """Make a store's writes wait for fsync, and refuse them while the disk is full."""
+    def _guard(self, log: StoreLog, full: DiskFullPressure, store: Store) -> LogGuard | None:
+        """Refuse a store's writes while the disk is full, and make them wait for fsync if the settings say so."""
+        if not (self._must_wait or log.full):
+            # A guard slows every command.
+            store.pressure = None
+            return None
         store.pressure = full
         return LogGuard(log, self._keyspace.kept, store, self._replicated)
 
@@ -355,6 +364,7 @@ class LocalPersistence:
         """Close the files. ``has_snapshot`` is whether no change has followed the last snapshot."""
 
         def ended() -> None:
+            self._gate.attach(None, {}, {})
             # A journal cannot be stopped from its own callback.
             self._reactor.callLater(0, self._stop_journals, stopped)
 
@@ -476,7 +486,7 @@ class LocalPersistence:
                 "aof_current_size": segments.size + saver.size,
                 "aof_base_size": saver.size,
                 "aof_pending_bio_fsync": int(log.is_syncing),
-                "aof_delayed_fsync": log.delayed,
+                "aof_delayed_fsync": 0,
                 "hypercache_log_segments": segments.count,
                 "hypercache_log_batches": log.batches,
                 "hypercache_log_pending_keys": log.pending_keys,

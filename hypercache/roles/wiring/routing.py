@@ -14,6 +14,7 @@ from hypercache.cluster.fences.reply_fence import ReplyFence
 from hypercache.cluster.fences.stall_fence import StallFence
 from hypercache.cluster.links.late_requests import LateRequests
 from hypercache.net.peers.handlers import OneWayHandler
+from hypercache.net.reactor.epoll import output_gate_of
 from hypercache.net.reactor.idle import idle_detector_of
 from hypercache.proxy.filtering.filtering import Filtering
 from hypercache.proxy.near_cache.invalidator import Invalidator
@@ -165,7 +166,7 @@ class RoutingWiring:
         self.replica_acks = self._make_replica_acks()
         server.cluster.copies = WaitService(server, self.replica_acks, self._reactor)
         server.cluster.position = self._sharding.replication.replicator.position
-        server.scheduler.send_changes = self._sharding.replication.replicator.send_before_script
+        server.scheduler.send_changes = self._send_before_script
         server.choose_engine()
         self._follow_ownership()
         self._connect_peers()
@@ -192,6 +193,12 @@ class RoutingWiring:
         if any(store.primary.large_writes for store in self._sharding.quorum.stores.values()):
             return True
         return self._server.scheduler.suspended or self.reply_fence.is_confirming or (steps is not None and steps.is_running)
+
+    def _send_before_script(self) -> bool:
+        """Log and replicate the changes so far, because neither is possible while a script is suspended."""
+        is_affordable = self._sharding.replication.replicator.send_before_script()
+        output_gate_of(self._reactor).open()
+        return is_affordable
 
     def _make_replica_acks(self) -> ReplicaAcks:
         replication, serving = self._sharding.replication, self._sharding.serving

@@ -62,7 +62,8 @@ class World:
         self.cluster_id = CLUSTER_ID + len(self.link.worlds)
         self.link.worlds.append(self)
         # The simulated network has no strangers, so logins need no node authentication.
-        self._overrides = ("security.insecure=true", *overrides)
+        # A host's disk models the files of the stores, unless a whole node asks for a mode.
+        self._overrides = ("security.insecure=true", "persistence.mode=none", *overrides)
         self.settings = load_settings(overrides=self._overrides)
         self.wires = Wires(self.clock, self.random)
         self.log = SimulatedLog(self.clock, self.random, self._delivers, self.wires.latency)

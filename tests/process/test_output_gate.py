@@ -1,0 +1,133 @@
+"""With default settings, the log has every change that a client or another node has heard of."""
+
+import contextlib
+import threading
+from typing import TYPE_CHECKING
+
+import pytest
+import redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+
+from tests.conftest import PATIENCE_SECONDS, NodeProcess, wait_until
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    Write = Callable[[redis.Redis, int], object]
+
+pytestmark = pytest.mark.trial
+LONG_LOOP = "local n = 0 for i = 1, 300000 do n = n + i end "
+
+
+def connect(node: NodeProcess, **options: object) -> redis.Redis:
+    return redis.Redis(port=node.resp_port, socket_timeout=PATIENCE_SECONDS, retry=Retry(NoBackoff(), 0), **options)
+
+
+def pipelined(client: redis.Redis, number: int) -> None:
+    client.pipeline(transaction=False).set("other", number).set("pipelined", number).get("other").execute()
+
+
+def transaction(client: redis.Redis, number: int) -> None:
+    client.pipeline().set("transaction", number).publish("news", number).set("transaction-end", number).execute()
+
+
+def large(client: redis.Redis, number: int) -> None:
+    client.pipeline(transaction=False).set("blob", b"x" * 200_000).set("large", number).get("blob").execute()
+
+
+def in_python(client: redis.Redis, number: int) -> None:
+    # An error reply comes from the Python engine.
+    client.pipeline(transaction=False).set("in_python", number).lpush("in_python", 1).execute(raise_on_error=False)
+
+
+WRITES: dict[str, Write] = {
+    "plain": lambda client, number: client.set("plain", number),
+    "pipelined": pipelined,
+    "transaction": transaction,
+    "script": lambda client, number: client.eval("return redis.call('SET', KEYS[1], ARGV[1])", 1, "script", number),
+    "long_script": lambda client, number: client.eval(f"redis.call('SET', KEYS[1], ARGV[1]) {LONG_LOOP}", 1, "long_script", number),
+    "large": large,
+    "in_python": in_python,
+}
+
+
+class Load:
+    """Runs each kind of write with increasing numbers until the node is gone, and keeps the last number that was acknowledged."""
+
+    def __init__(self, node: NodeProcess) -> None:
+        self.acknowledged = dict.fromkeys(WRITES, 0)
+        self.heard = 0
+        self.threads = [threading.Thread(target=self._write, args=(connect(node), name)) for name in WRITES]
+        self.threads.append(threading.Thread(target=self._listen, args=(connect(node),)))
+        for thread in self.threads:
+            thread.start()
+
+    def _write(self, client: redis.Redis, name: str) -> None:
+        with contextlib.suppress(redis.ConnectionError), client:
+            first = int(client.get(name) or 0) + 1
+            for number in range(first, first + 1_000_000):
+                WRITES[name](client, number)
+                self.acknowledged[name] = number
+
+    def _listen(self, client: redis.Redis) -> None:
+        with contextlib.suppress(redis.ConnectionError), client.pubsub(ignore_subscribe_messages=True) as subscriber:
+            subscriber.subscribe("news")
+            for message in subscriber.listen():
+                self.heard = int(message["data"])
+
+
+def restart(node: NodeProcess, **options: object) -> redis.Redis:
+    node.kill()
+    node.start()
+    return connect(node.wait_ready(), **options)
+
+
+@pytest.mark.parametrize("settings", [(), ("--set=persistence.segment=256kb", "--set=persistence.rewrite_after=2mb")])
+def test_a_kill_under_load_loses_no_acknowledged_write(start_node: Callable[..., NodeProcess], settings: tuple[str, ...]) -> None:
+    node = start_node(*settings)
+    for kills in range(1, 3):
+        load = Load(node)
+        wait_until(lambda load=load, kills=kills: min(load.acknowledged.values()) > 20 * kills, what="enough writes")
+        with restart(node) as client:
+            for thread in load.threads:
+                thread.join(PATIENCE_SECONDS)
+            found = {name: int(client.get(name) or 0) for name in WRITES}
+            assert all(found[name] >= number for name, number in load.acknowledged.items()), (found, load.acknowledged)
+            assert int(client.get("transaction-end")) == found["transaction"] >= load.heard
+
+
+def logged(node: NodeProcess) -> bytes:
+    return b"".join(path.read_bytes() for path in sorted((node.directory / "data" / "stores").glob("log-*.hc")))
+
+
+def test_a_served_client_and_a_flush_are_logged_before_their_replies(start_node: Callable[..., NodeProcess]) -> None:
+    node = start_node()
+    with connect(node) as client, connect(node) as worker:
+        client.set("flushed", 1)
+        blocked = worker.connection_pool.get_connection()
+        blocked.send_command("BLMOVE", "jobs", "taken", "LEFT", "LEFT", 0)
+        wait_until(lambda: client.info("clients")["blocked_clients"], what="a blocked client")
+        client.flushall()
+        client.connection_pool.get_connection().send_command("RPUSH", "jobs", "job")
+        assert blocked.read_response() == b"job"
+        with restart(node) as again:
+            assert (again.keys(), again.lrange("taken", 0, -1)) == ([b"taken"], [b"job"])
+
+
+def test_forwarded_and_replicated_writes_are_logged_before_their_replies(start_node: Callable[..., NodeProcess]) -> None:
+    small = "--set=persistence.segment=256kb"
+    nodes = [start_node(small)]
+    nodes += [start_node(small, "--join", nodes[0].cluster) for _ in range(2)]
+    clients = [connect(node) for node in nodes]
+    wait_until(lambda: all(each.set("probe", 1) and each.wait(2, 100) == 2 for each in clients), what="two replicas in sync")
+    for number in range(30):
+        client, value = clients[number % 3], b"value-%d-end" % number
+        client.set(f"key{number}", value)
+        assert any(value in logged(node) for node in nodes)
+        assert client.wait(2, 0) == 2
+        assert all(value in logged(node) for node in nodes)
+    for node in nodes:
+        node.process.terminate()
+    for node in nodes:
+        node.process.wait(PATIENCE_SECONDS)
