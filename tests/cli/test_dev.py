@@ -89,7 +89,7 @@ def test_the_printed_drill_swaps_the_roles_and_back():
 
 
 def test_a_pair_keeps_its_swapped_roles_across_runs_with_other_ports(tmp_path):
-    options = ("--nodes", 1, "--standby", "--dir", tmp_path, "--set=persistence.mode=log")
+    options = ("--nodes", 1, "--standby", "--dir", tmp_path)
     with dev(*options) as (_, cluster):
         client(cluster["standby"], 0).execute_command("HYPERCACHE.REMOTE", "PROMOTE", "dr")
     with dev(*options) as (_, cluster):
@@ -107,7 +107,7 @@ def test_the_clusters_of_a_pair_share_no_port_name_or_id(tmp_path):
 
 
 def test_directory_keeps_the_cluster_across_runs(tmp_path):
-    options = ("--nodes", 2, "--dir", tmp_path, "--set", "persistence.mode=log")
+    options = ("--nodes", 2, "--dir", tmp_path)
     with dev(*options) as (_, cluster):
         client(cluster, 0).set("k", "v")
     with dev(*options) as (_, cluster):

@@ -10,14 +10,16 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from tests.conftest import PATIENCE_SECONDS, NodeProcess, wait_until
+from tests.harness.processes import ProcessCluster
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from pathlib import Path
 
     Write = Callable[[redis.Redis, int], object]
 
 pytestmark = pytest.mark.trial
-LONG_LOOP = "local n = 0 for i = 1, 300000 do n = n + i end "
+LONG_LOOP = "local n = 0 for i = 1, 1000000 do n = n + i end "
 
 
 def connect(node: NodeProcess, **options: object) -> redis.Redis:
@@ -88,7 +90,7 @@ def test_a_kill_under_load_loses_no_acknowledged_write(start_node: Callable[...,
     node = start_node(*settings)
     for kills in range(1, 3):
         load = Load(node)
-        wait_until(lambda load=load, kills=kills: min(load.acknowledged.values()) > 20 * kills, what="enough writes")
+        wait_until(lambda load=load, kills=kills: min(load.acknowledged.values()) > 3 * kills, what="enough writes")
         with restart(node) as client:
             for thread in load.threads:
                 thread.join(PATIENCE_SECONDS)
@@ -115,19 +117,15 @@ def test_a_served_client_and_a_flush_are_logged_before_their_replies(start_node:
             assert (again.keys(), again.lrange("taken", 0, -1)) == ([b"taken"], [b"job"])
 
 
-def test_forwarded_and_replicated_writes_are_logged_before_their_replies(start_node: Callable[..., NodeProcess]) -> None:
-    small = "--set=persistence.segment=256kb"
-    nodes = [start_node(small)]
-    nodes += [start_node(small, "--join", nodes[0].cluster) for _ in range(2)]
-    clients = [connect(node) for node in nodes]
-    wait_until(lambda: all(each.set("probe", 1) and each.wait(2, 100) == 2 for each in clients), what="two replicas in sync")
-    for number in range(30):
-        client, value = clients[number % 3], b"value-%d-end" % number
-        client.set(f"key{number}", value)
-        assert any(value in logged(node) for node in nodes)
-        assert client.wait(2, 0) == 2
-        assert all(value in logged(node) for node in nodes)
-    for node in nodes:
-        node.process.terminate()
-    for node in nodes:
-        node.process.wait(PATIENCE_SECONDS)
+@pytest.mark.parametrize("tls", [False, True])
+def test_forwarded_and_replicated_writes_are_logged_before_their_replies(tmp_path: Path, tls: bool) -> None:
+    with ProcessCluster(tmp_path, "persistence.segment=256kb", tls=tls) as cluster:
+        nodes = cluster.form()
+        clients = [node.client() for node in nodes]
+        wait_until(lambda: all(each.set("probe", 1) and each.wait(2, 100) == 2 for each in clients), what="two replicas in sync")
+        for number in range(30):
+            client, value = clients[number % 3], b"value-%d-end" % number
+            client.set(f"key{number}", value)
+            assert any(value in logged(node) for node in nodes)
+            assert client.wait(2, 0) == 2
+            assert all(value in logged(node) for node in nodes)

@@ -91,7 +91,7 @@ def without_errors(cluster: ProcessCluster) -> Iterator[None]:
 
 
 def test_a_rolling_restart_that_follows_readiness_loses_no_key(cluster: ProcessCluster) -> None:
-    nodes = form_with_keys(cluster, SLOW_COPYING, keys=20_000)
+    nodes = form_with_keys(cluster, SLOW_COPYING, "persistence.mode=none", keys=20_000)
     for node in nodes:
         node.terminate()
         assert "last complete copy" not in node.log.read_text()
@@ -101,7 +101,7 @@ def test_a_rolling_restart_that_follows_readiness_loses_no_key(cluster: ProcessC
 
 
 def test_the_last_complete_copy_waits_for_the_other_replicas(cluster: ProcessCluster) -> None:
-    *restarted, last = nodes = form_with_keys(cluster, SLOW_COPYING, keys=20_000)
+    *restarted, last = nodes = form_with_keys(cluster, SLOW_COPYING, "persistence.mode=none", keys=20_000)
     cluster.kill(1, 2)
     cluster.start(1, 2)
     wait_until(lambda: all(node.page("/health/live") for node in restarted), what="two empty nodes")
@@ -113,8 +113,16 @@ def test_the_last_complete_copy_waits_for_the_other_replicas(cluster: ProcessClu
     assert key_counts(nodes) == [20_000] * 3
 
 
+def test_a_restart_of_all_nodes_keeps_all_keys_by_default(cluster: ProcessCluster) -> None:
+    nodes = form_with_keys(cluster, keys=1000)
+    cluster.stop(1, 2, 3)
+    cluster.start(1, 2, 3)
+    cluster.wait_ready(1, 2, 3)
+    assert key_counts(nodes) == [1000] * 3
+
+
 def test_a_cluster_stops_at_once_and_starts_one_node_at_a_time(cluster: ProcessCluster) -> None:
-    nodes = form_with_keys(cluster, keys=100)
+    nodes = form_with_keys(cluster, "persistence.mode=none", keys=100)
     with nodes[0].client() as client:
         client.execute_command("HYPERCACHE.STORE", "CREATE", "quorum", "LEVEL", "quorum")
         assert client.execute_command("SELECT", "quorum") and client.set("k", "v")

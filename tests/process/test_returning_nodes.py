@@ -122,7 +122,7 @@ def transfer(source: str, target: str, amount: int) -> list[Command]:
 
 
 def test_a_node_that_has_restarted_empty_overwrites_no_key(cluster: ProcessCluster) -> None:
-    form(cluster)
+    form(cluster, "persistence.mode=none")
     queues, jobs = [f"jobs:{key}" for key in KEYS], [b"%d" % each for each in range(1000)]
     confirm(cluster, 1, for_keys("SET", 1000) + for_keys("RPUSH", *jobs, keys=queues))
     cut_off(cluster, 3)

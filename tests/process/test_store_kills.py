@@ -31,13 +31,13 @@ def client_of(node: NodeProcess) -> redis.Redis:
 
 
 class Load:
-    """Writes increasing values until the node is gone, and records when each was acknowledged."""
+    """Writes increasing values until the node is gone, and records the last acknowledged one of each key."""
 
     def __init__(self, port: int, keys: int = 200) -> None:
         self._port = port
         self._keys = keys
         self.sent: dict[bytes, int] = {}
-        self.acknowledged: dict[bytes, list[tuple[float, int]]] = {}
+        self.acknowledged: dict[bytes, int] = {}
         self.count = 0
         self._began = time.monotonic()
         self._thread = threading.Thread(target=self._run)
@@ -65,21 +65,10 @@ class Load:
                     sent.append((key, number))
                     pipeline.set(key, b"%d" % number + b"x" * 100)
                 pipeline.execute()
-                now = time.monotonic()
-                for key, value in sent:
-                    self.acknowledged.setdefault(key, []).append((now, value))
+                self.acknowledged.update(sent)
                 self.count += len(sent)
         except redis.RedisError:
             return
-
-    def least(self, until: float) -> dict[bytes, int]:
-        """Return the last value of each key that was acknowledged by then."""
-        least = {}
-        for key, values in self.acknowledged.items():
-            before = [value for when, value in values if when <= until]
-            if before:
-                least[key] = before[-1]
-        return least
 
 
 def found_in(client: redis.Redis, keys: Iterator[bytes]) -> dict[bytes, int]:
@@ -92,21 +81,20 @@ def found_in(client: redis.Redis, keys: Iterator[bytes]) -> dict[bytes, int]:
     return found
 
 
-@pytest.mark.parametrize(("fsync", "may_miss_seconds"), [("always", 0.0), ("everysec", 2.0), ("no", 2.0)])
-def test_a_node_killed_under_load_has_what_its_fsync_promised(tmp_path: Path, fsync: str, may_miss_seconds: float) -> None:
+@pytest.mark.parametrize("fsync", ["always", "everysec", "no"])
+def test_a_node_killed_under_load_has_every_acknowledged_write(tmp_path: Path, fsync: str) -> None:
     settings = ("mode=log", f"fsync={fsync}", "segment=64kb", "rewrite_after=256kb")
     node = node_in(tmp_path, *settings)
     for _ in range(2):
         client = client_of(node)
         load = Load(node.resp_port)
         wait_until(partial(load.has_run, 2.5), what="enough load")
-        killed = time.monotonic()
         node.kill()
         load.join()
         node.start()
         client = client_of(node)
         found = found_in(client, iter(load.sent))
-        for key, value in load.least(killed - may_miss_seconds).items():
+        for key, value in load.acknowledged.items():
             assert found[key] >= value, key
         for key, value in found.items():
             assert value <= load.sent[key]

@@ -85,7 +85,7 @@ def test_wait_on_a_store_of_a_higher_level_reports_its_majority(cluster, entry, 
 
 @pytest.mark.trial
 def test_a_proxy_confirms_no_write_of_a_node_that_has_failed_since(tmp_path):
-    with ProcessCluster(tmp_path) as cluster:
+    with ProcessCluster(tmp_path, "persistence.mode=none") as cluster:
         client, key = with_proxy(cluster).client(PROXY), key_of(cluster, 3)
         assert "appendonly is disabled" in str(client.ask("WAITAOF", 1, 0, 0))
         assert client.ask("SET", key, 1) == b"OK"

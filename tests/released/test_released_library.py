@@ -108,7 +108,7 @@ def test_a_store_can_be_used_by_itself() -> None:
 
 def test_settings_have_their_defaults() -> None:
     settings = Settings()
-    assert (settings.resp.listen, settings.persistence.mode, settings.memory.policy) == ("6379", "none", "none")
+    assert (settings.resp.listen, settings.persistence.mode, settings.memory.policy) == ("6379", "log", "none")
 
 
 def test_traces_go_to_an_exporter_of_ones_own() -> None:

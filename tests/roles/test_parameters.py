@@ -45,7 +45,7 @@ def parameters() -> Parameters:
         ("maxmemory-policy", "S3FIFO", "s3fifo"),
         ("MAXMEMORY", "1GB", str(1 << 30)),
         ("maxmemory", "5k", "5000"),
-        ("appendonly", "NO", "no"),
+        ("appendonly", "YES", "yes"),
     ],
 )
 def test_names_and_choices_are_case_insensitive(parameters: Parameters, name: str, written: str, held: str) -> None:

@@ -57,7 +57,7 @@ def pair(separate):
 def fragile(tmp_path, monkeypatch):
     """A new pair without logs, whose clocks can be set and whose source can be partitioned."""
     monkeypatch.setattr(Member, "twistd", SKEWED)
-    with started(tmp_path, (3, 3), relayed=True) as pair:
+    with started(tmp_path, (3, 3), "persistence.mode=none", relayed=True) as pair:
         pair.separate()
         pair.connect()
         yield pair

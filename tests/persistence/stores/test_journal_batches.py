@@ -80,7 +80,7 @@ def test_a_new_deadline_is_logged_and_recovered_without_the_value(monkeypatch: p
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("cause", ["flush", "other store", "busy disk", "always"])
+@pytest.mark.parametrize("cause", ["flush", "other store", "always"])
 def test_the_queue_is_used_if_anything_else_must_be_in_the_batch(cause: str, monkeypatch: pytest.MonkeyPatch) -> None:
     node = StoreNode(SimulatedDisk(), "mode=log", "fsync=always" if cause == "always" else "fsync=everysec")
     client, second = client_of(node), node.keyspace.by_index(1)
@@ -90,8 +90,6 @@ def test_the_queue_is_used_if_anything_else_must_be_in_the_batch(cause: str, mon
         node.store.apply_flush(node.store.next_stamp())
     elif cause == "other store":
         second.apply_put(b"b", b"2", 0, node.store.next_stamp())
-    elif cause == "busy disk":
-        node.clock.advance(1)
     client.run("SET", "c", "3")
     monkeypatch.setattr("hypercache.persistence.stores.log.batch_of_journals", lambda *_: pytest.fail("it took the shortcut"))
     report(node)

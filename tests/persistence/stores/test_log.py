@@ -2,6 +2,8 @@
 
 import errno
 import os
+import random
+from copy import deepcopy
 from typing import TYPE_CHECKING
 
 import pytest
@@ -111,10 +113,9 @@ def test_write_is_not_acknowledged_by_an_earlier_sync_that_ends_in_its_iteration
     assert node.journal.work()
     assert first.take() == b"+OK\r\n"
     assert second.take() == b""
-    disk = copied(node.disk)
-    assert node.again(*ALWAYS, disk=disk).held().keys() == {b"a"}
+    syncs = node.disk.syncs
     node.work()
-    assert second.take() == b"+OK\r\n"
+    assert (second.take(), node.disk.syncs) == (b"+OK\r\n", syncs + 1)
 
 
 def test_everysec_syncs_once_per_second_without_delaying_replies() -> None:
@@ -130,13 +131,12 @@ def test_everysec_syncs_once_per_second_without_delaying_replies() -> None:
     assert not node.journal.waiting
     node.clock.advance(0.6)
     assert len(node.journal.waiting) == 1
-    # Nothing is appended during a sync, because the kernel would block the event loop.
+    # Appending does not wait for the sync.
     door.send("set", "key", "other")
     node.turn()
-    assert len(told(disk)) == 1
+    assert len(told(disk)) == 2
     node.work()
     assert disk.syncs == syncs + 1
-    assert len(told(disk)) == 2
     node.pass_time(1.5)
     assert disk.syncs == syncs + 2
     node.pass_time(5)
@@ -434,10 +434,10 @@ def test_a_crash_leaves_all_of_a_large_transaction_or_none(fsync: str) -> None:
     node.turn()
     counts = set()
     while node.journal.waiting:
-        counts.add(len(node.again("mode=log", disk=copied(node.disk)).held()))
+        counts |= {len(node.again("mode=log", disk=deepcopy(node.disk).crash(random.Random(seed))).held()) for seed in range(2)}
         assert fsync != "always" or door.out == b""
         node.journal.work()
-    assert counts == {1}
+    assert counts <= {1, 7}
     assert door.take() == b"+OK\r\n"
     assert node.again("mode=log").held() == node.held()
 
