@@ -9,6 +9,7 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
+from tests.certificates import TestAuthority
 from tests.conftest import PATIENCE_SECONDS, NodeProcess, wait_until
 from tests.harness.processes import ProcessCluster
 
@@ -57,11 +58,11 @@ WRITES: dict[str, Write] = {
 class Load:
     """Runs each kind of write with increasing numbers until the node is gone, and keeps the last number that was acknowledged."""
 
-    def __init__(self, node: NodeProcess) -> None:
+    def __init__(self, node: NodeProcess, **options: object) -> None:
         self.acknowledged = dict.fromkeys(WRITES, 0)
         self.heard = 0
-        self.threads = [threading.Thread(target=self._write, args=(connect(node), name)) for name in WRITES]
-        self.threads.append(threading.Thread(target=self._listen, args=(connect(node),)))
+        self.threads = [threading.Thread(target=self._write, args=(connect(node, **options), name)) for name in WRITES]
+        self.threads.append(threading.Thread(target=self._listen, args=(connect(node, **options),)))
         for thread in self.threads:
             thread.start()
 
@@ -85,13 +86,20 @@ def restart(node: NodeProcess, **options: object) -> redis.Redis:
     return connect(node.wait_ready(), **options)
 
 
-@pytest.mark.parametrize("settings", [(), ("--set=persistence.segment=256kb", "--set=persistence.rewrite_after=2mb")])
-def test_a_kill_under_load_loses_no_acknowledged_write(start_node: Callable[..., NodeProcess], settings: tuple[str, ...]) -> None:
-    node = start_node(*settings)
+@pytest.mark.parametrize("case", ["defaults", "small segments", "TLS"])
+def test_a_kill_under_load_loses_no_acknowledged_write(start_node: Callable[..., NodeProcess], tmp_path: Path, case: str) -> None:
+    files = TestAuthority(tmp_path).node(1)
+    settings = {
+        "defaults": (),
+        "small segments": ("persistence.segment=256kb", "persistence.rewrite_after=2mb"),
+        "TLS": (f"resp_tls.certificate={files.certificate}", f"resp_tls.key={files.key}"),
+    }
+    options = {"ssl": True, "ssl_cert_reqs": "none", "ssl_check_hostname": False} if case == "TLS" else {}
+    node = start_node(*(f"--set={each}" for each in settings[case]))
     for kills in range(1, 3):
-        load = Load(node)
+        load = Load(node, **options)
         wait_until(lambda load=load, kills=kills: min(load.acknowledged.values()) > 3 * kills, what="enough writes")
-        with restart(node) as client:
+        with restart(node, **options) as client:
             for thread in load.threads:
                 thread.join(PATIENCE_SECONDS)
             found = {name: int(client.get(name) or 0) for name in WRITES}
