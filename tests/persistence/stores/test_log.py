@@ -429,6 +429,7 @@ def test_a_crash_leaves_all_of_a_large_transaction_or_none(fsync: str) -> None:
     node = StoreNode(SimulatedDisk(), "mode=log", f"fsync={fsync}", "segment=2mb")
     node.store.put(b"earlier", b"v")
     node.settle()
+    node.pass_time(1.5)
     door = Door(node)
     door.send("mset", *(word for number in range(6) for word in (b"key%d" % number, b"v" * 500_000)))
     node.turn()

@@ -120,18 +120,15 @@ def test_write_of_a_suspended_script_before_its_swap_is_logged():
     assert contents(restarted(node).keyspace)[1] == contents(node.keyspace)[1]
 
 
-def test_relocations_that_wait_for_a_slow_disk_are_limited(monkeypatch):
+def test_relocations_that_wait_for_a_batch_are_limited(monkeypatch):
     monkeypatch.setattr("hypercache.persistence.stores.log.PERSIST_RELOCATIONS_MAX_BYTES", 20_000)
     node, client = started()
     client.run(*create("a"))
     node.settle()
-    node.kept._log.sync(lambda _: None)
-    node.turn()
     for number in range(50):
         client.run("SET", "k", bytes([number]) * 10_000)
         client.run("SWAPDB", 0, 1)
         client.run("RENAME", *("ab" if number % 4 == 1 else "ba"))
-        node.turn()
     assert 20_000 < node.kept._log._head.size < 40_000
     assert contents(restarted(node).keyspace) == contents(node.keyspace)
 
