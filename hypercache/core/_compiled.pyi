@@ -434,7 +434,6 @@ def runtime_for(lua_module: str, memory_max: int) -> LuaRuntime | None: ...
 class SharedState[StoreT, SessionT, CommandT]:
     paused: bool
     lacks_features: bool
-    checks_scripts: bool
     watches_writes: bool
     position: object
     slow_ns: int

@@ -526,7 +526,7 @@ cdef int run_scripts(Engine caller, Request* requests, int count, OutputBuffer* 
         # The node's first script: start Lua.
         core.server.scripting.scripts.begin()
     batch = core.script_batch
-    if batch is None or core.checks_scripts or caller.session.tracking is not None or out.size > caller.replies_max:
+    if batch is None or caller.session.tracking is not None or out.size > caller.replies_max:
         return 0
     core.hand_in()
     batch.caller, batch.count, batch.done, batch.must_serve_blocked = caller, count, 0, False

@@ -57,7 +57,6 @@ cdef class SharedState:
         memory: the memory counter of the tables.
         paused: whether every command must go to the Python engine, because of CLIENT PAUSE or an observer such as MONITOR.
         lacks_features: whether some member lacks a feature; Python then runs the commands that may need one.
-        checks_scripts: whether some store may refuse the writes of scripts; Python then runs all scripts.
         watches_writes: whether an import watches for writes; the selected store then decides whether a session is plain.
         position: the node's `hypercache.changes.position.StreamPosition`; None without replication.
         slow_ns: the slow log threshold in nanoseconds.
@@ -69,7 +68,7 @@ cdef class SharedState:
 
     cdef readonly object server, keyspace
     cdef readonly Memory memory
-    cdef public bint paused, lacks_features, checks_scripts, watches_writes
+    cdef public bint paused, lacks_features, watches_writes
     cdef public object position
     # The millisecond in which the changes are no longer sent before each script.
     cdef int64_t unsent_ms

@@ -125,13 +125,13 @@ cdef class ChangeSender:
     """
 
     cdef dict plans, stores
-    cdef object changes, plan_for, route_for, complete_plan, next_round, note_retimed, traced, deletion_of, begun
+    cdef object changes, plan_for, route_for, complete_plan, next_round, traced, deletion_of, begun
     cdef object make_change, make_keys, make_sent
     cdef int64_t units_count
 
     def __cinit__(self, dict stores not None, changes, replicator, traced, deletion_of, make_change, make_keys, make_sent):
         self.changes, self.plans, self.traced, self.deletion_of = changes, changes.plans, traced, deletion_of
-        self.plan_for, self.next_round, self.note_retimed = replicator.plan_for, replicator.next_round, replicator.note_retimed
+        self.plan_for, self.next_round = replicator.plan_for, replicator.next_round
         self.route_for, self.complete_plan, self.begun = replicator.route_for, replicator.complete_plan, replicator.begun
         self.stores, self.make_change, self.make_keys, self.make_sent = stores, make_change, make_keys, make_sent
 
@@ -198,11 +198,9 @@ cdef class ChangeSender:
     cdef bint send_dirty(self, ReplicationPlan plan, dict dirty, bint requests_acks, bint writes) except -1:
         retimed = {key: follows for key, follows in dirty.items() if follows}
         # A revision needs a change with its own stamp (`hypercache.changes.journal`).
-        if (retimed and min(retimed.values()) < 0) or not self.send(plan, list(dirty), retimed, requests_acks, writes):
+        if retimed and min(retimed.values()) < 0:
             return False
-        if retimed:
-            self.note_retimed(plan.store, retimed)
-        return True
+        return self.send(plan, list(dirty), retimed, requests_acks, writes)
 
     cpdef bint has_left(self, Table table) except -1:
         """Return whether changes remain for Python. A command may also have changed other stores."""

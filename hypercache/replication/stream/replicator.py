@@ -459,9 +459,6 @@ class RingReplicator(Sink):
         if self.traced.traces:
             self._queue_collected()
 
-    def note_retimed(self, store: Store, follows: Mapping[bytes, int]) -> None:
-        """Do nothing. The compiled core calls it."""
-
     def _feeds_in_sync(self) -> list[Feed]:
         live = self.ring.view.live
         return [peer.feed for node_id, peer in self._peers.items() if node_id in live and peer.feed.extended]
