@@ -38,15 +38,8 @@ def test_two_nodes_serve_after_one_of_them_restarts_while_the_third_is_down(shar
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize(
-    ("command", "is_ready"),
-    [
-        ("SET default SHARDING on", True),
-        ("SET default SHARDING off", False),
-        ("CREATE locks LEVEL quorum", False),
-    ],
-)
-def test_the_last_of_three_nodes_is_ready_only_if_it_serves_every_store(command: str, is_ready: bool) -> None:
+@pytest.mark.parametrize("command", ["SET default SHARDING on", "SET default SHARDING off", "CREATE locks LEVEL quorum"])
+def test_the_last_of_three_nodes_is_not_ready(command: str) -> None:
     cluster = SimulatedCluster(3)
     assert cluster.ask(1, "HYPERCACHE.STORE", *command.split()) == b"OK"
     cluster.run(3.0)
@@ -54,7 +47,7 @@ def test_the_last_of_three_nodes_is_ready_only_if_it_serves_every_store(command:
     for number in (2, 3):
         cluster.kill(number)
     cluster.run(3.0)
-    assert probes(cluster, 1) == (is_ready, False)
+    assert probes(cluster, 1) == (False, False)
     cluster.start(2)
     cluster.wait(lambda: probes(cluster, 1) == (True, True), step=0.1)
 

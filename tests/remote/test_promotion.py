@@ -78,12 +78,12 @@ def test_own_store_of_a_promoted_standby_counts_as_not_copied_yet() -> None:
 
 
 @pytest.mark.slow
-def test_promotion_is_refused_while_a_node_that_is_cut_off_accepts_writes() -> None:
+def test_promotion_is_refused_while_a_node_of_the_source_is_down() -> None:
     source, standby = pair(3, 1)
     source.partition([3], [1, 2])
     source.wait(lambda: not source.state.members[3].is_alive)
     source.run(3.0)
-    assert source.ask(3, "MSET", *[word for key in KEYS for word in (key, key)]) == b"OK"
+    assert source.ask(1, "MSET", *[word for key in KEYS for word in (key, key)]) == b"OK"
     assert "3 of the source is down" in str(remote(standby, "PROMOTE", "dr"))
     source.heal()
     source.wait(source.world.is_healthy)

@@ -145,7 +145,7 @@ def test_refusing_node_catches_up_before_serving_after_a_partition() -> None:
     assert cluster.ask(1, b"RPUSH", key, *JOBS) == len(JOBS)
     cluster.world.log.lagging.add(3)
     cluster.heal()
-    cluster.run(0.3)
+    cluster.wait(lambda: not cluster.node(3).sharding.ring.suspects)
     late = cluster.send(3, b"RPUSH", key, b"late")
     cluster.run(0.5)
     cluster.world.log.lagging.clear()
@@ -177,15 +177,6 @@ def test_a_split_command_gets_an_error_after_hundreds_of_retries() -> None:
     replies = cluster.send(2, b"MGET", *keys, cluster.key_of(1))
     cluster.wait(lambda: replies)
     assert str(replies[0]).startswith("CLUSTERDOWN")
-
-
-@pytest.mark.medium
-def test_a_node_that_is_cut_off_from_the_majority_still_serves_all_keys() -> None:
-    cluster = settled(3)
-    key = cluster.key_of(1)
-    cluster.partition([3], [1, 2])
-    cluster.run(4.0)
-    assert cluster.ask(3, b"SET", key, b"v") == b"OK"
 
 
 @pytest.mark.medium

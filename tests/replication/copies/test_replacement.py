@@ -285,10 +285,10 @@ def test_a_stale_transaction_with_more_new_keys_than_there_are_tombstones_is_dis
 
 def test_the_hints_for_dropped_keys_do_not_block_the_feed_of_a_node_that_catches_up():
     cluster = sharded()
-    fail_over(cluster, 3, *(("SET", tag_of(cluster, 3) + key, "stale") for key in KEYS))
     replication = cluster.node(3).sharding.replication
     feed = replication.replicator.feeds[1]
     window, feed.window.max_count = feed.window.max_count, 0
+    fail_over(cluster, 3, *(("SET", tag_of(cluster, 3) + key, "stale") for key in KEYS))
     # A node also keeps its hints if it learns of its failure during a script.
     with patch.object(Copies, "is_complete", lambda _: False), patch.object(replication.replicator, "forget_queued"):
         cluster.heal()

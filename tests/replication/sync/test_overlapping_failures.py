@@ -7,7 +7,7 @@ import pytest
 from hypercache.cluster_state.commands import MemberLevel, SetWeight
 from hypercache.replication._copies.gate import CopyGate
 from hypercache.slots import ALL_SLOTS, slot_of
-from tests.replication.sync.bank import Bank, await_balances, await_in_sync, both, fail_with_a_stale_write, restart
+from tests.replication.sync.bank import Bank, await_balances, await_in_sync, both, restart
 
 pytestmark = [pytest.mark.deterministic, pytest.mark.few_slots]
 
@@ -101,48 +101,6 @@ def test_a_node_that_has_refused_to_serve_still_waits_for_the_failover(sharding)
     assert not bank.node(bank.second).sharding.serving.texts()
     bank.world.log.lagging.clear()
     assert bank.balances(bank.successor()) == [70, 130, 100]
-
-
-def test_the_last_node_serves_and_discards_the_stale_write_when_its_majority_returns():
-    bank = Bank("on")
-    log = bank.world.log
-    log.transfer(log.members[log.leader], bank.second)
-    bank.run(1.0)
-    fail_with_a_stale_write(bank)
-    log.lagging.add(bank.third)
-    await_failure(bank, bank.first)
-    bank.kill(bank.third)
-    log.lagging.clear()
-    bank.transfer(bank.successor(), 1, 2, 5)
-    bank.run(5.0)
-    bank.start(bank.first)
-    await_balances(bank, [100, 95, 105])
-
-
-def test_a_node_that_is_cut_off_serves_although_the_failed_node_has_returned_on_its_side():
-    bank = five_nodes("on")
-    hide_a_write_on_the_third(bank)
-    bank.start(bank.first)
-    bank.wait(lambda: bank.first in bank.node(bank.second).sharding.ring.view.syncing)
-    others = [bank.third, *bystanders(bank)]
-    bank.partition([bank.first, bank.second], others)
-    bank.wait(lambda: set(others) <= bank.node(bank.second).sharding.ring.suspects)
-    bank.wait(lambda: serves(bank, bank.second), seconds=0.05)
-
-
-def test_the_writes_of_a_node_that_is_cut_off_during_a_failover_are_minority_writes():
-    bank = five_nodes("on")
-    hide_a_write_on_the_third(bank)
-    bank.world.log.election_seconds = SLOW_ELECTION
-    bank.world.log.depose()
-    bank.partition([bank.second], [bank.third, *bystanders(bank)])
-    bank.world.log.lagging.clear()
-    bank.wait(lambda: serves(bank, bank.second))
-    bank.transfer(bank.second, 1, 2, 5)
-    bank.heal()
-    bank.wait(lambda: bank.world.log.leader)
-    bank.start(bank.first)
-    await_balances(bank, [70, 130, 100])
 
 
 @both

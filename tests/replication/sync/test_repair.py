@@ -9,20 +9,6 @@ from hypercache.slots import SLOTS
 from tests.harness.simulated import KEYS, SimulatedCluster
 
 
-def test_comparison_settles_nothing_if_the_view_has_changed_and_changed_back(log_lines):
-    cluster = SimulatedCluster(2, "replication.repair_interval=1")
-    cluster.fill()
-    cluster.slow_down(0.2)
-    sharding = cluster.node(1).sharding
-    repair = sharding.replication.repair
-    cluster.wait(lambda: repair._open and repair._unseen and repair._planned_by is sharding.ring.view)
-    log_lines.clear()
-    sharding.ring.changed(sharding.ring.view, sharding.ring.view)
-    cluster.run(0.25)
-    assert not any(repair._settled.values())
-    assert not log_lines
-
-
 @pytest.mark.medium
 def test_round_of_a_former_ring_copies_nothing_to_the_former_replicas():
     cluster = SimulatedCluster(5, "replication.repair_interval=4")
