@@ -135,12 +135,6 @@ class ProxyRouter(Router):
         """Forward a command to any cache node."""
         self._any_node.request(session, entry, request, done)
 
-    def wait_served(self, node: int, session: Session, entry: Command, request: list[bytes]) -> None:
-        """Make the client's later reads see its command, as after `run`."""
-        written = [request[i] for i in key_positions(entry, request)] if entry.may_write else []
-        self.forwarding.delivered(node, session, written)
-        session.seen = self.reads.number
-
     def set_replicas(self, replicas: int) -> None:
         """Adopt the cluster's default number of replicas per slot."""
         if replicas != self._replicas:

@@ -50,6 +50,7 @@ _COMMAND_MODULES: Final = (
     "execution.run_as",
     "execution._dry_runs",
     "execution.batch",
+    "execution._put_back",
     "execution.remote_blocking",
     "pubsub.commands",
     "stats.tracing",

@@ -13,7 +13,7 @@ import msgspec
 from hypercache.errors import CommandError
 from hypercache.resp._limits import ASYNC_COMMAND_TIMEOUT_SECONDS
 from hypercache.resp.metadata.categories import categories_of
-from hypercache.resp.metadata.traits import IS_SHARE_QUERY, MAY_PUBLISH, SEES_QUEUES, Trait
+from hypercache.resp.metadata.traits import FOLLOWS_WRITES, IS_SHARE_QUERY, MAY_PUBLISH, SEES_QUEUES, Trait
 from hypercache.resp.replies import NIL2, NIL3, Pieces, help_lines, null_array
 from hypercache.resp.session import Session
 from hypercache.resp.stats.histogram import Durations
@@ -238,6 +238,7 @@ class Command(msgspec.Struct):
     direct: Literal["", "quiet", "reload"] = ""
     databases: Callable[[Sequence[bytes]], Sequence[bytes]] | None = None
     sees_queues: bool = False
+    follows_writes: bool = False  # whether it waits for its connection's earlier writes at other primaries
     complexity: str = ""
     is_indivisible: Callable[[Sequence[bytes]], bool] | None = None
     traits: frozenset[Trait] = frozenset()
@@ -282,6 +283,7 @@ class Command(msgspec.Struct):
         reads_queue = "readonly" in self.flags and self.group in ("list", "sorted-set")
         self.sees_queues = self.takes_data or reads_queue or self.runs_script or SEES_QUEUES in self.traits
         self.may_publish = self.runs_script or MAY_PUBLISH in self.traits
+        self.follows_writes = self.runs_script or FOLLOWS_WRITES in self.traits
         self.may_write = "write" in self.flags or (self.runs_script and "readonly" not in self.flags)
 
     def fresh(self) -> Command:

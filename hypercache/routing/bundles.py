@@ -11,9 +11,10 @@ from twisted.logger import Logger
 
 from hypercache.core._compiled import ForwardQueue
 from hypercache.errors import BusyError, DeadlineError, LinkLostError, MessageTooLargeError
+from hypercache.resp.execution.local_run import NOT_YET_REPLY
 from hypercache.resp.parser import RequestParser
 from hypercache.routing._origins import note_timeout
-from hypercache.routing.forwarding import NOT_YET_REPLY, CommandTask, did_not_run, positions_flag, refuse
+from hypercache.routing.forwarding import CommandTask, did_not_run, positions_flag, refuse
 from hypercache.routing.pending_batch import collect_replies
 from hypercache.routing.retry_queue import RetryQueue
 from hypercache.wire.codes import CommandFlag

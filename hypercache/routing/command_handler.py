@@ -96,6 +96,7 @@ class CommandHandler(CommandFastPath):
         self._router = router
         self._server = server
         self._serving = serving or Serving()
+        self._timeout = timeout
         self.pause_max_ms = int(timeout * 500)  # how long commands wait for the end of CLIENT PAUSE before they are returned
         cancellable = CancellableCommands(lambda: self._table)
         # Commands that use connection state stay on the client's own node.
@@ -207,10 +208,14 @@ class CommandHandler(CommandFastPath):
         router = self._router
         if router is None:
             return str
-        count = router.out_of_sync_count
+        count, given_up_at = router.out_of_sync_count, self._clock.seconds() + self._timeout
 
         def interruption() -> str:
-            is_silent = link is not None and (link.is_late or link.silence(self._clock.seconds()) > link.max_gap)
+            now = self._clock.seconds()
+            if now >= given_up_at:
+                # Their sender has timed out, and their clients may have sent later commands.
+                return SLOT_LOST
+            is_silent = link is not None and (link.is_late or link.silence(now) > link.max_gap)
             return "" if count == router.out_of_sync_count and not is_silent and (may_run is None or may_run()) else SLOT_LOST
 
         return interruption

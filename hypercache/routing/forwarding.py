@@ -31,8 +31,8 @@ from hypercache.limits import (
 from hypercache.net.peers.retry import RETRYABLE_CODES
 from hypercache.net.streams.fragments import NO_MEMORY_FOR_REPLY
 from hypercache.resp.execution.call import INTERNAL_ERROR
-from hypercache.resp.execution.failover import STALE_READS
-from hypercache.resp.execution.local_run import NOT_YET
+from hypercache.resp.execution.failover import must_reroute
+from hypercache.resp.execution.local_run import NOT_YET_REPLY
 from hypercache.resp.execution.run_as import as_user
 from hypercache.resp.metadata.traits import ASKS_REMOTE
 from hypercache.resp.replies import Pieces, error, request_parts
@@ -69,8 +69,6 @@ if TYPE_CHECKING:
 
 _log = Logger()
 
-MOVED: Final = b"-MOVED "
-NOT_YET_REPLY: Final = error(NOT_YET)
 _BACKOFF: Final = Backoff(FORWARD_RETRY_FIRST_SECONDS, FORWARD_RETRY_MAX_SECONDS)
 _NOT_RUN: Final = RETRYABLE_CODES | {ErrorCode.NOT_AUTHORIZED}
 """Errors that guarantee that no command ran. NOT_AUTHORIZED means that this node is not, or no longer, a member."""
@@ -499,11 +497,6 @@ def _leading_replies(data: bytes, count: int) -> list[bytes]:
         if not 0 < len(replies) < count:
             raise
         return replies
-
-
-def must_reroute(reply: bytes) -> bool:
-    """Return whether a reply says that the command reached a node which is not its primary, and had no effect."""
-    return reply[:1] == b"-" and (reply.startswith(MOVED) or reply in STALE_READS)
 
 
 def _may_repeat(task: CommandTask) -> bool:

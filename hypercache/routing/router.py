@@ -15,7 +15,7 @@ from hypercache.errors import LinkLostError
 from hypercache.levels import ASYNC, QUORUM
 from hypercache.limits import FORWARD_TIMEOUT_SECONDS, FORWARD_WAIT_SHARE
 from hypercache.replication.quorum.guard import bounded
-from hypercache.resp.execution.failover import DISCONNECTED, NO_PRIMARY
+from hypercache.resp.execution.failover import DISCONNECTED, NO_PRIMARY, must_reroute
 from hypercache.resp.execution.local_run import run_here
 from hypercache.resp.execution.refusing_log import RefusingLog
 from hypercache.resp.metadata.traits import NEEDS_PRIMARY
@@ -41,12 +41,12 @@ from hypercache.routing._limits import (
 )
 from hypercache.routing._outcome_queries import OutcomeQueries
 from hypercache.routing._resending import are_repeatable
+from hypercache.routing._write_order import count_in_order, followed_by
 from hypercache.routing.bundles import Bundles
 from hypercache.routing.forwarding import (
     CommandTask,
     Forwarding,
     lost_request_of,
-    must_reroute,
     next_attempt,
     refuse,
     run_unless_survived,
@@ -406,7 +406,8 @@ class Router:
         if not may_wait and not any(entry.runs_script for entry in entries):
             return call
 
-        # Slots with a redirected command. Later commands on them are redirected too, to keep their order if the slot returns.
+        # Slots with a redirected command. Later commands are redirected too, to keep their order if the slots return. For a client
+        # that follows redirects, that applies only to the same slots.
         passed: set[int] = set()
 
         def checked(entry: Command, request: list[bytes]) -> bytes:
@@ -416,6 +417,8 @@ class Router:
                 slots = [slot_of(request[pos]) for pos in key_positions(entry, request)]
                 if not slots and self._uses_one_primary(session) and not _is_for_this_node(entry):
                     slots = [0]
+                if passed and not self._redirects(session):
+                    passed.update(slots)
                 for slot in slots:
                     if slot in passed or (
                         owned is not None and not owned[slot] and not (session.readonly and self._may_read_here(store, entry, slot))
@@ -467,6 +470,8 @@ class Router:
         if self._uses_one_primary(session) or (self.is_cut_off and not primaries[0]):
             self._dispatch_unsharded(session, tasks, primaries[0])
             return
+        if len(tasks) > 1 and not session.forwarded and (count := count_in_order(tasks, primaries)) < len(tasks):
+            tasks = followed_by(tasks[:count], partial(self._dispatch_soon, session, list(tasks[count:])))
         here: list[CommandTask] = []
         remote: dict[int, list[CommandTask]] = {}
         own = self._ring.view.own_id
@@ -480,10 +485,17 @@ class Router:
         else:
             waiting = self.waiting_of(store)
         deferred: list[CommandTask] = []
+        returned = ""  # the error that has returned a forwarded command. The later ones must not overtake it
         redirects = self._redirects(session)
         for task in tasks:
             entry, request = task.entry, task.request
             slot = only_slot(entry, request)
+            if returned:
+                task.refuse(returned)
+                continue
+            if deferred and any(primaries[slot_of(request[pos])] == own for pos in key_positions(entry, request)):
+                deferred.append(task)
+                continue
             unserved_slot = -1 if waiting is None else _first_marked_slot(waiting, entry, request)
             if unserved_slot >= 0 and (quorum is not None or not (session.readonly and "readonly" in entry.flags)):
                 refusal = self.refusal(store, unserved_slot)
@@ -494,7 +506,7 @@ class Router:
                     # Later commands on its other keys must wait for it.
                     waiting = _mark_slots(waiting, entry, request)
                 if session.forwarded:
-                    task.refuse(self._moved(unserved_slot, own))
+                    task.refuse(returned := self._moved(unserved_slot, own))
                 else:
                     deferred.append(task)
             elif slot >= 0:
@@ -503,7 +515,9 @@ class Router:
                     here.append(task)
                 elif not node:
                     task.refuse(DOWN.format(slot=slot))
-                elif session.forwarded or (redirects and self._ring_has_propagated() and self._client_address(node)):
+                elif session.forwarded:
+                    task.refuse(returned := self._moved(slot, node))
+                elif redirects and self._ring_has_propagated() and self._client_address(node):
                     task.refuse(self._moved(slot, node))
                 else:
                     remote.setdefault(node, []).append(task)
@@ -511,17 +525,22 @@ class Router:
                 here.append(task)
             elif session.forwarded and not may_split(entry, request) and store.level == ASYNC:
                 # The sender already, or still, sees the store as unsharded. It retries until both nodes agree.
-                task.refuse(self._moved(0, primaries[0]))
+                task.refuse(returned := self._moved(0, primaries[0]))
             elif redirects or not may_split(entry, request):
                 task.refuse(cross_slot_error(session))
             else:
-                self._spread(session, task, primaries, here, remote)
+                returned = self._spread(session, task, primaries, here, remote)
         for node, node_tasks in remote.items():
             self.forwarding.send(node, session, node_tasks)
         if here:
             self._run_here(session, here)
         if deferred:
             self._retry_later(session, deferred)
+
+    def _dispatch_soon(self, session: Session, tasks: list[CommandTask]) -> None:
+        """Route tasks that have waited for earlier writes. That time does not count towards their timeout."""
+        tasks[0].sink.deadline = self._clock.seconds() + self._timeout
+        self._retries.add(0, partial(self._retry, session, tasks))
 
     def _dispatch_unsharded(self, session: Session, tasks: Sequence[CommandTask], primary: int) -> None:
         """Run the tasks of an unsharded store at its primary, whatever their keys. Without a primary, refuse them."""
@@ -570,13 +589,6 @@ class Router:
     def _redirects(self, session: Session) -> bool:
         """Return whether a client gets redirects instead of having its commands forwarded or split."""
         return (self._redirect and not session.nesting) or session.clustered
-
-    def forwards(self, session: Session) -> bool:
-        """Return whether a client's commands on the keys of other nodes are sent there."""
-        return not (self.halted or session.forwarded or self._redirects(session))
-
-    def wait_served(self, node: int, session: Session, entry: Command, request: list[bytes]) -> None:
-        """Hook called before a client gets the reply to a command that has waited at another node."""
 
     def on_ring_changed(self) -> None:
         """If the ring has changed, note the time and retry the commands that wait for a new primary."""
@@ -636,11 +648,15 @@ class Router:
         primaries: Sequence[int],
         here: list[CommandTask],
         remote: dict[int, list[CommandTask]],
-    ) -> None:
-        """Split a multi-key command across the nodes that serve its keys. If an argument is missing, no part is sent."""
+    ) -> str:
+        """Split a multi-key command across the nodes that serve its keys. If an argument is missing, no part is sent.
+
+        Returns:
+            The error with which it has returned a forwarded command to its sender; otherwise empty.
+        """
         if not has_complete_key_groups(task.entry, len(task.request)):
             task.refuse(f"ERR wrong number of arguments for '{task.entry.name}' command")
-            return
+            return ""
         parts = split(task.entry, task.request, primaries)
         own = self._ring.view.own_id
         if 0 in parts:
@@ -648,13 +664,13 @@ class Router:
                 slot for pos in key_positions(task.entry, task.request) if not primaries[slot := slot_of(task.request[pos])]
             )
             task.refuse(DOWN.format(slot=slot))
-            return
+            return ""
         if session.forwarded and set(parts) != {own}:
             slot = next(
                 slot for pos in key_positions(task.entry, task.request) if primaries[slot := slot_of(task.request[pos])] != own
             )
-            task.refuse(self._moved(slot, primaries[slot]))
-            return
+            task.refuse(moved := self._moved(slot, primaries[slot]))
+            return moved
         # A part that is retried keeps its sink. With a merger for each attempt, its reply would exceed the recursion limit.
         sink, first = task.sink, task.index
         if len(parts) > 1 or not task.is_part:
@@ -666,6 +682,7 @@ class Router:
                 here.append(subtask)
             else:
                 remote.setdefault(node, []).append(subtask)
+        return ""
 
     def _run_here(self, session: Session, tasks: list[CommandTask]) -> None:
         store: Any = session.store

@@ -3,7 +3,7 @@
 import pytest
 
 from hypercache.resp.execution import blocking
-from tests.blocking.routes import LOCAL_WAIT_ROUTES, ROUTES
+from tests.blocking.routes import ROUTES
 
 QUICK_ROUTES = ("one node", "unsharded proxy")
 
@@ -19,7 +19,7 @@ def _marked(*routes: str) -> list[object]:
     return [each if each in QUICK_ROUTES else pytest.param(each, marks=pytest.mark.slow) for each in routes]
 
 
-@pytest.fixture(params=_marked(*ROUTES, *LOCAL_WAIT_ROUTES))
+@pytest.fixture(params=_marked(*ROUTES))
 def any_route(request: pytest.FixtureRequest, no_sweeps: None) -> str:
     """The name of a route. The test builds the cluster, because scripts must return to the greenlet that has built it."""
     return str(request.param)

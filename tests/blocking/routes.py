@@ -50,15 +50,13 @@ ROUTES = [
     "one node",
     *(f"{store} {via}" for store in ("sharded", "unsharded", "quorum", "raft") for via in ("primary", "node", "proxy")),
 ]
-LOCAL_WAIT_ROUTES = ["sharded node here", "unsharded proxy here", "quorum node here"]
-"""The clients wait at their own node, as those do whose waits cannot be forwarded."""
 
 
 class Route:
     """A cluster, in which `block` connects clients by one of `ROUTES`. All keys start with `tag`."""
 
     def __init__(self, name: str, *more: Any) -> None:
-        self.kind, via, *waits_here = name.split()
+        self.kind, via = name.split()
         plugins = Plugins(commands=(*COMMANDS, *map(checked_command, more)))
         self.cluster = cluster = SimulatedCluster(1 if name == "one node" else 3, plugins=plugins)
         self.store = self.kind if self.kind in ("quorum", "raft") else None
@@ -74,8 +72,6 @@ class Route:
             self.primary = cluster.node(1).server.router.primaries(store)[slot_of(self.tag.encode())]
         self.is_local = via == "primary" or name == "one node"
         self.via = self.primary if self.is_local else cluster.add_proxy() if via == "proxy" else self.primary % 3 + 1
-        if waits_here:
-            cluster.world.machines[self.via].node.server.waiting.elsewhere.forwarder = None
         self.writer = cluster.client(self.primary, self.store)
 
     def _sharding(self) -> tuple[str, ...]:

@@ -133,7 +133,7 @@ def test_the_periodic_recheck_does_not_visit_the_waiters_of_a_key(name: str, tit
 @pytest.mark.medium
 @pytest.mark.parametrize("title", ["BLPOP", "XREADGROUP", "plug-in"])
 def test_renewing_a_subscription_retries_no_waiter(monkeypatch: pytest.MonkeyPatch, title: str) -> None:
-    route, workload = Route("unsharded proxy here"), WORKLOADS[title]
+    route, workload = Route("unsharded proxy"), WORKLOADS[title]
     route.ask(workload.prepares)
     # Until the ring has settled, nodes subscribe again.
     route.cluster.run(1.0)

@@ -40,7 +40,7 @@ QUEUES = {
 
 
 def test_a_renewal_makes_up_for_a_lost_notification(monkeypatch: pytest.MonkeyPatch) -> None:
-    route = Route("unsharded node here")
+    route = Route("unsharded node")
     route.ask("XADD @s 1-0 f v")
     clients = route.block("XREAD BLOCK 0 STREAMS @s $")
     monkeypatch.setattr(type(route.cluster.node(route.primary).server.channels.remote), "notify_node", lambda *_: None)

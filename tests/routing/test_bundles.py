@@ -226,7 +226,9 @@ def test_local_and_forwarded_replies_keep_request_order(served: ServedNode) -> N
     for at in range(0, len(sent), 7000):
         caller.send(sent[at : at + 7000])
         served.turn()
-    served.turn(0.1)
+    # A push that follows a write at another node takes a round trip.
+    for _ in keys:
+        served.turn()
     assert caller.received() == expected
 
 

@@ -61,7 +61,7 @@ def test_replies_too_large_for_one_frame_are_fetched_in_several() -> None:
     assert len(net.nodes[1].wires[2].frames) > sent + 1
 
 
-def test_only_commands_for_slots_not_yet_owned_are_retried() -> None:
+def test_a_command_for_a_slot_not_yet_owned_is_retried_with_the_later_ones() -> None:
     net = RouterNet(3, replicas=2)
     after = net.view(1, gone=(3,), version=2)
     moves = next(
@@ -79,7 +79,7 @@ def test_only_commands_for_slots_not_yet_owned_are_retried() -> None:
     first, *others = [frame.commands for frame in net.nodes[1].wires[2].frames if isinstance(frame, Command)]
     assert first.count(b"INCR") == 3
     assert others
-    assert all(frame == request("INCR", moves) for frame in others)
+    assert all(frame == request("INCR", moves) + request("INCR", stays) for frame in others)
 
 
 def test_batch_waits_for_a_link() -> None:

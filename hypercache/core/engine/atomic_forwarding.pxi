@@ -204,15 +204,16 @@ cdef bint add_to_pending(ForwardQueue queue, PendingBatch pending, const char* b
     if request.op < 0 or core.paused:
         return False
     if engine.queue is None and request.op != core.multi_op:
-        if is_own(engine, request) or not is_batchable(engine, request):
+        if is_own(engine, request) or not is_batchable(engine, request) or not count_in_order(pending, request, 1):
             return False
         queue_forwarded(queue, pending, base, request, 1)
         return True
     if request.op == core.exec_op:
         node = node_for_exec(engine, request)
-        if node:
-            forward_exec(queue, pending, node)
-        return bool(node)
+        if not node or not keeps_order(pending, request.op, node):
+            return False
+        forward_exec(queue, pending, node)
+        return True
     if not engine.runs_here(request):
         return False
     if not (run_multi(engine, request, &pending.own) if engine.queue is None else run_in_multi(engine, request, &pending.own)):
@@ -242,7 +243,7 @@ cdef bint start_remote_exec(Engine engine, const char* base, size_t size, Reques
     if queue.count > QUEUED_MAX_COUNT or queue.size > QUEUED_MAX_BYTES:
         queue.flush()
     pending = PendingBatch(engine)
-    pending.writes = True
+    pending.writes, pending.write_node = True, node
     if pos + 1 < found:
         pending.replicas = replicas_to_query(engine, &requests[pos + 1])
     queue.busy += 1

@@ -507,8 +507,6 @@ cdef class Engine:
             return start_remote_exec(self, base, size, requests, pos, found)
         if self.gets_own_events():
             return False
-        if requests[pos].op >= 0 and self.core.blocks[requests[pos].op] and start_forwarded_wait(self, &requests[pos]):
-            return True
         if self.table.direct:
             if requests[pos].op == self.core.wait_op or requests[pos].op == self.core.copied_op:
                 return start_replica_count(self, &requests[pos])

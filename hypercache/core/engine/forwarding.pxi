@@ -423,6 +423,8 @@ cdef class PendingBatch:
     # Input offset of the first request after this batch.
     cdef size_t end_at
     cdef bint writes
+    # The node that gets its forwarded writes: None if there are none, 0 if there are several. Only in a sharded store.
+    cdef object write_node
     # Whether a command may wait for a loader or the storage tier on its primary. It must not delay those of other connections.
     cdef bint may_wait
     # Whether it is a single command that may wait without limit, and the replicas to count for a WAIT that follows it.
@@ -577,7 +579,7 @@ cdef inline int fill_pending_batch(
     cdef RequestParser reader = engine.reader
     cdef BarrierBatch gated = None
     cdef size_t begin = requests[pos].begin
-    cdef int end
+    cdef int end, in_order
     cdef size_t count_max = UNLIMITED
     if engine.shares_memory and engine.core.replies_share != UNLIMITED:
         count_max = 1 + engine.core.replies_share // engine.reply_estimates[pending.writes]
@@ -592,6 +594,13 @@ cdef inline int fill_pending_batch(
             break
         # A write may evict the key of a later command, which then needs the source after all.
         end = pos + 1 if pending.writes and engine.table.source_needs and has_memory_limit(engine) else found
+        in_order = pos + count_in_order(pending, &requests[pos], end - pos)
+        if in_order == pos:
+            break
+        if in_order < end:
+            # The rest goes into the next pending batch.
+            found = end = in_order
+            status = PARSE_INCOMPLETE
         if queue_forwarded(queue, pending, base, &requests[pos], end - pos):
             run_all_local(pending, &requests[pos], end - pos)
             if guarded:
@@ -614,6 +623,32 @@ cdef inline int fill_pending_batch(
             # Parsing on would skip the requests that were left out.
             status = PARSE_INCOMPLETE
     return 0
+
+
+cdef inline int count_in_order(PendingBatch pending, Request* requests, int count) except -1:
+    """Return how many of the leading requests `keeps_order` admits. Call it before they are added."""
+    cdef Engine engine = pending.engine
+    cdef int index
+    if engine.sends_whole:
+        return count
+    for index in range(count):
+        node = None if is_own(engine, &requests[index]) else engine.primaries[requests[index].slot]
+        if not keeps_order(pending, requests[index].op, node):
+            return index
+    return count
+
+
+cdef inline bint keeps_order(PendingBatch pending, int op, node) except -1:
+    """Return False if a command must wait for a batch's writes at other nodes (`hypercache.routing._write_order`).
+
+    Otherwise record it as the batch's next command. ``node`` is None if it runs locally, and so before all forwarded ones.
+    """
+    cdef SharedState core = pending.engine.core
+    if core.follows_writes[op] and pending.write_node is not None and pending.write_node != node:
+        return False
+    if core.write_marks[op] and node is not None:
+        pending.write_node = node if pending.write_node is None or pending.write_node == node else 0
+    return True
 
 
 cdef inline int count_batchable(Engine engine, Request* requests, int found, bint writes, bint are_gets) except -1:
@@ -889,7 +924,7 @@ cdef bint finish_pending_batch(Engine engine, OutputBuffer* out) except -1:
                     engine.add_reply_data(long_text, out)
                     begin, text = end, text + 1
                 end = pending.reply_slots[pos].own_end
-                if pending.may_have_errors and closes_connection(engine, pending.own.ptr + begin, end - begin, pending.blocks):
+                if pending.may_have_errors and closes_connection(engine, pending.own.ptr + begin, end - begin):
                     break
                 add(out, pending.own.ptr + begin, end - begin)
                 begin = end
@@ -915,9 +950,9 @@ cdef bint finish_pending_batch(Engine engine, OutputBuffer* out) except -1:
     return True
 
 
-cdef bint closes_connection(Engine engine, const char* reply, size_t size, bint blocks=False) except -1:
+cdef bint closes_connection(Engine engine, const char* reply, size_t size) except -1:
     """Return whether the connection closes in place of a reply (`hypercache.resp.execution.failover`)."""
-    if size and reply[0] == c"-" and engine.python_engine.closes_connection(PyBytes_FromStringAndSize(reply, size), blocks):
+    if size and reply[0] == c"-" and engine.python_engine.closes_connection(PyBytes_FromStringAndSize(reply, size)):
         engine.closing = True
     return engine.closing
 

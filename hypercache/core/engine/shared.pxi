@@ -117,7 +117,7 @@ cdef class SharedState:
     cdef int[COMMANDS_MAX_COUNT][3] key_range
     # Whether it may change the session's state, has one key at a fixed position, and may be queued in a compiled transaction.
     cdef bint[COMMANDS_MAX_COUNT] changes_session, has_slot, on_data
-    cdef bint[COMMANDS_MAX_COUNT] may_publish
+    cdef bint[COMMANDS_MAX_COUNT] may_publish, follows_writes
     # What a later WAIT must know of it (`hypercache.resp.client_writes`).
     cdef uint8_t[COMMANDS_MAX_COUNT] write_marks
     # For a script command, 1 + the index of its lookup function.
@@ -265,7 +265,7 @@ cdef class SharedState:
         self.minimum[op], self.maximum[op] = entry.min_arguments, min(entry.max_arguments, 1 << 30)
         self.grows[op], self.writes[op], self.has_one_key[op] = entry.denies_oom, "write" in entry.flags, entry.only_key == 1
         self.only_reads[op] = entry.only_runs and "readonly" in entry.flags and entry.name != "pfcount"
-        self.may_publish[op] = entry.may_publish
+        self.may_publish[op], self.follows_writes[op] = entry.may_publish, entry.follows_writes
         is_write = self.writes[op] or entry.runs_script or entry.name == "exec"
         self.write_marks[op] = 0 if "readonly" in entry.flags else MAY_WRITE | (IS_WRITE if is_write else 0)
         self.has_keys[op], self.reaches_keys[op] = entry.has_keys, entry.reaches is not None

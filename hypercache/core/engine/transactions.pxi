@@ -237,7 +237,7 @@ cdef bint run_exec(Engine engine, OutputBuffer* out) except -1:
         slot = transaction_slot(engine, queue)
         if slot < 0 or not engine.owns[slot]:
             return False
-    elif has_claims(engine) and names_awaited_key(engine, queue):
+    if has_claims(engine) and names_awaited_key(engine, queue):
         return False
     if engine.clustered or not is_runnable(engine, queue):
         return False

@@ -21,7 +21,7 @@ from hypercache.resp.execution.plugin_writes import needs_draft
 from hypercache.resp.execution.read_only import unit_refusal
 from hypercache.resp.execution.run_as import AS_ASYNC, as_user, unwrap_async, unwrap_request
 from hypercache.resp.lua.eval import fetch
-from hypercache.resp.metadata.traits import IS_BATCH, JOINS_BATCH, MAY_PUBLISH, SEES_QUEUES, SELECTS_STORE
+from hypercache.resp.metadata.traits import FOLLOWS_WRITES, IS_BATCH, JOINS_BATCH, MAY_PUBLISH, SEES_QUEUES, SELECTS_STORE
 from hypercache.resp.placement import key_positions
 from hypercache.resp.replies import array, bulks, error, null_array
 from hypercache.resp.reply_limit import transaction_replies
@@ -92,7 +92,7 @@ _command = partial(command, group="transactions")
     "Runs commands atomically. Returns nil if a marked key has changed.",
     find_keys=_keys_of,
     between_nodes=True,
-    traits={IS_BATCH, SEES_QUEUES, MAY_PUBLISH},
+    traits={FOLLOWS_WRITES, IS_BATCH, SEES_QUEUES, MAY_PUBLISH},
 )
 def batch(session: Session, args: list[bytes]) -> bytes | None:
     store = session.store

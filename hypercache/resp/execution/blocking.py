@@ -3,10 +3,9 @@
 Such a command returns nil if there is no data yet, and is retried when one of its keys has a value of the awaited type. Waiters
 that compete for the same data are tried in FIFO order, until one gets nothing (`hypercache.resp.execution.wait_queue`).
 
-A client waits at the primary of its keys (`hypercache.routing._waits`), which serves it before the next command. If it cannot, it
-waits at its own node, which requests a notification from the primary and then forwards an attempt
-(`hypercache.resp.execution.remote_blocking`). While such an attempt, or one in a raft store, is in flight, commands that would
-remove the data are deferred (`WaitQueues.run_after_waiters`). On an unsharded store so are reads, scripts and transactions.
+A client always waits at its own node. For a remote key, the node subscribes at the primary, and forwards an attempt when it gets a
+turn (`hypercache.resp.execution.remote_blocking`). So the primary never takes data for a node that has stopped responding. During a
+turn or an attempt, the commands that would remove or see the data are deferred (`WaitQueues.run_after_waiters`).
 
 HYPERCACHE.FETCH waits in the same queues for the end of a fill lease, after which its key has a value or can be leased again.
 The commands of plug-ins wait in them for any change of a key (`hypercache.resp.blocking`).
@@ -24,14 +23,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.listeners import Listeners
 from hypercache.resp.execution._deferred_commands import DeferredCommands
-from hypercache.resp.execution._elsewhere import WaitsElsewhere, add_count
 from hypercache.resp.execution._limits import (
     BLOCKED_PAUSE_SECONDS,
     BLOCKED_PRIORITY_SECONDS,
     BLOCKED_SLICE_COUNT,
     BLOCKED_SLICE_SECONDS,
 )
-from hypercache.resp.execution._put_back import put_back
 from hypercache.resp.execution._timed_lanes import TimedLanes
 from hypercache.resp.execution._watched_writes import submit_watched
 from hypercache.resp.execution.call import call
@@ -74,9 +71,6 @@ __all__ = ["BlockedClient", "RemoteWaiter", "WaitQueues", "Waiter"]
 _MIN_TIMEOUT_SECONDS: Final = 0.05
 """Minimum timeout. Redis' timer is similarly coarse, and programs rely on seeing the client blocked."""
 
-_GRACE_SECONDS: Final = 0.05
-"""Head start for another node's clients after that node is notified about a stream."""
-
 _READ_ONLY: Final = b"-READONLY"
 
 
@@ -92,7 +86,6 @@ class WaitQueues:
         self.timed = 0  # the number of those that have a timeout
         self.attempts: set[Waiter] = set()  # the waiters that are being served
         self.arrivals = count()  # numbers the waiters
-        self.turn_ended: Listeners[[]] = Listeners()  # called when `serve` has served all that it can
         self.put_back_failed: Listeners[[str, str, bytes]] = Listeners()  # called with the command, the store and the reply
         self._server = server
         self._clock = clock
@@ -101,7 +94,6 @@ class WaitQueues:
         self.awaited_keys = self._queues.keys()  # the keys that have waiters, each with its store
         # Per key, the number of waiters that must be notified of its deletion.
         self._deletion_waiters: dict[Place, int] = {}
-        self.elsewhere = WaitsElsewhere(clock, self._queues, self._is_local, self.forget)
         # The keys whose queues may have a lane to serve.
         self._ready: OrderedDict[Place, None] = OrderedDict()
         # The keys of stores that were read-only while they had waiters. Only the table reports their replicated changes.
@@ -113,6 +105,7 @@ class WaitQueues:
         self._subscriptions = RemoteSubscriptions(server, clock, self.changed, self._waited_seconds)
         self._timed_lanes = TimedLanes(server, clock, self._is_local, self._wake)
         self._deferred = DeferredCommands(clock, self._is_claimed)
+        self._subscriptions.renewed.subscribe(self._deferred.resume_soon)
         self._has_workers = False  # whether any client has sent a blocking command
         self._stopped = False
         self._serving = False
@@ -125,7 +118,7 @@ class WaitQueues:
     @property
     def key_counts(self) -> tuple[int, int]:
         """The number of keys with waiters, and of those whose deletion ends a wait."""
-        return len(self._queues) + len(self.elsewhere.keys), len(self._deletion_waiters) + len(self.elsewhere.deletion_keys)
+        return len(self._queues), len(self._deletion_waiters)
 
     @property
     def has_workers(self) -> bool:
@@ -137,11 +130,8 @@ class WaitQueues:
     def stop(self) -> bool:
         """Close the plain clients that block, now or later, so that they get no more jobs. Return whether any may have got one."""
         self._stopped = True
-        clients = {client for queue in self._queues.values() for client in queue.all_clients()}
-        for client in clients.union(() if self.elsewhere.forwarder is None else self.elsewhere.forwarder.clients()):
-            if not (client.session.clustered or client.session.forwarded):
-                if client.elsewhere is not None:
-                    client.elsewhere.abandon()
+        for client in {client for queue in self._queues.values() for client in queue.all_clients()}:
+            if not client.session.clustered:
                 client.end(error(NO_PRIMARY))
         return self._has_workers
 
@@ -155,78 +145,13 @@ class WaitQueues:
         if entry.blocks.seconds(request) is None:
             submit_watched(session, entry, request, done)
             return
-        client = BlockedClient(self, session, entry, request, b"", done)
+        client = BlockedClient(self, session, entry, request, done)
         client.since = self._clock.seconds()
-        if not self.elsewhere.forward_unless_local(client):
-            self._try_first(client)
-
-    def run_elsewhere(self, session: Session, entry: Command, request: list[bytes], done: Callable[[bytes], None]) -> bool:
-        """Like `run`, for the compiled core, which has checked the arity and the ACL. ``done`` is called later.
-
-        Returns:
-            False, with nothing done, unless the command waits at another node.
-        """
-        assert entry.blocks is not None, "only such commands come here"
-        if self._stopped or session.keyspace.has_read_only or entry.blocks.seconds(request) is None:
-            return False
-        client = BlockedClient(self, session, entry, request, b"", done)
-        client.since = self._clock.seconds()
-        if not self.elsewhere.forward(client):
-            return False
-        self._has_workers = True
-        entry.calls += 1
-        return True
-
-    def admit(self, client: BlockedClient) -> None:
-        """Begin the wait of another member's client, after the waiters that are about to get the data of its keys.
-
-        If it has a `BlockedClient.timeout_reply`, an equal request has got that reply before.
-        """
-        if self.has_claims and self.competes(client.session, client.entry, client.request):
-            claimed = next((each for each in client.store_keys if self._is_claimed(each)), None)
-            if claimed is not None:
-                client.timeout_reply = b""
-                self.defer(claimed, partial(self._admit_now, client))
-                return
-        self._admit_now(client)
-
-    def _admit_now(self, client: BlockedClient) -> None:
-        if client.over:
-            return
-        is_absent = client.is_absent()
-        if client.timeout_reply and not is_absent and self._finds_nothing(client):
-            self._join(client, self._change_count)
-            client.block()
-            return
-        client.timeout_reply = b""
-        if is_absent:
-            client.leave()
-        else:
-            self._try_first(client)
-
-    def _finds_nothing(self, client: BlockedClient) -> bool:
-        """Return True if a valid pop need not be tried, because its keys are missing."""
-        store = client.session.store
-        if client.shared or store.write_refusal or self._server.admission.refuses_writes:
-            return False
-        if store.guard is not None or store.source is not None:
-            return False
-        if client.entry.denies_oom and not self._server.keyspace.has_room(store):
-            return False
-        router = self._server.router
-        if not (router is None or router.owned(store) is None or (client.has_one_key and self._is_local(client.store_keys[0]))):
-            return False
-        for _, key in client.store_keys:  # noqa: SIM110 - a generator would double its cost
-            if store.peek(key) is not None:
-                return False
-        return True
-
-    def _try_first(self, client: BlockedClient) -> None:
-        """Run the first attempt of a client that is in no queue."""
         client.trying = True
+        on_reply = partial(self._tried_first, client, self._change_count)
         question = None if client.blocks.settle is None else client.blocks.settle(client.request)
         if question is None:
-            submit_watched(client.session, client.entry, client.request, self.attempt_callback(client))
+            submit_watched(session, entry, request, on_reply)
             return
         query, settle = question
 
@@ -235,13 +160,9 @@ class WaitQueues:
                 client.tried(reply)
             else:
                 client.request = settle(reply)
-                submit_watched(client.session, client.entry, client.request, self.attempt_callback(client))
+                submit_watched(session, entry, client.request, on_reply)
 
-        submit(client.session, query, settled)
-
-    def attempt_callback(self, client: BlockedClient) -> Callable[[bytes], None]:
-        """Return the callback for the reply to an attempt that begins now, of a client that is in no queue."""
-        return partial(self._tried_first, client, self._change_count)
+        submit(session, query, settled)
 
     def _tried_first(self, client: BlockedClient, started_at: int, reply: bytes) -> None:
         if reply in client.empty_replies:
@@ -250,38 +171,27 @@ class WaitQueues:
         if not client.over:
             self._continue(client, started_at)
 
-    def _continue(self, client: BlockedClient, started_at: int, avoided: object = None) -> None:
-        """Let a client wait that has got nothing. ``avoided`` is a link on which it is not forwarded."""
+    def _continue(self, client: BlockedClient, started_at: int) -> None:
+        """Let a client wait that has got nothing."""
         session = client.session
-        if self._stopped and not (session.clustered or session.forwarded or session.closing):
+        if self._stopped and not (session.clustered or session.closing):
             client.end(error(NO_PRIMARY))
         elif session.closing or session.is_finishing:
             # The command has had no effect, and the close takes the place of its reply.
             client.end(b"")
         elif session.store.write_refusal and writes_selected_store(client.entry):
             client.end(error(session.store.write_refusal))
-        elif not self.elsewhere.forward_unless_local(client, avoided):
+        else:
             self._join(client, started_at)
             client.block()
 
-    def put_back(self, client: BlockedClient, reply: bytes) -> None:
-        """Undo an attempt whose client has disconnected while it was in flight."""
-        self._clock.callLater(0, put_back, client.session, client.entry, client.request, reply)
+    def call_soon(self, function: Callable[[], None]) -> None:
+        """Call a function in the next iteration, when no command is running."""
+        self._clock.callLater(0, function)
 
     def call_at_timeout(self, seconds: float, function: Callable[[bytes], None], reply: bytes) -> Any:
         """Schedule the timeout of a client, and return the delayed call."""
         return self._clock.callLater(max(seconds, _MIN_TIMEOUT_SECONDS), function, reply)
-
-    def returned(self, client: BlockedClient, link: object) -> None:
-        """Continue a wait that has ended without an effect at the other end of a link."""
-        pending = client.pending_reply
-        if pending is not None and (pending or client.timeout_reply or client.session.is_finishing):
-            client.end(pending)
-        elif not client.timeout_reply:
-            self._try_first(client)
-        else:
-            self._continue(client, -1, avoided=link)
-            self.elsewhere.forward_later(client)
 
     # Joining and leaving
 
@@ -309,7 +219,7 @@ class WaitQueues:
                 self._subscribe(store_key, queue)
 
     def watch(
-        self, requester: Any, store: StoreLike, key: bytes, kind: str, *, notified: bool = False, waited: float | None = None
+        self, requester: Any, store: StoreLike, key: bytes, kind: str, *, notified: bool = False, waited: float = 0.0
     ) -> None:
         """Notify another node once when a key has a value of a type or, for a stream, when the key is deleted.
 
@@ -317,17 +227,17 @@ class WaitQueues:
         that node's first client has been blocked; without it, the node goes to the end of the queue.
         """
         store_key = store, key
-        if kind != ANY_CHANGE:
+        if kind not in (ANY_CHANGE, NON_CONSUMING_TYPE):
+            # For those two, the lane shows whether the key has changed during the node's turn.
             self.release(requester, store, key)
         queue = self._queues.get(store_key)
         watcher = None if queue is None else queue.watchers.get((requester, kind))
         is_new = watcher is None
         if queue is None or watcher is None:
             watcher = RemoteWaiter(self, requester, store_key, kind, partial(self._watch_ended, requester, store_key, kind))
-            watcher.since = self._clock.seconds()
-            queue = self._add(store_key, watcher, 0)
-        if waited is not None:
             watcher.since = self._clock.seconds() - waited
+            queue = self._add(store_key, watcher, 0)
+        watcher.since = self._clock.seconds() - waited
         self._set_turn(watcher, notified)
         if is_new and kind == ANY_CHANGE:
             # The key may have changed since that node's last attempt.
@@ -338,12 +248,13 @@ class WaitQueues:
         self._deferred.resume_soon(store_key)
 
     def renew(self, requester: Any, store: StoreLike, key: bytes) -> bool:
-        """Extend another node's subscription to a stream. Return False if it has none, because it has been notified."""
+        """Extend another node's subscription to a stream. Return False if it has none, or has been notified."""
         queue = self._queues.get((store, key))
         watcher = None if queue is None else queue.watchers.get((requester, NON_CONSUMING_TYPE))
-        if watcher is not None:
-            self._set_turn(watcher, False)
-        return watcher is not None
+        if watcher is None or watcher.trying:
+            return False
+        self._set_turn(watcher, False)
+        return True
 
     def _set_turn(self, watcher: RemoteWaiter, has_turn: bool) -> None:
         """Start or end the priority of another node's clients, and restart the timer of its subscription."""
@@ -375,7 +286,7 @@ class WaitQueues:
             store.awaited = self
         queue.add(waiter, rank)
         if waiter.awaits_deletion:
-            add_count(self._deletion_waiters, store_key, 1)
+            self._deletion_waiters[store_key] = self._deletion_waiters.get(store_key, 0) + 1
         if waiter.watches_table:
             self._watch_key(store, key, partial(self._written, store_key))
         if store.write_refusal:
@@ -411,12 +322,14 @@ class WaitQueues:
             elif queue.has_due_lanes:
                 self._schedule(store_key)
             if waiter.awaits_deletion:
-                add_count(self._deletion_waiters, store_key, -1)
+                self._deletion_waiters[store_key] -= 1
+                if not self._deletion_waiters[store_key]:
+                    del self._deletion_waiters[store_key]
 
     # Commands that compete with waiters
 
     def competes(self, session: Session, entry: Command, request: list[bytes]) -> bool:
-        """Return True if a command may remove data from a key that has waiters, or on an unsharded store see their data."""
+        """Return True if a command may remove data from a key that has waiters, or see their data."""
         if not (entry.sees_queues and self._queues) or entry.answers_later:
             return False
         if not entry.takes_data:
@@ -429,12 +342,15 @@ class WaitQueues:
         return bool(self._ready or self.attempts)
 
     def claimed_key(self, session: Session, commands: Iterable[tuple[Command, list[bytes]]]) -> Place | None:
-        """On the primary of an unsharded store, return a key of the commands whose data waiters are about to get; else None."""
-        store, router = session.store, self._server.router
-        if not self.has_claims or router is None or not router.is_unsharded(store) or router.owned(store) is not None:
+        """Return a key of the commands that this node is the primary of, and that waiters are about to pop from; else None."""
+        store = session.store
+        if not self.has_claims or self._server.router is None or store.log is not None:
             return None
-        store_keys = ((store, request[i]) for entry, request in commands for i in key_positions(entry, request))
-        return next((each for each in store_keys if each in self._queues and self._is_claimed(each)), None)
+        for entry, request in commands:
+            for store_key in ((store, request[i]) for i in key_positions(entry, request)):
+                if self._is_claimed(store_key) and self._is_local(store_key) and kind_of(*store_key) != NON_CONSUMING_TYPE:
+                    return store_key
+        return None
 
     def defer(self, claimed: Place, resume: Callable[[], None], requester: object = None) -> None:
         """Call back once a key's waiters have been served, or after `BLOCKED_PRIORITY_SECONDS`.
@@ -471,6 +387,9 @@ class WaitQueues:
         queue = self._queues.get(store_key)
         if queue is None:
             return False
+        if store_key in self._subscriptions.renewing:
+            # The primary cannot tell a new client's command from the attempt of this node's next waiter.
+            return True
         notified = [watcher.origin_link for watcher in queue.watchers.values() if watcher.trying]
         if not (notified or queue.attempts or store_key in self._ready) or any(link is requester for link in notified):
             return False
@@ -494,9 +413,6 @@ class WaitQueues:
             self._schedule(store_key)
         elif not self._is_muted:
             self._written(store_key)
-        elif queue.has_due_lanes:
-            # Another node's reader has had its head start.
-            self._schedule(store_key)
 
     @contextmanager
     def muted(self) -> Iterator[None]:
@@ -547,8 +463,6 @@ class WaitQueues:
     def moved(self) -> None:
         """Recheck all awaited keys after slot ownership has changed."""
         self._subscriptions.moved()
-        if self.elsewhere.forwarder is not None:
-            self.elsewhere.forwarder.moved()
         if self._sweep is not None:
             if self._sweep.active():
                 self._sweep.cancel()
@@ -558,11 +472,6 @@ class WaitQueues:
     def pending(self) -> bool:
         """Whether ready keys are waiting to be served."""
         return bool(self._ready) and not self._serving
-
-    @property
-    def is_serving(self) -> bool:
-        """Whether `serve` is running, so that `turn_ended` follows."""
-        return self._serving
 
     def serve(self) -> None:
         """Retry the waiters of all ready keys."""
@@ -583,7 +492,6 @@ class WaitQueues:
                 self._deferred.resume_soon(store_key)
         finally:
             self._serving = False
-            self.turn_ended()
 
     def command_applied(self) -> None:
         """Serve the XREAD clients of a raft store before the next command of its log, which may delete their entries.
@@ -645,7 +553,7 @@ class WaitQueues:
             return False
         elif isinstance(first, RemoteWaiter):
             queue.make_idle(lane)
-            return self._notify(first, store_key, found)
+            self._notify(first, store_key, found)
         else:
             queue.make_idle(lane)
             self._try_lane(store_key, queue, lane, runs_now=runs_now)
@@ -667,8 +575,8 @@ class WaitQueues:
         """Do the work of `_take_turn` if `_replies_at_once`. Without the state of attempts in flight, it takes half the time."""
         client: Any = lane.first
         if self._may_serve(store_key, lane, found):
-            if client.is_absent():
-                client.leave()
+            if client.session.is_disconnected():
+                client.cancel()
                 return True
             reply = call_here(client.session, client.entry, client.request, may_defer=False)
             if reply not in client.empty_replies:
@@ -713,17 +621,15 @@ class WaitQueues:
             if client.trying:
                 # Recheck afterwards: the attempt is for another key, and may have started too early.
                 client.missed[store_key] = client.kind
-            elif client.is_absent():
+            elif client.session.is_disconnected():
                 client.missed[store_key] = client.kind
-                client.leave()
+                client.cancel()
             else:
                 client.trying = True
                 if client.session.tracking is not None:
                     # The invalidations of earlier writes precede the reply.
                     self._server.trackers.settle()
                 submit_watched(client.session, client.entry, client.request, partial(self._tried, client))
-                if client.trying:
-                    client.reply_delayed()
             if client not in lane.serving or not lane.waiting:
                 return
             if runs_now:
@@ -731,15 +637,10 @@ class WaitQueues:
             if not client.shared:
                 return
 
-    def _notify(self, watcher: RemoteWaiter, store_key: Place, found: str) -> bool:
-        """Notify another node's clients. Return False if the next waiter has to give them a head start."""
+    def _notify(self, watcher: RemoteWaiter, store_key: Place, found: str) -> None:
+        """Notify another node's clients, and give them a turn if the key has data for them."""
         if watcher.kind == FILL or not satisfies(found, watcher.kind):
             watcher.end(ONE)
-        elif watcher.kind == NON_CONSUMING_TYPE:
-            # Readers leave a stream's entries for others. The head start ends when that node reads or subscribes again.
-            watcher.end(ONE)
-            self._clock.callLater(_GRACE_SECONDS, self._schedule, store_key)
-            return False
         else:
             self._set_turn(watcher, True)
             self._server.channels.remote.notify_node(
@@ -747,7 +648,6 @@ class WaitQueues:
             )
             if watcher.kind == ANY_CHANGE:
                 self._deferred.resume_from(store_key, watcher.origin_link)
-        return True
 
     def _tried(self, client: BlockedClient, reply: bytes) -> None:
         if reply in client.empty_replies:
@@ -755,8 +655,6 @@ class WaitQueues:
         elif reply.startswith(_READ_ONLY):
             self._end_attempt(client, is_served=True, is_refused=True)
         client.tried(reply)
-        if not client.over:
-            client.block()
 
     def _end_attempt(self, client: BlockedClient, *, is_served: bool, is_refused: bool = False) -> None:
         """Resume the lanes that wait for the outcome of a client's attempt. After a refusal, the next client needs no turn."""
@@ -764,7 +662,7 @@ class WaitQueues:
             queue = self._queues.get(store_key)
             if queue is None or not queue.attempts or client not in queue or client not in (lane := queue.lane_of(client)).serving:
                 continue
-            # On an unsharded store, the primary decides whose client is next.
+            # The primary decides whose client is next.
             is_ordered = not (client.shared or is_refused) and self._subscriptions.is_ordered(store_key[0], client.kind)
             queue.end_attempt(client, is_served=is_served, continues=not is_ordered or self._is_local(store_key))
             if client.missed.pop(store_key, None):
@@ -833,8 +731,8 @@ class WaitQueues:
     def _subscribe(self, store_key: Place, queue: WaitQueue, *, again: bool = False) -> None:
         """Request a notification from a key's primary for local clients. Other nodes request their own."""
         for kind in queue.clients:
-            # A subscription ends this node's priority, so it waits for the attempts in flight. Stream readers have no priority.
-            if (again or kind == NON_CONSUMING_TYPE or kind not in queue.attempts) and self._concerns_others(store_key, kind):
+            # A subscription ends this node's priority, so it waits for the attempts in flight.
+            if (again or kind not in queue.attempts) and self._concerns_others(store_key, kind):
                 self._subscriptions.subscribe(*store_key, kind, again=again)
 
     def _end_stranded(self, store: StoreLike, queue: WaitQueue) -> None:
@@ -869,10 +767,6 @@ class WaitQueues:
             self._sweep = self._clock.callLater(BLOCKED_SLICE_SECONDS, self._start_sweep)
 
     def _check(self, store_key: Place, queue: WaitQueue) -> None:
-        if not self._is_local(store_key):
-            self.elsewhere.move(queue)
-            if not queue:
-                return
         self._end_stranded(store_key[0], queue)
         # Another node's subscription may have arrived late. One for the spared kinds has retried its clients on arrival.
         self._refuse_writers(store_key, spared=(NON_CONSUMING_TYPE, ANY_CHANGE))

@@ -12,9 +12,9 @@ from hypercache.resp.execution.call import note_if_large, note_suspended
 from hypercache.resp.execution.confirmation import confirmed
 from hypercache.resp.execution.deferred_reply import PendingBatch, together
 from hypercache.resp.execution.executor import Executor
-from hypercache.resp.execution.failover import closes_connection, may_block, must_not_repeat, note_write_replies
+from hypercache.resp.execution.failover import closes_connection, may_block, must_not_repeat, must_reroute, note_write_replies
 from hypercache.resp.execution.import_source import logged_protocol
-from hypercache.resp.execution.local_run import run_here
+from hypercache.resp.execution.local_run import NOT_YET_REPLY, run_here
 from hypercache.resp.execution.plugin_writes import needs_draft
 from hypercache.resp.metadata.traits import RUNS_TRANSACTION, WAITS
 from hypercache.resp.parser import RequestError, RequestParser
@@ -300,9 +300,9 @@ class Engine(Executor):
     def _replies_share(self) -> int:
         return self._session.server.admission.reply_limits.replies_share if self.shares_memory else UNLIMITED_BYTES
 
-    def closes_connection(self, reply: bytes, blocks: bool = False) -> bool:
+    def closes_connection(self, reply: bytes) -> bool:
         """Check an error among the compiled engine's deferred replies (`hypercache.resp.execution.failover.closes_connection`)."""
-        return closes_connection(self._session, reply, blocks=blocks)
+        return closes_connection(self._session, reply)
 
     def note_write_replies(self, replies: bytes) -> None:
         """Record the replies to the compiled engine's writes (`hypercache.resp.execution.failover.note_write_replies`)."""
@@ -604,9 +604,11 @@ class Engine(Executor):
                 # There are no errors, so the replies need no individual processing.
                 replies.append(joined)
                 outcome = ()
+        is_returned = False
         for entry, request, reply in zip(run.entries, self.stalled_requests, outcome, strict=False):
             if reply[:1] == b"-":
                 server.stats.count_error(entry, reply)
+                is_returned = is_returned or (session.forwarded and (must_reroute(reply) or reply == NOT_YET_REPLY))
                 if closes_connection(session, reply, blocks=may_block(entry, request)):
                     self.stalled_requests, self._unread = [], []
                     return True
@@ -616,6 +618,9 @@ class Engine(Executor):
         if replies and len(replies[-1]) > OUTPUT_PIECE_BYTES:
             self._has_large_reply = True
         del self.stalled_requests[:count]
+        if is_returned:
+            # The later commands of the message must not overtake it. The sender repeats those that have no reply.
+            self.stalled_requests, self._unread, session.closing = [], [], True
         session.commands += count
         server.stats.processed += count
         session.last_command = run.entries[-1].name

@@ -85,6 +85,11 @@ def as_unknown(output: bytes) -> bytes:
     return b"".join(each if each.startswith(b">") or each == b"+QUEUED\r\n" else unknown for each in split_all_replies(output))
 
 
+def must_reroute(reply: bytes) -> bool:
+    """Return whether a reply says that the command reached a node which is not its primary, and had no effect."""
+    return reply[:1] == b"-" and (reply.startswith(b"-MOVED ") or reply in STALE_READS)
+
+
 def may_block(entry: Command, request: list[bytes]) -> bool:
     """Return whether a request waits if there is no data."""
     return entry.blocks is not None and not (entry.blocks.optional and entry.blocks.seconds(request) is None)

@@ -24,6 +24,8 @@ if TYPE_CHECKING:
 NOT_YET: Final = "NOTYET"
 """Node-to-node error for a command that timed out under backpressure (`Pressure`) without running. It must be resent."""
 
+NOT_YET_REPLY: Final = error(NOT_YET)
+
 MUST_WAIT: Final = "WAIT"
 """Reported by a source if a command's keys cannot be fetched until memory is free."""
 
@@ -227,7 +229,7 @@ class _Pipeline:
             self._deliver(self.resume())
             return
         self._store.unpin(self._waiting_keys)
-        self._replies += [error(NOT_YET)] * (len(self._entries) - len(self._replies))
+        self._replies += [NOT_YET_REPLY] * (len(self._entries) - len(self._replies))
         self._deliver(self._guarded())
 
     def _guarded(self) -> list[bytes] | None:

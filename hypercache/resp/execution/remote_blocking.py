@@ -3,8 +3,9 @@
 One request covers many keys. The owner responds immediately, and later sends one notification for each key that was empty. Long
 polling would not work: 1,000 outstanding requests blocked all other traffic on a link.
 
-A node that has reported a list or a sorted set defers other clients' pops until the request is renewed or the key is released. Any
-member can pop from a Raft store, so all members get the request.
+A notification about data gives the subscriber a *turn*: the owner defers the commands that would remove the data, until the request
+is renewed or the key is released. A turn that lasts `BLOCKED_PRIORITY_SECONDS` ends the subscription, so a silent node delays a key
+only once. Any member can pop from a Raft store, so all members get the request.
 
 Plug-in commands wait for `ANY_CHANGE`. The key's value does not show whether they would get anything, so the owner remembers for
 each node whether the key has changed since it was last notified.
@@ -14,6 +15,8 @@ from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final
 
+from hypercache.levels import RAFT, level_of
+from hypercache.listeners import Listeners
 from hypercache.resp.arguments import parse_int
 from hypercache.resp.execution._limits import BLOCKED_SLICE_COUNT, BLOCKED_SLICE_SECONDS
 from hypercache.resp.execution.internal_request import submit
@@ -46,8 +49,6 @@ FILL: Final = "fill"
 LEASED: Final = "leased"
 """Takes the place of the type name for a missing key that has a fill lease."""
 
-_NEVER_RESERVED: Final = (NON_CONSUMING_TYPE, FILL)
-
 _MORE: Final = b":2\r\n"
 """The key has data, and the subscription stays active for more."""
 
@@ -55,7 +56,7 @@ _SAME_STREAM: Final = "same-stream"
 """Takes the place of the type to renew a subscription to a stream. A new one would make the sender retry its readers."""
 
 _QUEUED: Final = b":3\r\n"
-"""The node will be notified of the next change. Releases that know neither `ANY_CHANGE` nor `_SAME_STREAM` reply with 0."""
+"""The node will be notified of the next change."""
 
 SUBSCRIPTION_SECONDS: Final = 2 * BLOCKED_SLICE_SECONDS
 """Lifetime of a subscription on the owning node. It is renewed earlier."""
@@ -79,6 +80,10 @@ class RemoteSubscriptions:
 
     ``on_ready`` is called with the store, the key and its current type. ``waited`` gets the store, the key and the awaited type,
     and returns for how many seconds the first client has been blocked.
+
+    Attributes:
+        renewing: the keys whose turn has ended, until their primary has replied to the next request. They may have more data.
+        renewed: called with each key that leaves `renewing`.
     """
 
     def __init__(
@@ -88,6 +93,8 @@ class RemoteSubscriptions:
         on_ready: Callable[[StoreLike, bytes, str], None],
         waited: Callable[[StoreLike, bytes, str], float],
     ) -> None:
+        self.renewing: set[tuple[StoreLike, bytes]] = set()
+        self.renewed: Listeners[[tuple[StoreLike, bytes]]] = Listeners()
         self._waited = waited
         self._server = server
         self._clock = clock
@@ -98,6 +105,8 @@ class RemoteSubscriptions:
         self._reserved: set[tuple[str, bytes, str]] = set()
         # Subscriptions that were made before slots last moved.
         self._outdated: set[tuple[str, bytes, str]] = set()
+        # Their first renewals. One that waits for the next primary states too low an age, so it is sent again after its reply.
+        self._repeated: set[tuple[str, bytes, str]] = set()
         self._unsent: dict[tuple[StoreLike, str], list[bytes]] = {}
         self._flush_call: Any = None
         server.channels.key_ready.subscribe(self._on_notified)
@@ -109,19 +118,23 @@ class RemoteSubscriptions:
         if is_renewal and not again:
             return
         is_same_stream = is_renewal and kind == NON_CONSUMING_TYPE and name not in self._outdated
+        if name in self._outdated and is_renewal and self.is_ordered(store, kind):
+            self._repeated.add(name)
         self._outdated.discard(name)
         self._subscribed[name] = store
+        if name in self._reserved and self.is_ordered(store, kind):
+            self.renewing.add((store, key))
         self._reserved.discard(name)
         self._send_soon(store, key, _SAME_STREAM if is_same_stream else kind)
 
     def moved(self) -> None:
         """Make the next renewals new subscriptions: the keys may have changed at another primary."""
         self._outdated = set(self._subscribed)
+        self._repeated &= self._outdated
 
     def is_ordered(self, store: StoreLike, kind: str) -> bool:
         """Return whether the primary serves the clients of all nodes in the order in which they blocked, and not node by node."""
-        router = self._server.router
-        return kind not in (NOTHING, _SAME_STREAM, *_NEVER_RESERVED) and router is not None and router.is_unsharded(store)
+        return kind not in (NOTHING, _SAME_STREAM, NON_CONSUMING_TYPE, FILL) and level_of(store) != RAFT
 
     def _request(self, store: StoreLike, kind: str, keys: list[bytes]) -> list[bytes]:
         if not (kind == ANY_CHANGE or self.is_ordered(store, kind)):
@@ -158,6 +171,9 @@ class RemoteSubscriptions:
     def _on_reply(self, store: StoreLike, kind: str, keys: list[bytes], reply: bytes) -> None:
         if kind == NOTHING:
             return
+        for store_key in [(store, key) for key in keys if (store, key) in self.renewing]:
+            self.renewing.discard(store_key)
+            self.renewed(store_key)
         if kind == _SAME_STREAM:
             statuses = elements(reply) if reply.startswith(b"*") else [ZERO] * len(keys)
             for key, status in zip(keys, statuses, strict=True):
@@ -169,10 +185,10 @@ class RemoteSubscriptions:
                     self._on_notified(store.name, key, kind, kind)
                 elif status == _MORE or (status == ZERO and kind == ANY_CHANGE):
                     self._on_ready(store, key, kind)
-        elif kind == ANY_CHANGE and reply.startswith(b"-ERR unknown command"):
-            # The primary's release lacks `_ENQUEUE`, so each renewal retries the clients.
-            for key in keys:
-                self._on_ready(store, key, kind)
+                if (name := (store.name, key, kind)) in self._repeated:
+                    self._repeated.remove(name)
+                    if name in self._subscribed:
+                        self._send_soon(store, key, kind)
         else:
             # The next sweep subscribes again.
             for key in keys:
@@ -181,10 +197,10 @@ class RemoteSubscriptions:
     def _on_notified(self, name: str, key: bytes, kind: str, found: str) -> None:
         store = self._subscribed.pop((name, key, kind), None)
         if store is not None:
-            if kind not in _NEVER_RESERVED:
+            if kind != FILL:
                 self._reserved.add((name, key, kind))
             self._on_ready(store, key, found)
-        elif kind not in _NEVER_RESERVED and (store := self._server.keyspace.named(name)) is not None:
+        elif kind != FILL and (store := self._server.keyspace.named(name)) is not None:
             if (name, key, kind) not in self._reserved:
                 # The blocked clients are gone, so release the key.
                 self._send_soon(store, key, NOTHING)

@@ -1,7 +1,9 @@
 """The entries of wait queues (`hypercache.resp.execution.blocking`): clients, and other nodes on behalf of theirs."""
 
-from typing import TYPE_CHECKING, Any, Protocol
+from functools import partial
+from typing import TYPE_CHECKING, Any
 
+from hypercache.resp.execution._put_back import put_back
 from hypercache.resp.execution.remote_blocking import FILL, NON_CONSUMING_TYPE
 from hypercache.resp.placement import key_positions
 from hypercache.resp.table import ANY_CHANGE
@@ -12,32 +14,6 @@ if TYPE_CHECKING:
     from hypercache.resp.execution.blocking import Place, WaitQueues
     from hypercache.resp.session import Session
     from hypercache.resp.table import Command
-
-
-class WaitElsewhere(Protocol):
-    """The wait of a local client at the primary of its keys."""
-
-    def cancel(self) -> None:
-        """Have the primary return the wait (`WaitQueues.returned`), unless it has served it (`BlockedClient.tried`)."""
-
-    def abandon(self) -> None:
-        """End the wait without a reply."""
-
-
-class Forwarder(Protocol):
-    """Sends waits to other nodes. Implemented by `hypercache.routing._waits.forwarder.WaitForwarder`."""
-
-    def link_for(self, client: BlockedClient) -> Any:
-        """Return the link to the node at which a client can wait; None if it must wait here."""
-
-    def forward(self, client: BlockedClient, link: Any) -> bool:
-        """Let a client wait at the other end of a link. Return False, with nothing done, if it cannot."""
-
-    def clients(self) -> list[BlockedClient]:
-        """Return the clients that wait at other nodes."""
-
-    def moved(self) -> None:
-        """Take back the waits whose keys have another primary."""
 
 
 class Waiter:
@@ -114,12 +90,11 @@ class Waiter:
 
 
 class BlockedClient(Waiter):
-    """A client's blocking command, from before its first attempt. It waits in this node's queues, or `elsewhere`."""
+    """A client's blocking command, from before its first attempt."""
 
     __slots__ = (
         "_on_end",
         "blocks",
-        "elsewhere",
         "empty_replies",
         "entry",
         "group",
@@ -128,7 +103,6 @@ class BlockedClient(Waiter):
         "missed",
         "pending_reply",
         "request",
-        "returns",
         "session",
         "shared",
         "timeout_reply",
@@ -140,7 +114,6 @@ class BlockedClient(Waiter):
         session: Session,
         entry: Command,
         request: list[bytes],
-        otherwise: bytes,
         done: Callable[[bytes], None],
     ) -> None:
         blocks = entry.blocks
@@ -155,16 +128,14 @@ class BlockedClient(Waiter):
         self.session = session
         self.entry, self.blocks = entry, blocks
         self.request = request
-        self.timeout_reply = otherwise  # the reply on timeout; empty until an attempt has got nothing
+        self.timeout_reply = b""  # the reply on timeout; empty until an attempt has got nothing
         self.missed: dict[Place, str] = {}  # keys that became ready during the current attempt, with their types
         self.empty_replies = blocks.empty_replies
         self.shared = blocks.shared  # whether its command leaves the data for other waiters
         self.group: Hashable = None
         self.reads_replica = session.readonly and "readonly" in entry.flags
-        self.elsewhere: WaitElsewhere | None = None
-        self.is_counted = False  # whether INFO and CLIENT LIST show it as blocked, so that every later write finds it
-        self.returns = 0  # how often its wait has been returned, or could not be forwarded again
-        # The reply to send if the current attempt or the primary finds nothing, once the wait is due to end.
+        self.is_counted = False  # whether INFO and CLIENT LIST show it as blocked
+        # The reply to send if the current attempt finds nothing, once the wait is due to end.
         self.pending_reply: bytes | None = None
         self._on_end: list[Callable[[bool], None]] | None = None  # called with whether it has been served
 
@@ -182,48 +153,25 @@ class BlockedClient(Waiter):
         """Whether a key's value shows if an attempt would succeed."""
         return not self.shared or self.kind == FILL or self.blocks.is_ready is not None
 
-    # What the client of another member does differently
-
-    def is_absent(self) -> bool:
-        """Return whether a reply would not reach the client, so that popped data would be lost."""
-        return self.session.is_disconnected()
-
-    def leave(self) -> None:
-        """End the wait of a client that `is_absent`."""
-        self.cancel()
-
     def block(self) -> None:
-        """Note that an attempt has got nothing, and the client waits."""
-        if not self.is_counted:
-            self.start_timer()
-            self.is_counted = True
-            self.waiting.blocked += 1
-            self.waiting.timed += self.timer is not None
-
-    def reply_delayed(self) -> None:
-        """Note that the reply to the current attempt is not available at once."""
+        """Make this the session's blocked command, and start its timeout. Its first attempt has got nothing."""
+        self.session.blocked, self.is_counted = self, True
+        if seconds := self.blocks.seconds(self.request):
+            self.timer = self.waiting.call_at_timeout(seconds, self.end, b"")
+        self.waiting.blocked += 1
+        self.waiting.timed += self.timer is not None
 
     # Ending
-
-    def start_timer(self) -> None:
-        """Make this the session's blocked command, and start its timeout, unless that has been done."""
-        if self.session.blocked is not self:
-            self.session.blocked = self
-            if seconds := self.blocks.seconds(self.request):
-                self.timer = self.waiting.call_at_timeout(seconds, self.end, b"")
 
     def end(self, reply: bytes) -> None:
         """Stop waiting and deliver a reply; if it is empty, that of the timeout, unless the connection is closing.
 
-        During an attempt or a wait `elsewhere` this is postponed, because popped data would be lost.
+        During an attempt this is postponed, because popped data would be lost.
         """
-        if not self.trying and self.elsewhere is None:
+        if not self.trying:
             self._finish(reply or (b"" if self.session.is_finishing else self.timeout_reply), is_served=False)
-            return
-        if self.pending_reply is None:
+        elif self.pending_reply is None:
             self.pending_reply = reply
-        if self.elsewhere is not None:
-            self.elsewhere.cancel()
 
     def unblock(self, reply: bytes, done: Callable[[bool], None]) -> None:
         """Like `end`. ``done`` gets whether this call has ended the wait, possibly before it returns."""
@@ -236,7 +184,7 @@ class BlockedClient(Waiter):
         self.waiting.attempts.discard(self)
         if reply not in self.empty_replies:
             if self._done is None or self.session.closing:
-                self.waiting.put_back(self, reply)
+                self.waiting.call_soon(partial(put_back, self.session, self.entry, self.request, reply))
             self._finish(reply, is_served=True)
         elif self.pending_reply is not None:
             self.end(self.pending_reply)
@@ -257,8 +205,6 @@ class BlockedClient(Waiter):
             self.is_counted = False
             self.waiting.blocked -= 1
             self.waiting.timed -= self.timer is not None
-        if self.elsewhere is not None:
-            self.elsewhere.abandon()
         Waiter.cancel(self)
         on_end, self._on_end = self._on_end, None
         for callback in on_end or ():

@@ -77,6 +77,9 @@ SEES_QUEUES: Final = Trait("sees_queues")
 MAY_PUBLISH: Final = Trait("may_publish")
 """Sets `Command.may_publish` for a command that runs no script."""
 
+FOLLOWS_WRITES: Final = Trait("follows_writes")
+"""Sets `Command.follows_writes` for a command that runs no script: other clients act on it, and then read the earlier writes."""
+
 IS_SHARE_QUERY: Final = Trait("is_share_query")
 """A plug-in's query for one node's share of a store (`hypercache.resp.shares.share_query`). Clients cannot call it."""
 

@@ -7,7 +7,14 @@ from typing import Any, Final, Literal
 from hypercache.errors import CommandError
 from hypercache.resp.execution.confirmation import confirmed
 from hypercache.resp.glob import Glob
-from hypercache.resp.metadata.traits import ALLOW_SUBSCRIBED, COUNTS_AS_WRITE, DISCOVERY, MAY_PUBLISH, RUNS_TRANSACTION
+from hypercache.resp.metadata.traits import (
+    ALLOW_SUBSCRIBED,
+    COUNTS_AS_WRITE,
+    DISCOVERY,
+    FOLLOWS_WRITES,
+    MAY_PUBLISH,
+    RUNS_TRANSACTION,
+)
 from hypercache.resp.pubsub.channels import CHANNEL, PATTERN, SHARD, subscription_reply
 from hypercache.resp.replies import array, bulk, bulks, integer, nil
 from hypercache.resp.sentinel_events import RESERVED_CHANNEL
@@ -141,7 +148,7 @@ _command = partial(command, group=_GROUP)
     cluster_wide=True,
     syntax="channel message",
     complexity="O(N + P) for N receivers and P patterns",
-    traits={COUNTS_AS_WRITE},
+    traits={COUNTS_AS_WRITE, FOLLOWS_WRITES},
 )
 def publish(session: Session, args: list[bytes]) -> bytes:
     """Publish to subscribers on all nodes and reply with their number."""
@@ -161,7 +168,7 @@ def publish(session: Session, args: list[bytes]) -> bytes:
     cluster_wide=True,
     syntax="shardchannel message",
     complexity="O(N) for N receivers",
-    traits={COUNTS_AS_WRITE, MAY_PUBLISH},
+    traits={COUNTS_AS_WRITE, FOLLOWS_WRITES, MAY_PUBLISH},
 )
 def spublish(session: Session, args: list[bytes]) -> bytes:
     return integer(session.server.channels.publish(SHARD, args[1], args[2]))

@@ -134,12 +134,23 @@ def make_server(
     if loop is not None:
         note = server.monitor.latencies.note_pause
         loop.paused.subscribe(lambda pause: note(pause.name, int(context.wall() * 1000), pause.seconds, pause.cpu_seconds))
+    assert server.waiting is not None, "it has a clock"
+    server.waiting.put_back_failed.subscribe(_report_lost_data)
     _configure(server, settings)
     server.packing = keyspace.packing
     server.config.modules = context.plugins.modules
     server.config.converters = Converters(context.plugins.converters)
     server.config.parameters = node_parameters(settings, keyspace, server, clients.limits, context.policies, context.ports.port_of)
     return server
+
+
+def _report_lost_data(command: str, store: str, reply: bytes) -> None:
+    _log.warn(
+        "cannot put back what {command} has taken from store {store} for a disconnected client: {reply!r}",
+        command=command.upper(),
+        store=store,
+        reply=reply,
+    )
 
 
 def _configure(server: ServerContext, settings: Settings) -> None:

@@ -27,7 +27,6 @@ from hypercache.resp.context import Services
 from hypercache.resp.sentinel import UNKNOWN_MASTER
 from hypercache.resp.wait.service import WaitService
 from hypercache.roles._limits import READY_LINKS_SECONDS, REPLICA_RECENT_MAX_COUNT, REPLICA_RECENT_SECONDS
-from hypercache.roles.wiring._waits import forward_waits
 from hypercache.roles.wiring.notifications import connect_notifications
 from hypercache.serving import Serving
 from hypercache.serving.reasons import NO_MAJORITY
@@ -138,7 +137,6 @@ class ProxyWiring:
         server.cluster.copies = WaitService(server, self._writes, self._reactor)
         tracking = connect_notifications(server, self._cluster_port, self._barrier, self._reactor)
         self._cluster_port.add_handler(OneWayHandler(Invalidate, self.near.on_invalidate, tracking.on_invalidate))
-        forward_waits(server, self.router, self.ring, self._cluster_port, self._reactor, self._settings.cluster.forward_timeout)
         self.ring.changed.subscribe(tracking.ring_changed, self._ring_changed)
         self._observer.applied.subscribe(self._state_changed)
 

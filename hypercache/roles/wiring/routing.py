@@ -22,10 +22,9 @@ from hypercache.replication.tracking import TrackingSink
 from hypercache.replication.wait import ReplicaAcks
 from hypercache.resp.context import Services
 from hypercache.resp.wait.service import WaitService
-from hypercache.roles.wiring._waits import forward_waits
 from hypercache.roles.wiring.notifications import connect_notifications
+from hypercache.routing._old_waits import old_wait_handlers
 from hypercache.routing._outcomes import OutcomeHandler
-from hypercache.routing._waits.primary import WaitHandler
 from hypercache.routing.command_handler import CommandHandler
 from hypercache.routing.router import Router
 from hypercache.routing.scatter_gather import FlushOptions
@@ -256,8 +255,7 @@ class RoutingWiring:
             router=self.router,
         )
         cluster_port.add_handler(self._filtering.handler(), OneWayHandler(Invalidate, tracking.on_invalidate), commands)
-        cluster_port.add_handler(*WaitHandler(server, self.router, commands, self._reactor).handlers())
-        forward_waits(server, self.router, self._sharding.ring, cluster_port, self._reactor, cluster.forward_timeout)
+        cluster_port.add_handler(*old_wait_handlers())
         self._sharding.ring.changed.subscribe(self._near.ring_changed, tracking.ring_changed)
 
     def _ring_changed(self, old: View, new: View) -> None:

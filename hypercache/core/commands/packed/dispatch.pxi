@@ -73,9 +73,9 @@ cdef inline bint has_blocked_client(Engine engine, Argument* key) except -1:
 
 
 cdef inline bint has_claims(Engine engine) except -1:
-    """Return True if this node serves the whole store, and blocked clients are about to get some key's data."""
+    """Return True if blocked clients are about to get some key's data."""
     cdef object awaited = engine.store.awaited
-    return awaited is not None and engine.owns == NULL and awaited.awaited_keys and awaited.has_claims
+    return awaited is not None and awaited.awaited_keys and awaited.has_claims
 
 
 cdef inline bint competes_with_waiters(Engine engine, Request* request) except -1:

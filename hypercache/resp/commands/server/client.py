@@ -359,7 +359,7 @@ def client_unblock(session: Session, args: list[bytes]) -> bytes | None:
     def start(done: Callable[[bytes], None]) -> None:
         waiter.unblock(reply, lambda is_unblocked: done(ONE if is_unblocked else ZERO))
 
-    if waiter.trying or waiter.elsewhere is not None:
+    if waiter.trying:
         # Only the primary of its keys knows whether it has been served.
         if session.late_replies is not None:
             return session.late_replies.add(start)

@@ -21,7 +21,7 @@ from hypercache.resp.execution.call import OUT_OF_MEMORY, perform
 from hypercache.resp.execution.internal_request import finish_call, runs_locally, submit
 from hypercache.resp.execution.local_run import run_here
 from hypercache.resp.lua._dry_run import MAY_CHANGE
-from hypercache.resp.metadata.traits import RUNS_IN_MULTI, RUNS_TRANSACTION, SELECTS_STORE, SKIP_SLOWLOG
+from hypercache.resp.metadata.traits import FOLLOWS_WRITES, RUNS_IN_MULTI, RUNS_TRANSACTION, SELECTS_STORE, SKIP_SLOWLOG
 from hypercache.resp.placement import spread_error
 from hypercache.resp.replies import OK, QUEUED, array, error, null_array
 from hypercache.resp.reply_limit import transaction_replies
@@ -176,7 +176,7 @@ def watch(session: Session, args: list[bytes]) -> bytes | None:
     "Executes all commands in a transaction.",
     since="1.2.0",
     complexity="That of the queued commands",
-    traits={RUNS_IN_MULTI, RUNS_TRANSACTION, SKIP_SLOWLOG},
+    traits={FOLLOWS_WRITES, RUNS_IN_MULTI, RUNS_TRANSACTION, SKIP_SLOWLOG},
 )
 def exec_(session: Session, args: list[bytes]) -> bytes | None:
     """Run the queued commands and return their replies, or nil if a watched key has changed."""
@@ -196,7 +196,7 @@ def _exec(session: Session, args: list[bytes]) -> bytes | None:
     queued = transaction.queued
     _check_selected(session, queued)
     waiting = session.server.waiting
-    claimed = waiting.claimed_key(session, queued) if waiting is not None and has_one_primary(session) else None
+    claimed = waiting.claimed_key(session, queued) if waiting is not None else None
     if claimed is None and runs_locally(session) and all(is_primary_of(session, store, key) for store, key in watched):
         run = partial(_run_all, session, queued, watched)
         write = next((each for each in queued if "write" in each[0].flags), None)

@@ -9,6 +9,7 @@ from hypercache.errors import CommandError
 from hypercache.resp.arguments import SYNTAX_ERROR, parse_int
 from hypercache.resp.commands.streams.ids import entries_reply, id_text, parse_id, parse_range
 from hypercache.resp.commands.streams.writes import changed_quietly
+from hypercache.resp.metadata.traits import FOLLOWS_WRITES
 from hypercache.resp.pubsub.keyspace_events import notify
 from hypercache.resp.replies import EMPTY_ARRAY, OK, ZERO, bulk, integer, nil, null_array
 from hypercache.resp.table import command
@@ -131,6 +132,7 @@ def xadd_options(args: Sequence[bytes]) -> tuple[Trim, bool, int]:
     ),
     tips="nondeterministic_output",
     complexity="O(1), plus O(N) for N trimmed entries",
+    traits={FOLLOWS_WRITES},
 )
 def xadd(session: Session, args: list[bytes]) -> bytes:
     """Add an entry: ``XADD key [NOMKSTREAM] [trim option …] *|id field value …``."""

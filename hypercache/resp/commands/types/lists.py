@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 from hypercache.errors import CommandError
 from hypercache.resp.arguments import INT64_MAX, SYNTAX_ERROR, parse_float, parse_int
 from hypercache.resp.commands._undo import undo_list_move, undo_list_pop
+from hypercache.resp.metadata.traits import FOLLOWS_WRITES
 from hypercache.resp.pubsub.keyspace_events import notify
 from hypercache.resp.replies import EMPTY_ARRAY, MINUS_ONE, OK, ZERO, array, bulk, bulks, integer, nil, null_array
 from hypercache.resp.table import Blocks, Command, CommandFunction, command
@@ -100,6 +101,7 @@ def _push(session: Session, args: list[bytes], *, left: bool, only_there: bool =
     access="RW insert",
     syntax="&key element...",
     complexity="O(N) for N given elements",
+    traits={FOLLOWS_WRITES},
 )
 def lpush(session: Session, args: list[bytes]) -> bytes:
     return _push(session, args, left=True)
@@ -113,6 +115,7 @@ def lpush(session: Session, args: list[bytes]) -> bytes:
     access="RW insert",
     syntax="&key element...",
     complexity="O(N) for N given elements",
+    traits={FOLLOWS_WRITES},
 )
 def rpush(session: Session, args: list[bytes]) -> bytes:
     return _push(session, args, left=False)
@@ -127,6 +130,7 @@ def rpush(session: Session, args: list[bytes]) -> bytes:
     access="RW insert",
     syntax="&key element...",
     complexity="O(N) for N given elements",
+    traits={FOLLOWS_WRITES},
 )
 def lpushx(session: Session, args: list[bytes]) -> bytes:
     """Prepend elements to an existing list."""
@@ -142,6 +146,7 @@ def lpushx(session: Session, args: list[bytes]) -> bytes:
     access="RW insert",
     syntax="&key element...",
     complexity="O(N) for N given elements",
+    traits={FOLLOWS_WRITES},
 )
 def rpushx(session: Session, args: list[bytes]) -> bytes:
     """Append elements to an existing list."""
@@ -269,6 +274,7 @@ def lset(session: Session, args: list[bytes]) -> bytes:
     access="RW insert",
     syntax="&key where=(BEFORE|AFTER) pivot element",
     complexity="O(N) for N elements in the list",
+    traits={FOLLOWS_WRITES},
 )
 def linsert(session: Session, args: list[bytes]) -> bytes:
     where = args[2].upper()
@@ -421,6 +427,7 @@ def _move_command(
     "6.2.0",
     syntax="&source &destination wherefrom=(LEFT|RIGHT) whereto=(LEFT|RIGHT)",
     complexity="O(1)",
+    traits={FOLLOWS_WRITES},
 )
 def lmove(session: Session, args: list[bytes]) -> bytes:
     from_left, to_left = _is_left(args[3]), _is_left(args[4])
@@ -435,6 +442,7 @@ def lmove(session: Session, args: list[bytes]) -> bytes:
     "1.2.0",
     syntax="&source &destination",
     complexity="O(1)",
+    traits={FOLLOWS_WRITES},
 )
 def rpoplpush(session: Session, args: list[bytes]) -> bytes:
     """Move the last element of a list to the head of another."""

@@ -10,6 +10,7 @@ from hypercache.resp.commands._undo import undo_sorted_set_pop
 from hypercache.resp.commands.types.lists import counted_keys, parse_mpop_args, parse_timeout, positive, waits
 from hypercache.resp.commands.types.scan import scan
 from hypercache.resp.commands.types.scores import Range, by_lex, by_rank, by_score, pairs_reply, parse_double
+from hypercache.resp.metadata.traits import FOLLOWS_WRITES
 from hypercache.resp.replies import EMPTY_ARRAY, ZERO, array, bulk, double, integer, nil, null_array
 from hypercache.resp.reply_limit import random_reply
 from hypercache.resp.table import Command, command
@@ -82,6 +83,7 @@ def _add(session: Session, args: list[bytes], pairs: list[tuple[float, bytes]], 
     access="RW update",
     syntax="&key [condition=(NX|XX)] [comparison=(GT|LT)] [change=CH] [increment=INCR] score_member={%score member}...",
     complexity="O(M log N) for M given members and N in the set",
+    traits={FOLLOWS_WRITES},
 )
 def zadd(session: Session, args: list[bytes]) -> bytes:
     """Set scores: ``ZADD key [NX|XX] [GT|LT] [CH] [INCR] score member …``."""
@@ -109,6 +111,7 @@ def zadd(session: Session, args: list[bytes]) -> bytes:
     "Increments the score of a member in a sorted set.",
     syntax="&key #increment member",
     complexity="O(log N) for N members",
+    traits={FOLLOWS_WRITES},
 )
 def zincrby(session: Session, args: list[bytes]) -> bytes:
     return _add(session, args, [(parse_double(args[2]), args[3])], {b"INCR"})
