@@ -650,9 +650,6 @@ class EventLoop:
 class DeferredReply:
     def __call__(self, reply: bytes) -> None: ...
 
-class WaitReply:
-    def __call__(self, reply: bytes) -> None: ...
-
 class ReplicaCount:
     def __call__(self, count: int) -> None: ...
 

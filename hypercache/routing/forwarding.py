@@ -410,12 +410,15 @@ class Forwarding:
     def _handle_unknown_outcome(
         self, node: int, session: Session, tasks: list[CommandTask], response: Message | RequestError
     ) -> None:
-        """Handle tasks whose outcome is unknown: retry reads and idempotent commands, and fail the rest."""
-        reads = [task for task in tasks if _may_repeat(task)]
-        for task in tasks:
-            if not _may_repeat(task):
-                self.unknown += 1
-                task.refuse(_unknown_outcome(node if task.lost is None else task.lost.node_id, response))
+        """Handle tasks whose outcome is unknown: retry the reads and idempotent commands after the last write, and fail the rest.
+
+        An earlier read would see the effect of that write.
+        """
+        end = max((index + 1 for index, task in enumerate(tasks) if not _may_repeat(task)), default=0)
+        for task in tasks[:end]:
+            self.unknown += not _may_repeat(task)
+            task.refuse(_unknown_outcome(node if task.lost is None else task.lost.node_id, response))
+        reads = tasks[end:]
         if reads and reads[0].attempts and isinstance(response, RefusedError) and NO_MEMORY_FOR_REPLY in str(response):
             # The first attempt may have shared its message with the commands of other clients.
             refuse(reads, f"OOM {NO_MEMORY_FOR_REPLY}")

@@ -5,7 +5,10 @@ from itertools import count
 from typing import TYPE_CHECKING
 
 import pytest
+from twisted.internet.task import Clock
 
+from hypercache.resp.execution.failover import SLOT_LOST
+from hypercache.routing.command_handler import CommandHandler
 from hypercache.slots import SLOTS
 from tests.conftest import seeds
 from tests.harness.simulated import SimulatedCluster
@@ -71,6 +74,17 @@ def test_no_command_overtakes_one_that_the_primary_has_returned(monkeypatch: pyt
         assert cluster.ask(2, "EXISTS", key) == 0
     cluster.wait(lambda: len(client.replies) == 4)
     assert client.replies == [b"OK", 1, 2, 0]
+
+
+def test_a_command_that_has_waited_for_the_timeout_of_its_sender_is_interrupted() -> None:
+    cluster = SimulatedCluster(1)
+    server, clock = cluster.node(1).server, Clock()
+    handler = CommandHandler(server, server.table, clock=clock, wall=float, after=bool, timeout=5, router=server.router)
+    interruption = handler.watch_failovers(None)
+    clock.advance(4.9)
+    assert not interruption()
+    clock.advance(0.2)
+    assert interruption() == SLOT_LOST
 
 
 # Commands that make KEY exist, or publish to it.

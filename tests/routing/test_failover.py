@@ -66,14 +66,14 @@ def test_connection_without_a_primary_is_closed_if_only_reads_have_run(last: lis
 
 
 @pytest.mark.parametrize("read", [("GET", "n"), ("OBJECT", "ENCODING", "n")], ids=["compiled", "python"])
-def test_read_without_a_primary_does_not_close_the_connection_before_a_write_that_may_have_run(read: tuple[Any, ...]) -> None:
+def test_read_before_a_write_that_may_have_run_is_not_retried(read: tuple[Any, ...]) -> None:
     net = RouterNet(2, primary=2)
     node = net.nodes[1]
     client = node.client()
     node.wires[2].fault = "unanswered"
     client.send(request(*read) + request("INCR", "n"))
     node.wires.clear()
-    assert client.raw(b"").startswith(error(NO_PRIMARY) + b"-UNKNOWN ")
+    assert [line[:9] for line in client.raw(b"").splitlines()] == [b"-UNKNOWN "] * 2
     assert not client.session.closing
 
 
