@@ -102,7 +102,7 @@ _ASYNC: Final = (StoreKind.ASYNC,)
 _STORES: Final = (StoreKind.ASYNC, StoreKind.QUORUM, StoreKind.RAFT)
 _NOT_READY: Final = Rule(_REFUSE, (Request.PROBE,), (StoreKind.NONE,))
 _ASYNC_HELD: Final = Rule(_HOLD, (*_COMMANDS, Request.CONFIRMATION), _ASYNC)
-_MINORITY_TEXT: Final = "it does not reach a majority of the voters"
+_MINORITY_TEXT: Final = "it does not reach a majority of the voters (if they are lost for good, see hypercache recover)"
 _MINORITY_RULES: Final = (_ASYNC_HELD, Rule(_REFUSE, (Request.FORWARDED,), (StoreKind.RAFT,)), _NOT_READY)
 
 FORKED: Final = Reason(
