@@ -74,6 +74,7 @@ def test_founder_holds_all_slots_and_a_new_node_gets_its_share_after_backfill() 
     net.until(lambda: net.ring() == (1, 2), 2)
     assert net.leader.state.plan is None
     assert net.leader.state.members[2].is_in_sync
+    net.until(lambda: net.leader.state.voters == (1, 2), 2)
     log = net.leader.driver.raft.log.last_index
     net.run(5)
     assert net.leader.driver.raft.log.last_index == log

@@ -22,7 +22,7 @@ from hypercache.cluster_state.commands import (
     decode_command,
 )
 from hypercache.cluster_state.entries import split_entry
-from hypercache.cluster_state.state import ControlState, Member, MemberState
+from hypercache.cluster_state.state import ControlState, Member, MemberState, Sharding
 from hypercache.errors import OutcomeUnknownError
 from hypercache.limits import VNODES_COUNT
 from hypercache.net.peers.handlers import OneWayHandler
@@ -403,7 +403,7 @@ def lone_reconciler(group: LoneGroup, clock: Clock, *, linked_members: tuple[Add
         1: Member(1, "a:1", boot=1, configured_vnodes=VNODES_COUNT),
         **{member.node_id: member for member in others.values()},
     }
-    state = ControlState(cluster_id=CLUSTER, members=members, voters=(1,))
+    state = ControlState(cluster_id=CLUSTER, members=members, voters=(1,), default_sharding=Sharding.OFF)
     return Reconciler(
         group,
         lambda: state,

@@ -20,8 +20,8 @@ def others_of(number):
     return [each for each in (1, 2, 3) if each != number]
 
 
-def scripted_cluster(*settings):
-    cluster = SimulatedCluster(3, *settings)
+def scripted_cluster():
+    cluster = SimulatedCluster(3, sharded=False)
     assert cluster.ask(1, "EVAL", LOCK, 1, "earlier", 1) == 1
     cluster.run(0.3)
     return cluster

@@ -13,7 +13,7 @@ from hypercache.replication.stream.inbound import InboundStream, InboundStreams
 from hypercache.replication.wait import ReplicaAcks
 from hypercache.roles.process.step_down import deliver_bulk
 from tests.core.handing_over import receive_frames_in_python
-from tests.replication.test_ring import ReplicaRing
+from tests.replication.test_ring import KEYS, ReplicaRing
 
 if TYPE_CHECKING:
     from hypercache.store import Store
@@ -288,8 +288,8 @@ def test_a_large_write_that_no_replica_gets_fails_if_the_node_may_be_replaced(ne
 def trickle(pair: Pair, seconds: int) -> None:
     """Start a unit that takes this long, because the link carries only a part of it each second."""
     transport = pair.writer.membership.links()[0].transport
-    for number in range(seconds):
-        pair.store().put(b"%d" % number, LARGE)
+    for key in [key for key in KEYS if pair.primary(key) is pair.writer][:seconds]:
+        pair.store().put(key, LARGE)
     transport.stuck = True
     pair.commit()
 

@@ -137,8 +137,8 @@ def test_a_change_to_the_copies_of_one_store_does_not_reach_the_stores_that_shar
     cluster = unsharded(4)
     copies = replication(cluster, replica(cluster)).copies
     assert copies.of("db1") is copies.of("db2") is copies.of("default")
-    copies.update("db1", ALL_SLOTS, lambda copy: copy.detached().half_replaced())
-    assert [copies.of(name).table.at(0).is_incomplete for name in ("db1", "db2", "default")] == [True, False, False]
+    copies.update("db1", ALL_SLOTS, lambda copy: copy.detached())
+    assert [copies.of(name).table.at(0).is_attached for name in ("db1", "db2", "default")] == [False, True, True]
     assert copies.of("db2") is copies.of("default")
 
 
