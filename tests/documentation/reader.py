@@ -144,7 +144,7 @@ class Reader:
         if _SERVES.match(command):
             self._serve(typed.command)
             return
-        if command.endswith(" SHUTDOWN"):
+        if command.endswith(" SHUTDOWN") or command.startswith("kill "):
             self._check_logs()
         # Without a terminal, Python echoes values only with -i.
         interactive = " -i" if command == "python" else ""
