@@ -42,18 +42,6 @@ def slot_of(key: bytes) -> int:
     return crc_hqx(key, 0) & SLOT_MASK
 
 
-def has_hash_tag(key: bytes) -> bool:
-    """Return True if only a part of a key determines its slot, so that it can share a transaction with other keys."""
-    return bool(hash_tag_of(key))
-
-
-def hash_tag_of(key: bytes) -> bytes:
-    """Return the part of a key that determines its slot; empty if the whole key does."""
-    begin = key.find(b"{") + 1
-    end = key.find(b"}", begin) if begin else 0
-    return key[begin:end] if end > begin else b""
-
-
 # A slot set is an int with one byte per slot, 1 or 0. Set operations are then bitwise operations that take microseconds, and
 # `int.bit_count` gives the size.
 

@@ -92,6 +92,7 @@ def test_leader_changes_and_a_lost_majority_are_logged_once_and_shown(net: Netwo
         net.cut(alone, node)
     net.run(15)
     (lost,) = (line for line in log_lines if line.startswith("majority lost"))
+    assert "serves no data" in lost
     assert all(f"n{node.number} (" in lost for node in others)
     assert any(line.startswith("leader lost: n1") for line in log_lines)
     status = alone.control.status()

@@ -53,7 +53,6 @@ class LeaderLog:
             self._majority_lost = True
             _log.emit(
                 LogLevel.warn if is_planned else LogLevel.error,
-                "majority lost: voters {unreachable} are unreachable; quorum and raft stores and membership changes are "
-                "unavailable on this node",
+                "majority lost: voters {unreachable} are unreachable; this node serves no data, and cannot change the members",
                 unreachable=unreachable,
             )

@@ -131,12 +131,6 @@ class Tracking:
         """End the hold of `begin`."""
         self.runs -= 1
 
-    def deliver_except(self, keys: Collection[bytes]) -> None:
-        """Deliver the pending invalidations now, except those of some keys, which follow the next reply."""
-        later = {key: self.changed.pop(key) for key in keys if key in self.changed}
-        self._trackers.settle()
-        self.changed.update(later)
-
     def settled(self) -> None:
         """Handle the arrival of the pending replies."""
         self.waits = False

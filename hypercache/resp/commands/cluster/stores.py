@@ -291,7 +291,7 @@ store = container(
         "SET <name> [MAXMEMORY <bytes>] [EVICTION <policy>] [TTL <milliseconds>]",
         "    Change the limits of a named store or a numbered database, on every member. 0 removes a limit or a TTL.",
         "SET <name> SHARDING on|off",
-        "    Spread a store over the nodes (on), give it one primary (off), or switch when a command needs that (auto).",
+        "    Spread a store over the nodes (on), or give it one primary (off).",
         "DROP <name>",
         "    Drop a store and its data.",
         "MAP <number> <name>",
