@@ -49,6 +49,7 @@ from hypercache.cluster_state.commands import (
     RecordUse,
     RemoveMember,
     ReportAnySlot,
+    ReportDatabases,
     ReportKeys,
     ReportPlugins,
     ReportTimeouts,
@@ -137,7 +138,7 @@ def may_change_ring(command: Command) -> bool:
 
 _RING_NEUTRAL: Final = (
     *(ChangeUsers, SetUser, DropUser, ChangeLibraries, ChangeMetadata, FlushMetadata, SetStoreLimits),
-    *(ReportPlugins, ReportKeys, ReportUnsaved, ReportAnySlot, ForgetRings, ReportTimeouts, ConfirmFence),
+    *(ReportPlugins, ReportKeys, ReportUnsaved, ReportAnySlot, ForgetRings, ReportTimeouts, ConfirmFence, ReportDatabases),
 )
 _RULES: Final[Mapping[type, Callable[[ControlState, Any, int, int], Effect]]] = {
     AddMember: members.add,
@@ -161,6 +162,7 @@ _RULES: Final[Mapping[type, Callable[[ControlState, Any, int, int], Effect]]] = 
     SetStoreLimits: lambda state, command, index, when_ms: definitions.set_limits(state, command),
     SetSharding: lambda state, command, index, when_ms: sharding.set_sharding(state, command),
     SetDefaultSharding: lambda state, command, index, when_ms: sharding.set_default_sharding(state, command),
+    ReportDatabases: lambda state, command, index, when_ms: sharding.report_databases(state, command),
     RecordUse: lambda state, command, index, when_ms: auto_sharding.record_use(state, command),
     SetAnchor: lambda state, command, index, when_ms: sharding.set_anchor(state, command),
     MapDatabase: lambda state, command, index, when_ms: definitions.map_database(state, command),

@@ -184,6 +184,12 @@ class SetDefaultSharding(_Command, frozen=True):
     mode: Sharding
 
 
+class ReportDatabases(_Command, frozen=True):
+    """Report a member's `resp.databases`, so that the default sharding applies to all of its numbered stores."""
+
+    count: int
+
+
 class RecordUse(_Command, frozen=True):
     """Record how clients use a store in mode ``auto`` (`hypercache.cluster_state.old_logs.auto_sharding`)."""
 
@@ -365,6 +371,7 @@ Command = (
     | CreateStore
     | SetSharding
     | SetDefaultSharding
+    | ReportDatabases
     | RecordUse
     | SetAnchor
     | DropStore

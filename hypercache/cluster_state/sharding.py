@@ -21,7 +21,7 @@ from hypercache.slots import SLOTS, slot_of
 if TYPE_CHECKING:
     from collections.abc import Sized
 
-    from hypercache.cluster_state.commands import SetAnchor, SetDefaultSharding, SetSharding
+    from hypercache.cluster_state.commands import ReportDatabases, SetAnchor, SetDefaultSharding, SetSharding
     from hypercache.cluster_state.state import ControlState, Member
 
 _DEFAULT_STORE: Final = "default"
@@ -98,13 +98,13 @@ def is_switched(state: ControlState, name: str) -> bool:
 
 
 def desired_layout(state: ControlState, ring: Sized, databases: int) -> Layout:
-    """Return the layout that the recorded choices call for on a ring. ``databases`` is the number of numbered stores."""
+    """Return the layout that the recorded choices call for on a ring. ``databases`` is the leader's `resp.databases`."""
     if not is_supported(state):
         return Layout()
     names = set(state.sharding)
     if state.default_sharding is Sharding.OFF:
         # A leader with a lower `resp.databases` must not shard the databases that it lacks.
-        names.update(state.stores, numbered_stores(databases), state.layout.unsharded)
+        names.update(state.stores, numbered_stores(max(databases, state.databases_count)), state.layout.unsharded)
     return Layout(
         tuple(sorted(name for name in names if should_be_unsharded(state, name, ring))),
         tuple(sorted((name, each.anchor) for name, each in state.sharding.items() if each.anchor is not None)),
@@ -122,15 +122,29 @@ def is_default_outdated(state: ControlState, member: Member, configured: Shardin
     return member.configured_sharding is not configured and is_supported(state)
 
 
+def lacks_databases(state: ControlState, databases: int) -> bool:
+    """Return True if a member must report its `resp.databases`, because the leader may not unshard all of them."""
+    is_needed = state.feature_level >= EXPLICIT_SHARDING_LEVEL and state.default_sharding is Sharding.OFF
+    return is_needed and databases > state.databases_count
+
+
+def stores_in_use(state: ControlState) -> set[str]:
+    """Return the stores of all levels, without the numbered ones above 0 that have never held a key."""
+    return {_DEFAULT_STORE, *state.stores, *state.used_stores}
+
+
 def unsharded_in_use(state: ControlState) -> list[str]:
-    """Return the unsharded stores, without the numbered ones above 0 that have never held a key."""
-    known = {_DEFAULT_STORE, *state.stores, *state.used_stores}
+    """Return the unsharded ones among `stores_in_use`."""
+    known = stores_in_use(state)
     return [name for name in state.layout.unsharded if name in known and is_async(state, name)]
 
 
 def affects_sharding(before: ControlState, after: ControlState) -> bool:
     """Return True if a change of the state may change which stores are to be unsharded on the same ring."""
-    choices = [(each.sharding, each.default_sharding, each.stores.keys(), is_supported(each)) for each in (before, after)]
+    choices = [
+        (each.sharding, each.default_sharding, each.databases_count, each.stores.keys(), is_supported(each))
+        for each in (before, after)
+    ]
     return choices[0] != choices[1]
 
 
@@ -164,10 +178,17 @@ def set_default_sharding(state: ControlState, command: SetDefaultSharding) -> Ef
     return Effect(msgspec.structs.replace(state, members=members, default_sharding=command.mode))
 
 
+def report_databases(state: ControlState, command: ReportDatabases) -> Effect:
+    """Record a higher number of databases. A plan then unshards the new ones."""
+    if command.count <= state.databases_count:
+        return Effect(state)
+    return Effect(msgspec.structs.replace(state, databases_count=command.count))
+
+
 def with_first_layout(state: ControlState, founder: Member, mode: Sharding, databases: int) -> ControlState:
     """Return the state of a new cluster with its founder's `cluster.sharding` in effect."""
     members = {founder.node_id: msgspec.structs.replace(founder, configured_sharding=mode)}
-    state = msgspec.structs.replace(state, members={**state.members, **members}, default_sharding=mode)
+    state = msgspec.structs.replace(state, members={**state.members, **members}, default_sharding=mode, databases_count=databases)
     return msgspec.structs.replace(state, layout=desired_layout(state, state.ring, databases))
 
 

@@ -410,6 +410,7 @@ class ControlState(msgspec.Struct, frozen=True):
     voter_epoch: int = 0  # increases with each change of `voters`
     database_limits: Mapping[str, StoreLimits] = {}  # of numbered stores, by name; empty below feature level 7
     user_sources: bytes = b""  # the record of the members' users files and passwords, opaque here; empty below feature level 8
+    databases_count: int = 0  # the highest `resp.databases` that a member has reported; 0 below feature level 8
 
     def name_of(self, node_id: int) -> str:
         """Return a node's name, or "node <id>" if it has none."""
@@ -506,6 +507,7 @@ class _Stored(msgspec.Struct, frozen=True):
     voter_epoch: int = 0
     database_limits: tuple[StoreLimits, ...] = ()
     user_sources: bytes = b""
+    databases_count: int = 0
 
 
 def encode_state(state: ControlState) -> bytes:
@@ -551,6 +553,7 @@ def encode_state(state: ControlState) -> bytes:
             voter_epoch=state.voter_epoch,
             database_limits=tuple(state.database_limits[name] for name in sorted(state.database_limits)),
             user_sources=state.user_sources,
+            databases_count=state.databases_count,
         )
     )
 
@@ -601,4 +604,5 @@ def decode_state(data: bytes) -> ControlState:
         voter_epoch=stored.voter_epoch,
         database_limits={each.name: each for each in stored.database_limits},
         user_sources=stored.user_sources,
+        databases_count=stored.databases_count,
     )

@@ -10,10 +10,11 @@ from hypercache.cluster_state.commands import (
     FoundCluster,
     RaiseFeatureLevel,
     RecordUse,
+    ReportDatabases,
     SetDefaultSharding,
     SetSharding,
 )
-from hypercache.cluster_state.sharding import desired_layout, is_default_outdated, mode_of
+from hypercache.cluster_state.sharding import desired_layout, is_default_outdated, lacks_databases, mode_of
 from hypercache.cluster_state.state import UNSHARDED_STORES, Layout, RingMember, Sharding, Use
 from tests.cluster_state.plane import CLUSTER, Plane, node
 
@@ -47,6 +48,20 @@ def test_a_new_cluster_and_a_new_store_have_their_layout_at_once_from_level_8(
 def test_a_leader_with_fewer_databases_does_not_shard_the_others() -> None:
     state = cluster(3, 8).state
     assert desired_layout(state, state.ring, 1) == state.layout
+
+
+def test_the_highest_number_of_databases_counts() -> None:
+    plane = cluster(3, 8)
+    assert [lacks_databases(plane.state, count) for count in (2, 4)] == [False, True]
+    assert plane.code(ReportDatabases(4)) is plane.code(ReportDatabases(3)) is Code.OK
+    assert not lacks_databases(plane.state, 4)
+    assert desired_layout(plane.state, plane.state.ring, 2) == Layout(("db1", "db2", "db3", "default"))
+
+
+def test_the_previous_release_gets_no_report_of_databases() -> None:
+    plane = cluster(3)
+    assert plane.code(SetDefaultSharding(2, OFF)) is Code.OK
+    assert not lacks_databases(plane.state, 4)
 
 
 def test_a_member_of_the_previous_release_can_still_unshard_a_store() -> None:

@@ -135,6 +135,7 @@ def test_a_snapshot_holds_all_of_the_state() -> None:
         database_limits={"db1": StoreLimits("db1", 1000, "lru", 5)},
         imports=(Import("old:6379", 9, {"id": 14}, "has not finished", "10.0.0.1", 6379, -1, 5, b"lineage"),),
         user_sources=b"record",
+        databases_count=32,
     )
     # Every field is set, so that a lost one is detected.
     assert all(getattr(state, field) for field in state.__struct_fields__)

@@ -17,6 +17,7 @@ from hypercache.cluster_state.commands import (
     MemberLevel,
     RaiseFeatureLevel,
     RemoveMember,
+    ReportDatabases,
     ReportKeys,
     ReportPlugins,
     ReportTimeouts,
@@ -159,6 +160,8 @@ def _describe(command: Command, state: ControlState) -> str:
         return f"node {state.format_nodes(command.node_id)} has {command.vnodes} virtual nodes"
     if isinstance(command, SetDefaultSharding):
         return f"the default sharding of stores is {command.mode}, as node {state.format_nodes(command.node_id)} is configured"
+    if isinstance(command, ReportDatabases):
+        return f"the default sharding applies to {command.count} databases"
     if isinstance(command, RaiseFeatureLevel):
         return f"the feature level is {command.level}"
     if isinstance(command, BeginPlan):

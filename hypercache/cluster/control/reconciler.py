@@ -27,6 +27,7 @@ from hypercache.cluster_state.commands import (
     ConfirmFence,
     FoundCluster,
     MemberLevel,
+    ReportDatabases,
     ReportPlugins,
     ReportTimeouts,
     ReportUnsaved,
@@ -37,7 +38,7 @@ from hypercache.cluster_state.commands import (
 )
 from hypercache.cluster_state.leader_actions import ChangeGroup, GroupView, Policy, next_action
 from hypercache.cluster_state.losses import unconfirmed_sources
-from hypercache.cluster_state.sharding import is_default_outdated
+from hypercache.cluster_state.sharding import is_default_outdated, lacks_databases
 from hypercache.cluster_state.state import ControlState, Member, MemberState, NodeKind, Sharding
 from hypercache.cluster_state.zones import supports_zones
 from hypercache.errors import HyperCacheError
@@ -351,7 +352,7 @@ class Reconciler:
         """Return the next update about this node that the cluster state lacks and that Hello does not carry.
 
         In order: the fences that it confirms; its timeouts; its address for Redis Cluster clients and its zone, which must precede
-        its slots; its configured weight and sharding; its store plug-ins; that it may have any slot; that it has closed its
+        its slots; its configured weight, sharding and databases; its store plug-ins; that it has closed its
         clients, if it is leaving; whether it is in sync; the stores with keys; and the age of its snapshot.
         """
         own = self._own().founder
@@ -369,6 +370,8 @@ class Reconciler:
             return SetWeight(own.node_id, own.vnodes, said=True)
         if is_default_outdated(state, known, self._sharding):
             return SetDefaultSharding(own.node_id, self._sharding)
+        if lacks_databases(state, self._policy.databases):
+            return ReportDatabases(self._policy.databases)
         if known.plugins != self._plugins:
             return ReportPlugins(own.node_id, self._plugins)
         if _is_draining(state, known) and self.is_drained():
