@@ -398,9 +398,14 @@ CLUSTER: Final = Section(
 )
 SLOTS: Final = Section(
     (
-        MetricSpec("primary", "hypercache_slots_primary", _GAUGE, "Slots of sharded stores whose primary this node is."),
         MetricSpec(
-            "unserved", "hypercache_slots_unserved", _GAUGE, "Slots of sharded stores without a primary, as this node sees it."
+            "primary", "hypercache_slots_primary", _GAUGE, "Slots whose primary this node is, in some store that is in use."
+        ),
+        MetricSpec(
+            "unserved",
+            "hypercache_slots_unserved",
+            _GAUGE,
+            "Slots without a primary in some store that is in use, as this node sees it.",
         ),
     )
 )

@@ -5,11 +5,13 @@ reach that of the next change.
 """
 
 from array import array
+from functools import reduce
+from operator import or_
 from typing import TYPE_CHECKING, Final
 
 from hypercache.cluster_state.plans import target_layout_of, target_of
-from hypercache.cluster_state.sharding import anchor_slot, is_async
-from hypercache.cluster_state.state import Layout
+from hypercache.cluster_state.sharding import anchor_slot, is_async, stores_in_use
+from hypercache.cluster_state.state import Layout, Level
 from hypercache.limits import VNODES_COUNT
 from hypercache.listeners import Listeners
 from hypercache.ring import RingMember, SlotTable, View, changed_slots
@@ -152,6 +154,12 @@ class RingView:
     def latest_view_of(self, slot: int) -> int:
         """Like `view_of`, but the number also increases if the slot gets another primary in a store with a view of its own."""
         return max(self.view_of(slot), self._stores_moved)
+
+    def served_by(self, node_id: int, state: ControlState) -> int:
+        """Return the slots whose primary is a node, or `NO_NODE`, in some store that is in use (`slots_in`)."""
+        ringed = (name for name in stores_in_use(state) if name not in state.stores or state.stores[name].level is not Level.RAFT)
+        placements = {(self.view.of(name), state.replicas_of(name)) for name in ringed}
+        return reduce(or_, (view.served_by((node_id,), count) for view, count in placements), 0)
 
     def slot_counts(self) -> dict[int, int]:
         """Return how many slots each node holds in the active ring."""

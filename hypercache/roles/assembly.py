@@ -291,6 +291,7 @@ def _build_server(env: NodeEnvironment, data: DataParts, cluster: ClusterParts) 
         keyspace,
         clients,
         replication,
+        data.sharding.ring,
         cluster.port,
         consensus.control,
         persistence=data.persistence.stats,

@@ -8,6 +8,7 @@ import pytest
 from hypercache.cluster_state.plans import PlanData, encode_plan
 from hypercache.cluster_state.state import (
     ControlState,
+    Layout,
     Level,
     Member,
     MemberState,
@@ -53,8 +54,25 @@ def differing(slots: set[int], others: set[int]) -> list[int]:
 FIVE = state_of(*map(member, (1, 2, 3, 4, 5)))
 
 
+def served_counts(state: ControlState) -> dict[int, int]:
+    ring = RingView(1, BOOT)
+    ring.applied(state)
+    return {node: count for node in (NO_NODE, *state.members) if (count := ring.served_by(node, state).bit_count())}
+
+
+def test_slots_count_only_in_the_stores_that_are_in_use() -> None:
+    state = then(FIVE, layout=Layout(("default",)), replicas=1, stores={"bank": StoreDefinition("bank", Level.RAFT)})
+    [(primary, count)] = served_counts(state).items()
+    assert count == SLOTS
+    assert served_counts(then(state, member(primary, MemberState.DOWN))) == {NO_NODE: SLOTS}
+    state = then(state, member(primary % 5 + 1, MemberState.DOWN))
+    assert served_counts(state) == {primary: SLOTS}
+    assert 0 < served_counts(then(state, used_stores=("db1",)))[NO_NODE] < SLOTS
+
+
 def test_no_slot_has_a_primary_before_the_first_state() -> None:
     ring = RingView(1, BOOT)
+    assert ring.served_by(NO_NODE, ControlState()).bit_count() == SLOTS
     assert set(ring.view.primaries) == {NO_NODE}
     assert not any(ring.view.owned)
     assert ring.view_of(3) == 0

@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from hypercache.cluster.control.control_plane import ControlPlane
     from hypercache.net.resp_server.factory import ClientFactory
     from hypercache.persistence.identity import Identity
+    from hypercache.replication.ring_view import RingView
     from hypercache.replication.service import Replication
     from hypercache.resp import ServerContext
     from hypercache.roles.environment import Environment
@@ -50,6 +51,7 @@ class NodeStats:
         keyspace: Keyspace,
         clients: ClientFactory,
         replication: Replication,
+        ring: RingView,
         cluster_port: ClusterPort,
         control: ControlPlane,
         *,
@@ -61,6 +63,7 @@ class NodeStats:
         self._keyspace = keyspace
         self._clients = clients
         self._replication = replication
+        self._ring = ring
         self._cluster_port = cluster_port
         self._control = control
         self.lag = LagMonitor(replication.replicator.peers, clients.clock.seconds)
@@ -78,7 +81,7 @@ class NodeStats:
 
     def all(self) -> dict[str, Any]:
         """Return all statistics except those per message type."""
-        view, issuer = self._replication.replicator.ring.view, self._clients.server.local.fill_leases
+        view, issuer = self._ring.view, self._clients.server.local.fill_leases
         gateway, remotes = self._clients.server.cluster.external_replicas, self._clients.server.cluster.remotes
         return {
             "node": {**identity_stats(self._name, self._identity), "resting": int(idle_detector_of(self._clients.clock).is_on)},
@@ -110,12 +113,17 @@ class NodeStats:
             },
             "external_replicas": external_replica_stats(() if gateway is None else gateway.reports()),
             "remotes": remote_stats(() if remotes is None else remotes.reports()),
-            "slots": {"primary": view.primaries.count(view.own_id), "unserved": view.primaries.count(NO_NODE)},
+            "slots": self._slots(),
             "persistence": persistence_stats(self._persistence()),
             "raft": raft_metrics(self._control.consensus) | {"has_leader": int(bool(self._control.leader))},
             **{name: dict(section()) for name, section in self._sections.items()},
             "links": peer_link_stats(self._cluster_port),
         }
+
+    def _slots(self) -> dict[str, int]:
+        """Return the slots section of /stats. A slot counts once, however many stores it concerns."""
+        ring, state = self._ring, self._control.state
+        return {"primary": ring.served_by(ring.own_id, state).bit_count(), "unserved": ring.served_by(NO_NODE, state).bit_count()}
 
     def _primary_keys(self, store: Store) -> int:
         """Return the keys that this node is the primary of. The leader counts those of Raft stores."""

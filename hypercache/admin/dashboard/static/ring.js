@@ -9,10 +9,12 @@ const SLOTS = 16384;
 const GAP = 80;
 
 function arcs(nodes) {
-  const circle = { cx: 50, cy: 50, r: 43, pathLength: SLOTS, transform: "rotate(-90 50 50)" };
+  // A slot can have different primaries in different stores.
+  const total = Math.max(SLOTS, nodes.reduce((slots, node) => slots + (node.primary ?? 0), 0));
+  const circle = { cx: 50, cy: 50, r: 43, pathLength: total, transform: "rotate(-90 50 50)" };
   let start = 0;
   const served = nodes.filter((node) => node.primary).map((node) => {
-    const dashes = { "stroke-dasharray": `${Math.max(1, node.primary - (node.primary < SLOTS ? GAP : 0))} ${SLOTS}`, "stroke-dashoffset": -start };
+    const dashes = { "stroke-dasharray": `${Math.max(1, node.primary - (node.primary < total ? GAP : 0))} ${total}`, "stroke-dashoffset": -start };
     start += node.primary;
     return svg("circle", { ...circle, ...dashes, style: color(node.index) });
   });
@@ -28,7 +30,7 @@ export function ringCard() {
     columns: [
       textColumn("Node", (node) => node.name, (name, node) => [swatch(node.index), name]),
       numberColumn("Primary", (node) => node.primary, count),
-      numberColumn("Held", (node) => node.held, count),
+      numberColumn("Ring share", (node) => node.held, count),
       numberColumn("Weight", (node) => node.weight, count),
     ],
   });
