@@ -608,7 +608,7 @@ class Router:
         return next((version for since, version in reversed(self._versions) if since < time), 0)
 
     def _is_down(self, node: int) -> bool:
-        """Return whether the ring excludes a node. A node that refuses to serve hides all others, which says nothing about them."""
+        """Return whether the ring excludes a node. A ring without any node that is up says nothing about it."""
         up = self._ring.view.live | self._ring.view.syncing
         return bool(up) and node not in up
 

@@ -699,6 +699,8 @@ def test_members_sync_with_a_small_frame_limit(net: Network) -> None:
     net.until(lambda: len(cluster.held(two)) == 3000, 30)
     # Reverse direction: node one starts the sync and lacks records that node two has.
     cluster.ring.become([one, two])
+    # Until it is in sync, node two would drop what a primary lacks.
+    cluster.quiet()
     for key in keys[:1000]:
         one.store().drop_slot(slot_of(key))
     one.replication.anti_entropy.sync(two.identity.node_id, ALL_SLOTS, lambda job, level: None)

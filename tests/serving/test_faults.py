@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pytest
 from twisted.internet.task import deferLater
 
+from hypercache.limits import STALL_SECONDS
 from hypercache.replication.stream._limits import SCRIPT_SENDS_BURST_COUNT
 from hypercache.resp.session import internal_session
 from hypercache.serving import Event
@@ -95,9 +96,9 @@ def test_a_proxy_takes_raft_commands_to_a_node_that_does_not_refuse_them(event, 
     assert re.match(f"CLUSTERDOWN node . does not serve the store: .*{reason}", str(client.ask("INCR", "k")))
 
 
-def freeze_during(*pipelines):
+def freeze_during(*pipelines, settings=()):
     """Send each pipeline to a raft store through a proxy, and freeze the proxy's node while the first command waits for the log."""
-    cluster = SimulatedCluster(3)
+    cluster = SimulatedCluster(3, *settings)
     assert cluster.ask(1, "HYPERCACHE.STORE", "CREATE", "jobs", "LEVEL", "raft") == b"OK"
     proxy = cluster.add_proxy()
     assert cluster.client(proxy, "jobs").ask("SET", "k", 0) == b"OK"
@@ -136,10 +137,12 @@ def test_a_raft_write_that_has_waited_in_a_frozen_node_does_not_follow_later_one
 
 @pytest.mark.parametrize("kind", WAITING_WRITES)
 def test_a_raft_write_succeeds_once_after_a_short_freeze(kind):
-    cluster, proxy, replies = freeze_during(*WAITING_WRITES[kind])
-    cluster.run(1.1)
+    # The freeze is a stall, but it ends before the node is marked down.
+    cluster, proxy, replies = freeze_during(*WAITING_WRITES[kind], settings=["cluster.failover_after=3"])
+    cluster.run(STALL_SECONDS + 0.1)
     cluster.resume(1)
     cluster.run(4.0)
+    assert cluster.node(1).sharding.serving.last(Event.STALLED) > 0
     assert replies[-1][-1] in (1, [1])
     assert cluster.client(proxy, "jobs").ask("GET", "k") == b"1"
 

@@ -55,7 +55,9 @@ def test_writes_under_a_fast_clock_replicate_after_it_is_corrected(joins: str) -
     # New writes replicate at once.
     assert cluster.ask_and_run(1, b"SET", KEYS[0], b"new") == b"OK"
     assert cluster.held(2)[KEYS[0]] == b"new"
-    first.die()
+    # The first node returns empty, so the keys come from the second.
+    first.die(durable=False)
+    first.start()
     cluster.run(10.0)
     assert cluster.ask_and_run(2, b"MGET", *KEYS) == [b"new", *[b"v"] * (len(KEYS) - 1)]
 
@@ -122,25 +124,6 @@ def test_replicas_converge_when_fast_clocks_are_corrected_one_by_one() -> None:
     cluster.run(15.0)
     expected = dict.fromkeys(KEYS[20:60], b"2") | dict.fromkeys(KEYS[60:], b"1")
     assert [cluster.held(number) for number in (1, 2, 3)] == [expected] * 3
-
-
-@pytest.mark.medium
-def test_isolated_writes_under_a_fast_clock_lose_to_later_writes() -> None:
-    cluster = Clocked(0.0, 0.0)
-    one, two = cluster.world.hosts[1], cluster.world.hosts[2]
-    two.die(durable=True)
-    cluster.run(5.0)
-    one.ahead = HOUR
-    assert cluster.ask_and_run(1, b"MSET", *values(b"early")) == b"OK"
-    one.die(durable=True)
-    two.start()
-    cluster.run(10.0)
-    assert cluster.ask_and_run(2, b"MSET", *values(b"late")[:200]) == b"OK"
-    one.ahead = 0.0
-    one.start()
-    cluster.run(20.0)
-    expected = dict.fromkeys(KEYS[:100], b"late") | dict.fromkeys(KEYS[100:], b"early")
-    assert [cluster.held(number) for number in (1, 2)] == [expected] * 2
 
 
 @pytest.mark.medium

@@ -132,15 +132,14 @@ def test_a_node_that_returns_brings_no_key_back():
     assert held(cluster).isdisjoint(keys)
 
 
-@pytest.mark.parametrize("has_noticed", [False, True])
-def test_the_deletions_of_a_node_that_was_cut_off_count(has_noticed):
+def test_a_failover_discards_the_deletions_that_no_replica_has():
     cluster, keys = full_cache("replication.outbox=20")
+    expected = held(cluster)
     cluster.partition([2], [1, 3])
-    cluster.run(5.0 if has_noticed else 0.0)
     delete(cluster, 2, keys)
     cluster.run(5.0)
     settle(cluster)
-    assert held(cluster).isdisjoint(keys)
+    assert held(cluster) == expected
 
 
 def test_a_removal_that_no_replica_in_sync_has_does_not_keep_a_key_out():

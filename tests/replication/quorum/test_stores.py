@@ -405,9 +405,10 @@ def test_node_that_missed_a_flush_resurrects_no_keys(cluster: QuorumGroup) -> No
     assert client.run("flushall") == b"+OK\r\n"
     stale.send("get", "key:3")
     writer.send("set", "key:4", "lost")
-    cluster.net.run(TIMEOUT_SECONDS + 1)
-    assert b"$1" not in stale.replies()
-    assert b"+OK" not in writer.replies()
+    # After the loss of its link, the write waits for another timeout.
+    cluster.net.until(lambda: not stale.waits and not writer.waits, 2 * TIMEOUT_SECONDS)
+    assert stale.replies().startswith(b"-CLUSTERDOWN")
+    assert writer.replies().startswith(b"-UNKNOWN")
     assert client.run("set", "key:5", "new") == b"+OK\r\n"
     cluster.net.heal()
     cluster.settle()
