@@ -136,6 +136,19 @@ def test_a_link_is_not_read_while_too_many_bytes_wait(cluster, monkeypatch):
     assert [name for name, *_ in link.method_calls] == ["pause_reading", "resume_reading"]
 
 
+def test_each_write_of_a_pipeline_gets_its_own_response():
+    cluster = SimulatedCluster(1)
+    trace = cluster.node(1).env.tracer.root()
+    stamps = [0, stamp_at(cluster, 10**9), 0, 0, stamp_at(cluster, 10**9)]
+    responses = [
+        send(cluster, 1, change(b"k", b"%d" % index), stamp, trace=trace if index % 2 else None)
+        for index, stamp in enumerate(stamps)
+    ]
+    cluster.wait(lambda: all(responses))
+    assert responses == [[RETRY_LATER if stamp else DONE] for stamp in stamps]
+    assert copies(cluster, b"k") == [b"3"]
+
+
 def test_no_connection_remains_after_the_response(cluster):
     assert write(cluster, 1, change(b"k", b"v")) == DONE
     cluster.run(0.1)

@@ -63,11 +63,7 @@ class Responder:
         if not isinstance(answer, Deferred):
             self.turns.take(self._encoded(answer))
             return
-        slot = self.turns.hold()
-        started = time.perf_counter()
-        answer.addCallback(self._encoded)
-        answer.addErrback(self._failed, message_type)
-        answer.addCallback(self._fill_slot, slot, message_type, started)
+        answer.addBoth(self._fill_slot, self.turns.hold(), message_type, time.perf_counter())
 
     def count_repeated(self, count: int) -> int:
         """Count responses that reused the factory's `last_frame`. Return 0, the caller's new count."""
@@ -86,10 +82,11 @@ class Responder:
         self._link.meters.meter(response.TYPE).sent += 1
         return frame
 
-    def _failed(self, failure: Failure, message_type: int) -> bytes:
-        return self._encoded(self.internal_error(message_type, failure))
-
-    def _fill_slot(self, frame: bytes, slot: ResponseSlot, message_type: int, started: float) -> None:
+    def _fill_slot(self, result: Message | Failure | None, slot: ResponseSlot, message_type: int, started: float) -> None:
+        try:
+            frame = self._encoded(self.internal_error(message_type, result) if isinstance(result, Failure) else result)
+        except Exception:  # noqa: BLE001 - a handler bug must not block the later responses; the peer gets an error
+            frame = self._encoded(self.internal_error(message_type))
         self._link.meters.meter(message_type).took(time.perf_counter() - started)
         self.turns.fill(slot, frame)
         self._link.answered()

@@ -5,16 +5,16 @@ in-process connection to the client port. So they are routed, admitted and answe
 """
 
 from collections import deque
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 from twisted.internet.address import UNIXAddress
-from twisted.internet.defer import Deferred, DeferredList
+from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from hypercache.changes.apply import FULL, NO_STORE, NOT_A_MEMBER, REFUSED, RETRY_LATER
-from hypercache.client.connection import Connection
+from hypercache.client.connection import Connection, IgnoredRequest, Request, pack
 from hypercache.errors import CommandError, LinkLostError
 from hypercache.interfaces import IMessageHandler
 from hypercache.net.memory_transport import connect_in_memory
@@ -29,6 +29,7 @@ if TYPE_CHECKING:
 
     from hypercache.client.connection import Argument
     from hypercache.net.peers.factory import PeerContext
+    from hypercache.net.peers.protocol import PeerLink
     from hypercache.net.resp_server.factory import ClientFactory
     from hypercache.wire import Extension
     from hypercache.wire.extension import Trace
@@ -47,10 +48,28 @@ _RESPONSES: Final = (
 """The responses by the start of an error reply. Any other error is temporary."""
 
 
-class _Write(NamedTuple):
-    command: tuple[Argument, ...]
+class _Write(msgspec.Struct):
+    command: bytes
     trace: Trace | None
     response: Deferred[ReplicateResponse]
+    paused_link: PeerLink | None  # the link that is not read until this write has its response
+
+
+class _Responses(Request):
+    """Takes the replies to many commands, because a Deferred for each would cost more than the command."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.responses: list[ReplicateResponse] = []
+
+    def callback(self, result: Any) -> None:
+        self.responses.append(DONE)
+
+    def on_error_reply(self, error: CommandError) -> None:
+        self.responses.append(_response_to(error))
+
+    def on_connection_lost(self, error: LinkLostError) -> None:
+        self.responses.append(RETRY_LATER)
 
 
 @implementer(IMessageHandler)
@@ -71,33 +90,21 @@ class OutsideWrites:
         if command is None:
             # A node that sends batches is about to become a member.
             return RETRY_LATER if message.operation == Operation.RECORDS else REFUSED
-        if is_integer(store.encode()):
+        queue = self._queues.get(store)
+        if queue is None and is_integer(store.encode()):
             # SELECT would take the name for the number of a database.
             return NO_STORE
-        write = _Write(command, context.trace, Deferred())
-        self._count_until_response(context, write, len(message.key) + len(message.value))
-        if store in self._queues:
-            self._queues[store].append(write)
-        else:
+        write = _Write(pack(command), context.trace, Deferred(), None)
+        self._queued_bytes += len(write.command)
+        if self._queued_bytes > OUTSIDE_QUEUED_MAX_BYTES:
+            write.paused_link = context.link
+            context.link.pause_reading()
+        if queue is None:
             self._queues[store] = deque([write])
             Deferred.fromCoroutine(self._drain(store))
+        else:
+            queue.append(write)
         return write.response
-
-    def _count_until_response(self, context: PeerContext, write: _Write, size: int) -> None:
-        """Count a write's bytes. Beyond the limit, its link is not read until the write has its response."""
-        link = context.link
-        self._queued_bytes += size
-        must_pause = self._queued_bytes > OUTSIDE_QUEUED_MAX_BYTES
-
-        def release(result: Any) -> Any:
-            self._queued_bytes -= size
-            if must_pause:
-                link.resume_reading()
-            return result
-
-        if must_pause:
-            link.pause_reading()
-        write.response.addBoth(release)
 
     async def _drain(self, store: str) -> None:
         queue = self._queues[store]
@@ -112,6 +119,9 @@ class OutsideWrites:
             except Exception:  # noqa: BLE001 - a bug must not stop the queue; the links log it, and answer with an error
                 results = [Failure()] * len(batch)
             for write, result in zip(batch, results, strict=True):
+                self._queued_bytes -= len(write.command)
+                if write.paused_link is not None:
+                    write.paused_link.resume_reading()
                 write.response.callback(result)
         del self._queues[store]
 
@@ -126,8 +136,7 @@ class OutsideWrites:
         try:
             await _select(connection, store)
             replicas = self._replicas_to_await(server_side.session.store)
-            outcomes = await DeferredList([_send(connection, write) for write in batch], consumeErrors=True)
-            responses = [DONE if has_run else _response_to(result.value) for has_run, result in outcomes]
+            responses = await _send(connection, batch)
             if replicas and DONE in responses and not await self._is_replicated(connection, server_side.session.store, replicas):
                 return [RETRY_LATER if each is DONE else each for each in responses]
             return responses
@@ -188,11 +197,26 @@ async def _select(connection: Connection, store: str) -> None:
         await connection.request("SELECT", store)
 
 
-def _send(connection: Connection, write: _Write) -> Deferred[Any]:
-    if write.trace is not None:
-        traceparent = f"00-{tracing.trace_id(write.trace).hex()}-{tracing.span_id(write.trace).hex()}-01"
-        connection.request("HYPERCACHE.TRACE", traceparent).addErrback(lambda _: None)
-    return connection.request(*write.command)
+async def _send(connection: Connection, batch: Sequence[_Write]) -> list[ReplicateResponse]:
+    """Send a batch as one pipeline, and return its responses. Raises LinkLostError if the connection is closed."""
+    if not connection.is_open:
+        raise LinkLostError("there is no connection")
+    collector, last = _Responses(), Request()
+    commands: list[bytes] = []
+    requests: list[Request] = []
+    for write in batch:
+        if write.trace is not None:
+            traceparent = f"00-{tracing.trace_id(write.trace).hex()}-{tracing.span_id(write.trace).hex()}-01"
+            commands.append(pack(("HYPERCACHE.TRACE", traceparent)))
+            requests.append(IgnoredRequest())
+        commands.append(write.command)
+        requests.append(collector)
+    connection.send(last, b"".join(commands), before=requests[:-1])
+    try:
+        await last
+    except (CommandError, LinkLostError) as error:
+        return [*collector.responses, _response_to(error)]
+    return [*collector.responses, DONE]
 
 
 def _response_to(error: BaseException) -> ReplicateResponse:
