@@ -95,6 +95,7 @@ def test_the_schema_refuses_unknown_names_in_each_section_and_has_each_default()
         ("serviceMonitor: {interval: 30}", "interval"),
         ("backup: {schedule: nightly}", "schedule"),
         ("backup: {timeoutSeconds: 6h}", "timeoutSeconds"),
+        ("settings: {cluster.on_partition: refuse}", "settings: cluster.on_partition is not a setting"),
         ("settings: {memory.maxmemroy: 1gb}", "memory.maxmemroy is not a setting"),
         ("settings: {memory.maxmemory: lots}", "must be a size"),
         ("settings: {memory.maxmemory: -1}", "must be between"),

@@ -11,14 +11,20 @@ import shutil
 import socket
 import struct
 import subprocess
+import time
 import urllib.request
 import zlib
+from contextlib import closing
 from typing import TYPE_CHECKING, Any
 
 import pytest
 from click.testing import CliRunner
 
+from hypercache.changes.stamps import make_stamp
 from hypercache.cli import main
+from hypercache.wire import Operation
+from hypercache.wire.messages import DONE, ReplicateData
+from tests.harness.outside_peer import Peer
 from tests.released.nodes import BIN, HERE, Client, Node, ReplyError, stop, until
 
 if TYPE_CHECKING:
@@ -302,3 +308,15 @@ def test_the_storage_backend_of_a_plugin_gives_back_what_it_was_given(tmp_path: 
     with one.client() as client:
         assert [answer(client, "GET", key) for key in keys] == [key.encode() for key in keys]
     assert tier.json("/stats")["storage"]["backend"] == "released-memory"
+
+
+def test_the_resolver_of_a_plugin_merges_concurrent_versioned_writes(tmp_path: Path, start: Start) -> None:
+    node = with_plugins(tmp_path / "node")
+    start(node)
+    with node.client() as client, closing(Peer(node.listen).say_hello()) as peer:
+        answer(client, "HYPERCACHE.STORE", "CREATE", "carts", "CONFLICT", "version-vector", "RESOLVER", "released-lines")
+        for writer, value in ((101, b"apples\nwine"), (102, b"apples\nbread")):
+            stamp = make_stamp(int(time.time() * 1000), writer)
+            assert peer.write(ReplicateData(Operation.SET, 0, "carts", b"cart", value), stamp) == DONE
+        client("SELECT", "carts")
+        assert client("GET", "cart") == b"apples\nbread\nwine"
