@@ -2,6 +2,7 @@
 
 import errno
 import threading
+from contextlib import suppress
 
 import pytest
 import pytest_twisted
@@ -34,6 +35,16 @@ async def with_client(directory, scenario):
 def logged(directory):
     with max(directory.glob("stores/log-*.hc")).open("rb") as file:
         return file.read(1 << 16)
+
+
+def fill_disk_at(monkeypatch, value):
+    """Let the disk refuse the batch that has a value. The log retries that batch, so it writes no later one."""
+    add = StoreSegments._add
+
+    def refusing(segments, *buffers):
+        return OSError(errno.ENOSPC, "No space left on device") if value in b"".join(buffers) else add(segments, *buffers)
+
+    monkeypatch.setattr(StoreSegments, "_add", refusing)
 
 
 def are_in_one_batch(directory, first, last):
@@ -92,10 +103,12 @@ async def test_replies_do_not_wait_for_a_running_sync_and_are_logged(tmp_path, m
 async def test_a_full_disk_acknowledges_no_write_and_still_serves_reads(tmp_path, monkeypatch):
     def scenario(client):
         client.set("key", "before")
+        number = client.client_id()
         with monkeypatch.context() as full:
-            full.setattr(StoreSegments, "_add", lambda *_: OSError(errno.ENOSPC, "No space left on device"))
-            with pytest.raises(redis.ConnectionError):
+            fill_disk_at(full, b"outcome")
+            with pytest.raises(redis.ResponseError, match=r"^UNKNOWN the log"):
                 client.set("unknown", "outcome")
+            assert client.client_id() == number
             with pytest.raises(redis.ResponseError, match="MISCONF"):
                 client.set("key", "refused")
             assert client.get("key") == b"before"
@@ -120,5 +133,56 @@ async def test_a_reply_ahead_of_a_suspended_script_waits_for_the_log(tmp_path):
         assert connection.read_response() == b"OK"
         assert b"ahead of the script" in logged(tmp_path)
         connection.read_response()
+
+    await with_client(tmp_path, scenario)
+
+
+@pytest.mark.parametrize("ending", [("UNBLOCK",), ("UNBLOCK", "ERROR"), ("KILL",)], ids=" ".join)
+@pytest_twisted.ensureDeferred
+async def test_a_transaction_that_ends_the_wait_of_a_client_is_one_batch(tmp_path, ending):
+    def scenario(client):
+        blocked = client.connection_pool.get_connection()
+        blocked.send_command("CLIENT", "ID")
+        number = blocked.read_response()
+        blocked.send_packed_command(blocked.pack_commands([("BLPOP", "jobs", 0), ("MGET", "a", "b")]))
+        wait_until(lambda: client.info("clients")["blocked_clients"], what="the blocked client")
+        middle = ("KILL", "ID", number) if ending == ("KILL",) else ("UNBLOCK", number, *ending[1:])
+        client.pipeline().set("a", "first").execute_command("CLIENT", *middle).set("b", "last").execute()
+        assert are_in_one_batch(tmp_path, b"first", b"last")
+        if ending != ("KILL",):
+            with suppress(redis.ResponseError):
+                assert blocked.read_response() is None
+            assert blocked.read_response() == [b"first", b"last"]
+
+    await with_client(tmp_path, scenario)
+
+
+WRITES = {
+    "script": lambda client: client.eval("return redis.call('SET', KEYS[1], 'refused')", 1, "key"),
+    "script without keys": lambda client: client.eval("return redis.call('SET', 'key', 'refused')", 0),
+    "transaction": lambda client: client.pipeline().set("key", "refused").execute(),
+    "transaction in another store": lambda client: client.pipeline().select(1).set("key", "refused").select(0).execute(),
+    "flush": lambda client: client.flushdb(),
+    "flush of all": lambda client: client.flushall(),
+    "swap": lambda client: client.swapdb(0, 1),
+    "move": lambda client: client.move("key", 1),
+    "blocking pop": lambda client: client.blpop(["jobs"], 1),
+}
+
+
+@pytest.mark.parametrize("kind", WRITES)
+@pytest_twisted.ensureDeferred
+async def test_a_full_disk_refuses_each_kind_of_write(tmp_path, monkeypatch, kind):
+    def scenario(client):
+        client.set("key", "before")
+        client.rpush("jobs", "job")
+        with monkeypatch.context() as full:
+            fill_disk_at(full, b"outcome")
+            with pytest.raises(redis.ResponseError, match=r"^UNKNOWN"):
+                client.set("unknown", "outcome")
+            with pytest.raises(redis.ResponseError, match="MISCONF"):
+                WRITES[kind](client)
+            assert (client.get("key"), client.llen("jobs")) == (b"before", 1)
+            assert client.eval_ro("return redis.call('GET', KEYS[1])", 1, "key") == b"before"
 
     await with_client(tmp_path, scenario)

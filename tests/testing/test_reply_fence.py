@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred
 from hypercache.cluster._limits import REPLY_ACKS_SECONDS
 from hypercache.net.resp_server.factory import ClientFactory, ClientLimits
 from hypercache.resp import CommandTable, Session, built_in_commands
-from hypercache.resp.execution.failover import as_unknown
+from hypercache.resp.execution.failover import REPLACED_MEANWHILE, as_unknown
 from hypercache.resp.replies import OK
 from hypercache.resp.table import command
 from hypercache.routing.command_handler import CommandHandler
@@ -21,7 +21,7 @@ from tests.testing.test_cluster_partitions import settled
 
 FAILOVER_SECONDS = 6.0
 STALL_SECONDS = 1.2
-UNKNOWN = as_unknown(OK)
+UNKNOWN = as_unknown(OK, REPLACED_MEANWHILE)
 
 
 class Client:

@@ -22,7 +22,7 @@ from hypercache.net.tls.transport import direct_socket
 from hypercache.resp import RequestParser, Session, engine_for
 from hypercache.resp.acl.account import NODE
 from hypercache.resp.execution._reserved import TOO_MANY_CLIENTS
-from hypercache.resp.execution.failover import REPLACED_MEANWHILE, as_unknown
+from hypercache.resp.execution.failover import NOT_LOGGED, REPLACED_MEANWHILE, as_unknown
 from hypercache.resp.replies import error
 
 if TYPE_CHECKING:
@@ -235,17 +235,15 @@ class ClientProtocol(Protocol):
             vars(self._socket).pop("readConnectionLost", None)
 
     def await_log(self) -> None:
-        """Hold the output until the stalled log has the changes so far. If the disk is full, close the connection instead."""
+        """Hold the output until the stalled log has the changes so far. If the disk is full, the outcomes are unknown."""
         log = self.factory.gate.log
         if self._served and log is not None:
-            log.wait(partial(self._logged, self._hold_output()))
+            log.wait(partial(self._logged, self._begin_hold()))
 
-    def _logged(self, release: Callable[[], None], error: str | None) -> None:
-        if error is None:
-            release()
-        elif self._served:
-            self.factory.failover_log.warn("closing client {address}: {error}", address=self._addresses[0], error=error)
-            self.abort()
+    def _logged(self, hold: Hold, error: str | None) -> None:
+        if error is not None:
+            self._discard_replies(hold, NOT_LOGGED)
+        self._release_output(hold)
 
     def replies_delayed(self, since_ms: int) -> bool:
         """Hold the output if a failover may have discarded the commands that began at a time. Return whether it is held."""
@@ -256,16 +254,22 @@ class ClientProtocol(Protocol):
         return True
 
     def _confirmed(self, hold: Hold, is_confirmed: bool) -> None:
-        if self._served and not is_confirmed:
-            self.factory.failover_log.warn(
-                "discarding the replies to client {address}: {error}", address=self._addresses[0], error=REPLACED_MEANWHILE
-            )
-            if self.session.in_subscriber_mode or self._producer is not None:
-                # Its messages look like replies, and it sends no writes.
-                self.abort()
-                return
-            self._replies.rewrite(hold, as_unknown)
+        if not is_confirmed:
+            self._discard_replies(hold, REPLACED_MEANWHILE)
         self._release_output(hold)
+
+    def _discard_replies(self, hold: Hold, reason: str) -> None:
+        """Replace the replies since a hold began with the error for an unknown outcome."""
+        if not self._served:
+            return
+        self.factory.failover_log.warn(
+            "discarding the replies to client {address}: {error}", address=self._addresses[0], error=reason
+        )
+        if self.session.in_subscriber_mode or self._producer is not None:
+            # Its messages look like replies, and it sends no writes.
+            self.abort()
+        else:
+            self._replies.rewrite(hold, partial(as_unknown, reason=reason))
 
     def served(self, replies: bytes | list[bytes]) -> None:
         """Write the replies of executed commands, then close, wait, pause or continue as the new state requires."""

@@ -29,6 +29,9 @@ STALE_READS: Final = frozenset((error(NO_LEASE), error(SLOT_LOST)))
 REPLACED_MEANWHILE: Final = "a failover may have replaced this node during a slow command or a stall"
 """Why the replies that `hypercache.resp.contracts.ReplyFence` cannot confirm are replaced with errors."""
 
+NOT_LOGGED: Final = "the log of the stores cannot be written"
+"""Why the replies to the commands that ran just before the disk became full are replaced with errors."""
+
 DISCONNECTED: Final = "ERR the client has disconnected"
 """A command did not run, because its connection is closing."""
 
@@ -79,9 +82,9 @@ def must_not_repeat(entry: Command) -> bool:
     return entry.may_write or entry.may_publish or RUNS_TRANSACTION in entry.traits
 
 
-def as_unknown(output: bytes) -> bytes:
-    """Replace each reply with the error for `REPLACED_MEANWHILE`. Pushes, and the replies to queued commands, stay."""
-    unknown = error(f"UNKNOWN {REPLACED_MEANWHILE}; the command may or may not have happened")
+def as_unknown(output: bytes, reason: str) -> bytes:
+    """Replace each reply with the error for an unknown outcome. Pushes, and the replies to queued commands, stay."""
+    unknown = error(f"UNKNOWN {reason}; the command may or may not have happened")
     return b"".join(each if each.startswith(b">") or each == b"+QUEUED\r\n" else unknown for each in split_all_replies(output))
 
 

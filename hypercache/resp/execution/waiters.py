@@ -173,6 +173,13 @@ class BlockedClient(Waiter):
         elif self.pending_reply is None:
             self.pending_reply = reply
 
+    def end_after_command(self, reply: bytes) -> None:
+        """Like `end`, but the client gets the reply, and runs its next commands, when no other command is running."""
+        done = self._done
+        if done is not None and not self.trying:
+            self._done = lambda final: self.waiting.call_soon(partial(done, final))
+        self.end(reply)
+
     def unblock(self, reply: bytes, done: Callable[[bool], None]) -> None:
         """Like `end`. ``done`` gets whether this call has ended the wait, possibly before it returns."""
         is_first = self.pending_reply is None

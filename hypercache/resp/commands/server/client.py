@@ -366,7 +366,11 @@ def client_unblock(session: Session, args: list[bytes]) -> bytes | None:
         if session.current_request is args:
             session.later = start
             return None
-    waiter.end(reply)
+    if session.current_request is args:
+        waiter.end(reply)
+    else:
+        # Neither that client nor the log may see half of a transaction.
+        waiter.end_after_command(reply)
     return ONE
 
 
