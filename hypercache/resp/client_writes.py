@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
-from hypercache.limits import WAIT_INTERRUPTED_MAX_COUNT
+from hypercache.limits import PIPELINE_SPLIT_MAX_MS, WAIT_INTERRUPTED_MAX_COUNT
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
@@ -54,7 +54,7 @@ class ClientWrites:
     Attributes:
         copies: by node id, `HERE` or `OTHERS`, the number of replicas that are known to have all writes that ran there.
         is_pipelined: whether the connection has written since its last WAIT, without waiting for a reply in between.
-        pipeline_wrote: whether a write may have run since the client last had all its replies, and has been answered.
+        input_wrote: whether a write may have run, and has been answered, since the connection was last idle.
         queried_ms: when its next WAIT began, if the compiled core has made a query for it; otherwise 0. In Unix milliseconds.
         store: the name of the store of the last WAIT or WAITAOF; empty before the first.
         other_stores: by the name of each earlier such store, its `Session.copied_ms` and `Session.synced_ms`.
@@ -68,15 +68,16 @@ class ClientWrites:
     __slots__ = (
         "_followed_ms",
         "_history",
+        "_pipeline_wrote_ms",
         "_previous",
         "began_ms",
         "copies",
         "doubtful",
+        "input_wrote",
         "interrupted",
         "is_pipelined",
         "is_running_here",
         "other_stores",
-        "pipeline_wrote",
         "queried_ms",
         "store",
         "unconfirmed",
@@ -86,14 +87,33 @@ class ClientWrites:
         self._history = history
         self.began_ms = self._followed_ms = 0 if history is None else history.now_ms
         self.copies: dict[int, int] = {}
-        self.is_pipelined = self.is_running_here = self.pipeline_wrote = False
+        self.is_pipelined = self.is_running_here = self.input_wrote = False
         self.queried_ms = 0
+        self._pipeline_wrote_ms = 0  # when the last write of the pipeline's earlier inputs was answered; 0 if there is none
         self.store = ""
         self.other_stores: dict[str, tuple[int, int]] = {}
         self.unconfirmed: dict[str, dict[int, int]] = {}
         self.interrupted: dict[str, list[InterruptedWrites]] = {}
         self.doubtful: tuple[str, ...] = ()
         self._previous: dict[int, int | None] = {}  # by node, its entry in `unconfirmed` before the last call of `wrote`
+
+    # Pipelines
+
+    @property
+    def pipeline_wrote(self) -> bool:
+        """Whether a write may have run that the client would send again on a new connection."""
+        return self.input_wrote or bool(self._pipeline_wrote_ms)
+
+    def begin_pipeline(self) -> None:
+        """Record that an idle connection has got input, and that its client has read all earlier replies."""
+        self.input_wrote, self._pipeline_wrote_ms = False, 0
+
+    def continue_pipeline(self, previous_ms: int, now_ms: int) -> None:
+        """Record input that may continue the pipeline (`PIPELINE_SPLIT_MIN_BYTES`) of a connection that is idle since a time."""
+        wrote_ms = previous_ms if self.input_wrote else self._pipeline_wrote_ms
+        self.begin_pipeline()
+        if now_ms - wrote_ms <= PIPELINE_SPLIT_MAX_MS:
+            self._pipeline_wrote_ms = wrote_ms
 
     # Writes
 

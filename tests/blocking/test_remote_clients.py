@@ -26,6 +26,10 @@ def slow_link(route: Route, seconds: float = ROUND_TRIP_SECONDS) -> None:
     route.cluster.slow_down(seconds, [route.primary], [route.via])
 
 
+def blocked_count(route: Route, node: int) -> int:
+    return int(route.cluster.world.machines[node].node.server.waiting.blocked)
+
+
 def await_attempt(route: Route) -> None:
     """Run until the node of the clients has sent an attempt."""
     route.cluster.wait(lambda: route.cluster.world.machines[route.via].node.server.waiting.attempts, step=0.001)
@@ -97,6 +101,43 @@ def test_the_clients_of_all_members_are_served_in_the_order_in_which_they_blocke
     clients = [route.block("BLPOP @k 0", via=node)[0] for node in (route.via, 1, 2, route.via, 3, 1, route.via)]
     route.ask("RPUSH @k 0 1 2 3 4 5 6")
     assert [int(each.replies[0][1]) for each in clients] == list(range(7))
+
+
+def test_a_client_counts_as_blocked_once_its_first_attempt_has_failed_and_only_at_its_node() -> None:
+    route = Route("unsharded node")
+    slow_link(route)
+    client, observer = route.connect(), route.connect()
+    listing = ("CLIENT", "LIST", "ID", client.ask("CLIENT", "ID"))
+    client.send(*route.words("XREAD BLOCK 0 STREAMS @k $"))
+    route.cluster.run(ROUND_TRIP_SECONDS / 4)
+    assert (blocked_count(route, route.via), b"flags=b" in observer.ask(*listing)) == (0, False)
+    # The first round trip resolves the "$".
+    route.cluster.run(3 * ROUND_TRIP_SECONDS)
+    assert (blocked_count(route, route.via), blocked_count(route, route.primary)) == (1, 0)
+    assert b"flags=b" in observer.ask("CLIENT", "LIST")
+    assert b"total_blocking_keys:1" in observer.ask("INFO", "clients")
+
+
+@routes("unsharded proxy", "sharded node")
+def test_the_consumers_of_a_group_get_each_entry_once_before_the_stream_is_deleted(name: str) -> None:
+    route = Route(name)
+    route.ask(GROUP)
+    clients = [route.block(READ_GROUP, via=node)[0] for node in (route.via, route.primary, route.via)]
+    slow_link(route, 0.03)
+    for line in ("XADD @k 1-1 f v", "XADD @k 2-1 f v", "DEL @k"):
+        route.writer.ask(*route.words(line))
+    route.cluster.wait(lambda: served(clients) == [0, 1, 2])
+    streams = [each.replies[0][0] for each in clients if isinstance(each.replies[0], list)]
+    assert sorted(entry[0] for _, entries in streams for entry in entries) == [b"1-1", b"2-1"]
+
+
+@pytest.mark.parametrize(("line", "reply"), [("RPUSH @k v", "b'v'"), ("SET @k v", "WRONGTYPE")])
+def test_a_repeated_request_is_tried_if_its_key_exists(line: str, reply: str) -> None:
+    route = Route("unsharded proxy")
+    client = route.connect()
+    assert client.ask(*route.words("BLPOP @other @k 0.05")) is None
+    route.ask(line)
+    assert reply in str(client.ask(*route.words("BLPOP @other @k 0.05")))
 
 
 # Races
@@ -311,18 +352,33 @@ def test_waits_continue_at_the_next_primary_in_their_order(name: str, fault: str
 
 
 @pytest.mark.medium
-def test_a_write_that_a_failed_primary_may_have_run_has_an_unknown_outcome() -> None:
+@pytest.mark.parametrize(
+    ("pipeline", "adds", "closes"),
+    [
+        ("BLPOP @k 0", "RPUSH @k v", True),
+        ("LLEN @k|BLMOVE @k @l LEFT LEFT 0", "RPUSH @k v", True),
+        ("INCR @n|BLPOP @k 0", "RPUSH @k v", False),
+        ("PLUG.TAKE @k 1 0", "INCR @k", False),
+    ],
+)
+def test_an_unknown_outcome_closes_the_connection_only_after_a_lone_pop(pipeline: str, adds: str, closes: bool) -> None:
+    """Celery and RQ workers exit at an error reply, and reconnect after a lost connection."""
     route = Route("quorum proxy")
-    (client,) = route.block("BLPOP @k 0")
+    client = route.connect()
+    client.ask(*route.words("INCR @n"))
+    client.send_all(*map(route.words, pipeline.split("|")))
+    route.cluster.run(SETTLE_SECONDS)
+    client.replies.clear()
     route.cluster.slow_down(0.2, [1, 2, 3], [1, 2, 3])
-    route.writer.send(*route.words("RPUSH @k v"))
+    route.writer.send(*route.words(adds))
     await_attempt(route)
     route.cluster.run(0.15)
     assert not client.replies
     route.cluster.kill(route.primary)
     route.cluster.slow_down(0)
+    # A simulated client also gets the error in place of which its connection was closed.
     assert str(route.cluster.wait_reply(client.replies)).startswith("UNKNOWN ")
-    assert not client.is_closed
+    assert client.is_closed == closes
 
 
 @pytest.mark.medium
@@ -344,6 +400,45 @@ def test_the_clients_of_a_silent_member_get_nothing() -> None:
     assert (served(clients), route.ask("LLEN @k")) == ([1], 1)
     route.cluster.resume(route.via)
     assert route.cluster.wait_reply(clients[0].replies)[1] == b"b"
+
+
+@pytest.mark.medium
+def test_a_timeout_ends_although_the_primary_does_not_respond() -> None:
+    route = Route("unsharded proxy")
+    (client,) = route.block("BLPOP @k 0.2")
+    route.cluster.pause(route.primary)
+    route.cluster.run(0.3)
+    assert client.replies == [None]
+    route.cluster.resume(route.primary)
+    route.ask("RPUSH @k v")
+    assert route.ask("LLEN @k") == 1
+
+
+@pytest.mark.medium
+def test_a_client_that_blocked_while_the_primary_was_paused_is_served_before_a_deletion() -> None:
+    route = Route("unsharded node")
+    route.cluster.client(route.primary, clustered=True).ask("CLIENT", "PAUSE", 300, "WRITE")
+    (client,) = route.block("XREAD BLOCK 0 STREAMS @k $")
+    route.cluster.run(1.0)
+    slow_link(route)
+    route.ask("XADD @k * f v")
+    route.ask("DEL @k")
+    assert route.cluster.wait_reply(client.replies)
+
+
+@routes("unsharded proxy", "sharded node")
+def test_a_pop_that_a_broken_link_has_delayed_is_put_back_if_its_client_has_disconnected(name: str) -> None:
+    route = Route(name)
+    clients = route.block("BLPOP @k 0", "BLPOP @k 0")
+    slow_link(route)
+    route.writer.send(*route.words("RPUSH @k a"))
+    await_attempt(route)
+    route.cluster.run(0.75 * ROUND_TRIP_SECONDS)
+    clients[0].close()
+    route.cluster.world.wires.reset(route.primary, route.via)
+    slow_link(route, 0)
+    assert route.cluster.wait_reply(clients[1].replies)[1] == b"a"
+    assert route.connect().ask(*route.words("LLEN @k")) == 0
 
 
 # Limits

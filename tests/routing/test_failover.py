@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from hypercache.limits import FORWARD_TIMEOUT_SECONDS
+from hypercache.limits import FORWARD_TIMEOUT_SECONDS, PIPELINE_SPLIT_MAX_MS, PIPELINE_SPLIT_MIN_BYTES
 from hypercache.resp.execution.failover import NO_LEASE, NO_PRIMARY
 from hypercache.resp.replies import OK, bulk, error
 from hypercache.ring import View
@@ -63,6 +63,24 @@ def test_connection_without_a_primary_is_closed_if_only_reads_have_run(last: lis
     replies, client = fail_after_first_batch(("STRLEN", "n"), ("PING",), *last)
     assert replies.startswith(b":0\r\n+PONG\r\n")
     assert (b"-" in replies, client.session.closing) == (False, True)
+
+
+@pytest.mark.parametrize("write", [("INCR", "n"), ("EVAL", "return redis.call('INCR', 'n')", 0)], ids=["command", "script"])
+@pytest.mark.parametrize("primary", [1, 2], ids=["local", "forwarded"])
+@pytest.mark.parametrize("large_part", ["first", "second"])
+def test_large_pipeline_that_arrives_in_parts_stays_open(large_part: str, primary: int, write: tuple[Any, ...]) -> None:
+    net = RouterNet(2, primary=primary)
+    client, large = net.nodes[1].client(), request("SET", "k", "v" * PIPELINE_SPLIT_MIN_BYTES)
+    assert client.raw(request(*write) + (large if large_part == "first" else b"")).startswith(b":1\r\n")
+    net.nodes[1].ring.view = net.view(1, gone={1}, version=2)
+    net.nodes[1].ring.suspects = frozenset({2})
+    assert client.raw(large if large_part == "second" else request("INCR", "n")) == error(NO_PRIMARY)
+    assert (client.raw(large), client.session.closing) == (error(NO_PRIMARY), False)
+    # A client that keeps sending large commands is sent to another node too.
+    net.clock.advance(PIPELINE_SPLIT_MAX_MS / 2000)
+    assert client.raw(large) == error(NO_PRIMARY)
+    net.clock.advance(PIPELINE_SPLIT_MAX_MS / 2000 + 0.01)
+    assert (client.raw(large), client.session.closing) == (b"", True)
 
 
 @pytest.mark.parametrize("read", [("GET", "n"), ("OBJECT", "ENCODING", "n")], ids=["compiled", "python"])

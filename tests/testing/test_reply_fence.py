@@ -77,6 +77,16 @@ def test_a_reply_that_also_waits_for_another_node_is_replaced_too() -> None:
     assert client.outcome == (UNKNOWN * 2, False)
 
 
+@pytest.mark.medium
+def test_a_node_that_was_replaced_gives_a_waiting_worker_no_error() -> None:
+    cluster = settled(3)
+    worker, key = Client(cluster, 3), own_key(cluster, 3)
+    worker.send(("BRPOP", key + b"jobs", 1))
+    Client(cluster, 3).send(("SLOWSET", key, FAILOVER_SECONDS))
+    cluster.run(10.0)
+    assert worker.outcome == (b"*-1\r\n", False)
+
+
 def test_a_stall_without_a_failover_delays_the_reply_until_the_replicas_have_the_write() -> None:
     cluster = settled(3)
     client, key = Client(cluster, 3), own_key(cluster, 3)

@@ -4,8 +4,9 @@
 # engine, in pipeline order, if it is not implemented here or depends on more than the table. Throughout the core, a function that
 # returns False to fall back has changed nothing.
 
-from hypercache.limits import REPLY_ESTIMATE_FIRST_BYTES, REQUEST_UNCHECKED_BYTES
+from hypercache.limits import PIPELINE_SPLIT_MIN_BYTES, REPLY_ESTIMATE_FIRST_BYTES, REQUEST_UNCHECKED_BYTES
 
+cdef size_t PIPELINE_SPLIT_BYTES = PIPELINE_SPLIT_MIN_BYTES
 cdef size_t UNCHECKED_REQUEST_BYTES = REQUEST_UNCHECKED_BYTES
 
 
@@ -90,8 +91,10 @@ cdef class Engine:
     cdef object published_route
     # Whether `ClientWrites.is_pipelined` must be cleared because new input has begun, and whether that input has had a local write.
     cdef bint begins_input, input_writes
-    # The same for `ClientWrites.pipeline_wrote`: whether it must be cleared, and whether it must be set after that.
+    # Whether `ClientWrites.begin_pipeline` must be called, and whether `ClientWrites.input_wrote` must be set after that.
     cdef bint begins_pipeline, pipeline_wrote
+    # The bytes received since the connection last had no running command and no incomplete request.
+    cdef size_t received_bytes
     cdef public bint returns_chunks, shares_memory
     cdef public uint32_t message_number
     # For `running_offset`: the size of the input; the offset of the request that was last made a list, or 0 if the Python engine
@@ -208,10 +211,12 @@ cdef class Engine:
         return 0
 
     cdef inline int report_pipeline(self) except -1:
-        """Update `ClientWrites.pipeline_wrote`, before Python reads or sets it."""
-        if self.begins_pipeline or self.pipeline_wrote:
-            self.session.writes.pipeline_wrote = self.pipeline_wrote
-            self.begins_pipeline = self.pipeline_wrote = False
+        """Update `ClientWrites.input_wrote`, before Python reads or sets it."""
+        if self.begins_pipeline:
+            self.session.writes.begin_pipeline()
+        if self.pipeline_wrote:
+            self.session.writes.input_wrote = True
+        self.begins_pipeline = self.pipeline_wrote = False
         return 0
 
     cdef inline int end_writes(self) except -1:
@@ -278,6 +283,7 @@ cdef class Engine:
 
     cdef int run_input(self, const char* data, size_t size, int64_t now_ms, OutputBuffer* out) except -1:
         cdef size_t used
+        cdef int64_t previous_ms = self.last_ms
         self.last_ms = now_ms
         # A Raft store gets its time from the log, and this function does not read its records.
         if (self.core.empty_table if self.table.logged else self.table).now != now_ms:
@@ -292,7 +298,13 @@ cdef class Engine:
             # The client may have waited for the earlier replies.
             self.end_writes()
             self.begins_input, self.input_writes = True, False
-            self.begins_pipeline, self.pipeline_wrote = True, False
+            if self.received_bytes + size < PIPELINE_SPLIT_BYTES or self.forwarded:
+                self.begins_pipeline, self.pipeline_wrote = True, False
+            else:
+                self.report_pipeline()
+                self.session.writes.continue_pipeline(previous_ms, now_ms)
+            self.received_bytes = 0
+        self.received_bytes += size
         if self.arriving is not None:
             used = self.receive_large_arg(data, size)
             if self.arriving is not None:

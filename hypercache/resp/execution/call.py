@@ -114,7 +114,7 @@ def perform(session: Session, entry: Command, request: list[bytes]) -> bytes | N
     if reply is not None:
         entry.durations.record(session.server.monitor.took_ns + session.waited_ns)
         if must_not_repeat(entry):
-            session.writes.pipeline_wrote = True
+            session.writes.input_wrote = True
     if reply and reply[0] == _ERROR:
         session.server.stats.count_error(entry, reply)
     return reply

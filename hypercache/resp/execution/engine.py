@@ -4,7 +4,7 @@ from functools import partial
 from itertools import accumulate, islice
 from typing import TYPE_CHECKING, Final
 
-from hypercache.limits import OUTPUT_PIECE_BYTES, REPLIES_SHARE_MIN_BYTES, UNLIMITED_BYTES
+from hypercache.limits import OUTPUT_PIECE_BYTES, PIPELINE_SPLIT_MIN_BYTES, REPLIES_SHARE_MIN_BYTES, UNLIMITED_BYTES
 from hypercache.resp.acl._audited_commands import AuditedCommands
 from hypercache.resp.client_writes import OTHERS
 from hypercache.resp.execution._limits import FORWARD_REPLIES_SLICE_BYTES, REPLIES_PER_READ_MAX_BYTES
@@ -12,7 +12,14 @@ from hypercache.resp.execution.call import note_if_large, note_suspended
 from hypercache.resp.execution.confirmation import confirmed
 from hypercache.resp.execution.deferred_reply import PendingBatch, together
 from hypercache.resp.execution.executor import Executor
-from hypercache.resp.execution.failover import closes_connection, may_block, must_not_repeat, must_reroute, note_write_replies
+from hypercache.resp.execution.failover import (
+    closes_connection,
+    is_unknown_pop,
+    may_block,
+    must_not_repeat,
+    must_reroute,
+    note_write_replies,
+)
 from hypercache.resp.execution.import_source import logged_protocol
 from hypercache.resp.execution.local_run import NOT_YET_REPLY, run_here
 from hypercache.resp.execution.plugin_writes import needs_draft
@@ -52,6 +59,7 @@ class Engine(Executor):
         "_parser",
         "_protocol_error",
         "_read_bytes",
+        "_received_bytes",
         "_replies_max",
         "_requests",
         "_set",
@@ -79,6 +87,7 @@ class Engine(Executor):
         self._protocol_error: str | None = None
         # Size of the last read. It contains all current commands except the first, which may have started earlier.
         self._read_bytes = 0
+        self._received_bytes = 0  # since the connection last had no running command and no incomplete request
         # The batch at the head of the stalled requests whose replies are pending.
         self._awaited: PendingBatch | None = None
         self._shown: list[bytes] | None = None  # a request that MONITOR has seen, and that runs from the start after a wait
@@ -191,15 +200,17 @@ class Engine(Executor):
         session = self._session
         if session.keyspace.now_ms != now_ms:
             session.keyspace.advance(now_ms)
-        session.last_ms = now_ms
+        previous_ms, session.last_ms = session.last_ms, now_ms
         replies: list[bytes] = []
         if not self.stalled_requests:
             # The client may have waited for the earlier replies.
             session.writes.is_pipelined = False
             if data and not self._parser.buffered_bytes:
-                session.writes.pipeline_wrote = False
+                self._begin_input(len(data), previous_ms)
+            self._received_bytes += len(data)
         else:
             if data:
+                self._received_bytes += len(data)
                 self._unread.append(data)
             if self._awaited is not None:
                 if not self._settle(replies):
@@ -226,6 +237,14 @@ class Engine(Executor):
         if self._protocol_error is not None and not session.closing and not self.stalled_requests:
             replies.append(self.refuse(self._protocol_error))
         return self._joined(replies)
+
+    def _begin_input(self, size: int, previous_ms: int) -> None:
+        """Decide whether the input of a connection that is idle since a time begins a new pipeline."""
+        if self._received_bytes + size < PIPELINE_SPLIT_MIN_BYTES:
+            self._session.writes.begin_pipeline()
+        else:
+            self._session.writes.continue_pipeline(previous_ms, self._session.last_ms)
+        self._received_bytes = 0
 
     def _joined(self, replies: list[bytes]) -> bytes | list[bytes]:
         session = self._session
@@ -586,7 +605,9 @@ class Engine(Executor):
         _record(run.entries, took_ns)
         if isinstance(outcome, str):
             outcome = [error(outcome)] * count
-        _note_writes(session, run.entries, outcome)
+        # A blocking command is alone in its batch.
+        if run.entries[0].blocks is None or not is_unknown_pop(run.entries[0], self.stalled_requests[0], outcome[0]):
+            _note_writes(session, run.entries, outcome)
         if self._audit is not None:
             self._audit.settle(self.stalled_requests, outcome)
         if run.log is not None and not isinstance(outcome, bytes):
@@ -630,7 +651,7 @@ class Engine(Executor):
 def _note_writes(session: Session, entries: list[Command], outcome: Sequence[bytes] | bytes) -> None:
     """Record whether a write of a batch may have run. ``outcome`` has a reply for each command, or all in one piece."""
     for index, entry in enumerate(entries):
-        if session.writes.pipeline_wrote:
+        if session.writes.input_wrote:
             return
         if must_not_repeat(entry):
             reply = outcome if isinstance(outcome, bytes) else outcome[index]

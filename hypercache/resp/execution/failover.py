@@ -6,6 +6,8 @@ at ``-READONLY``, but reconnect after a lost connection, so a standby closes the
 
 Clients resend their whole pipeline on a new connection. So a connection is closed only if no write of its pipeline may have run.
 Otherwise it stays open, and gets the error.
+
+A blocking pop with an unknown outcome is the exception. Celery and RQ workers exit at its error, and would pop again anyway.
 """
 
 from typing import TYPE_CHECKING, Final
@@ -41,6 +43,7 @@ RECONNECT: Final = ", over a new connection"
 _RECONNECT: Final = RECONNECT.encode() + b"\r\n"
 _STANDBY: Final = b"READONLY this cluster is "
 _NO_PRIMARY: Final = error(NO_PRIMARY)
+_UNKNOWN: Final = b"-UNKNOWN "
 
 
 def closes_connection(session: Session, reply: bytes, *, blocks: bool = False) -> bool:
@@ -61,16 +64,21 @@ def closes_connection(session: Session, reply: bytes, *, blocks: bool = False) -
             read_only.note_refusal(session)
             return False
         session.server.sentinel.note_writer(session)
-    elif reply != _NO_PRIMARY or session.writes.pipeline_wrote:
+    elif session.writes.pipeline_wrote or not (reply == _NO_PRIMARY or (blocks and reply.startswith(_UNKNOWN))):
         return False
     session.closing, session.withheld_error = True, reply[1:-2].decode(errors="replace")
     return True
 
 
+def is_unknown_pop(entry: Command, request: list[bytes], reply: object) -> bool:
+    """Return whether a blocking pop has an unknown outcome. A plug-in's command may do more than pop."""
+    return entry.built_in and may_block(entry, request) and isinstance(reply, bytes) and reply.startswith(_UNKNOWN)
+
+
 def note_write_replies(session: Session, replies: bytes) -> None:
     """Record the replies to writes, before `closes_connection` gets any reply of their batch."""
     if not (replies.startswith(b"-") and all(map(_is_refusal, replies.splitlines(keepends=True)))):
-        session.writes.pipeline_wrote = True
+        session.writes.input_wrote = True
 
 
 def _is_refusal(reply: bytes) -> bool:
