@@ -8,10 +8,14 @@ import pytest
 from twisted.internet.task import Clock
 
 from hypercache.resp.execution.failover import SLOT_LOST
+from hypercache.resp.replies import OK
 from hypercache.routing.command_handler import CommandHandler
-from hypercache.slots import SLOTS
+from hypercache.slots import SLOTS, slot_of
+from hypercache.wire.messages import Command, CommandReply
 from tests.conftest import seeds
 from tests.harness.simulated import SimulatedCluster
+from tests.resp.exchange import request
+from tests.routing.routes import RouterNet
 
 if TYPE_CHECKING:
     from tests.harness.simulated import SimulatedClient
@@ -74,6 +78,44 @@ def test_no_command_overtakes_one_that_the_primary_has_returned(monkeypatch: pyt
         assert cluster.ask(2, "EXISTS", key) == 0
     cluster.wait(lambda: len(client.replies) == 4)
     assert client.replies == [b"OK", 1, 2, 0]
+
+
+@pytest.mark.parametrize("later", [("SET", "KEY", "v"), ("EVAL", "return redis.call('set', KEYS[1], 'v')", 1, "KEY")])
+def test_a_primary_runs_no_command_after_one_that_it_has_returned(later: tuple[str | int, ...]) -> None:
+    net = RouterNet(2)
+    node, key = net.nodes[1], net.key_of(1)
+    commands = request("SET", net.key_of(2), "v") + request(*(key if each == "KEY" else each for each in later))
+    # A command that is not a data command ends the batch.
+    commands += request("DBSIZE") + request("SET", key, "v")
+    responses: list[CommandReply] = []
+    net.nodes[2].wires[1].ask(Command(2, 0, "default", commands), lambda _, reply: responses.append(reply), timeout=5)
+    net.clock.pump([0.01] * 5)
+    assert responses[0].replies.startswith(b"-MOVED ")
+    assert node.store.get(key) is None
+
+
+@pytest.mark.parametrize("cause", ["is not served yet", "has moved before a script runs"])
+def test_no_local_command_overtakes_one_whose_slot(cause: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    net = RouterNet(2)
+    node, keys, ran = net.nodes[1], [net.key_of(1, each) for each in range(2)], list[bytes]()
+    words = [b"GET"] if cause == "is not served yet" else [b"EVAL", b"return 1", b"1"]
+    requests = [[*words, key] for key in keys]
+
+    def call(entry: object, command: list[bytes]) -> bytes:
+        ran.append(command[-1])
+        return OK
+
+    is_first = bytearray(slot == slot_of(keys[0]) for slot in range(SLOTS))
+    with monkeypatch.context() as patch:
+        if cause == "is not served yet":
+            patch.setattr(node.router, "waiting_of", lambda _: is_first)
+            patch.setattr(node.router, "refusal", lambda *_: "")
+        patch.setattr(node.router, "owned", lambda _: bytes(not each for each in is_first))
+        entries = [node.server.table.commands[words[0].decode().lower()]] * 2
+        node.router.run(node.client().session, entries, requests, call, lambda _: None)
+        net.clock.pump([0.01] * 5)
+    net.clock.pump([0.1] * 5)
+    assert ran == keys
 
 
 def test_a_command_that_has_waited_for_the_timeout_of_its_sender_is_interrupted() -> None:
