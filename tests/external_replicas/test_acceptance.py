@@ -63,9 +63,9 @@ class Site:
 
 
 @contextmanager
-def started(directory, size):
+def started(directory, size, *common):
     settings, options, tls = [], [], {}
-    with ProcessCluster(directory, "cluster.sharding=on", tls=size > 1) as cluster:
+    with ProcessCluster(directory, "cluster.sharding=on", *common, tls=size > 1) as cluster:
         if size > 1:
             authority = TestAuthority(directory / "clients")
             own, client = authority.node(1), authority.client()
@@ -91,7 +91,8 @@ def one(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def five(tmp_path_factory):
-    with started(tmp_path_factory.mktemp("five"), 5) as site:
+    """A cluster that loses its data if all nodes are killed."""
+    with started(tmp_path_factory.mktemp("five"), 5, "persistence.mode=none") as site:
         yield site
 
 

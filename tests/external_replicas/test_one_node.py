@@ -174,7 +174,7 @@ class Relay:
 
 
 def test_node_that_loses_its_data_during_a_full_copy_cannot_erase_the_replicas(new_node, replicas):
-    node = new_node()
+    node = new_node("persistence.mode=none")
     ask(node.resp_at, "MSET", *(word for number in range(1000) for word in (number, bytes(range(256)) * 4)))
     with closing(Relay(node.resp_at)) as relay:
         replicas.follow(relay.port)

@@ -47,7 +47,7 @@ def test_an_abandoned_write_does_not_overwrite_later_ones(tmp_path, fault, leads
             cluster.pause(1)
         else:
             cluster.partition([1], [2, 3, PROXY] if fault == "partition" else [2, 3])
-        assert "closed" in str(cluster.ask(PROXY, "SET", "k", 1))
+        assert str(cluster.ask(PROXY, "SET", "k", 1)).startswith("UNKNOWN")
         cluster.wait(lambda: cluster.ask(PROXY, "SET", "k", 1) == b"OK")
         assert cluster.ask(PROXY, "SET", "k", 2) == b"OK"
         cluster.resume(1)

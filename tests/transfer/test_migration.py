@@ -165,12 +165,12 @@ def test_migration_survives_faults_and_then_a_backup_and_restore(start_node, tmp
 
 
 def test_import_starts_again_if_the_only_node_has_lost_its_keys(start_node, tmp_path):
-    node = start_node()
+    node = start_node("--set", "persistence.mode=none")
     with source_server(tmp_path / "source") as source:
         fill(source)
         with importing(source, node.resp_port) as follow:
             node.kill()
-            start_node(name="node0", resp=str(node.resp_port))
+            start_node("--set", "persistence.mode=none", name="node0", resp=str(node.resp_port))
             assert "lost all copies" in follow()
         assert contents(node.resp_port) == contents(source)
 
