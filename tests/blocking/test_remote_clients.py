@@ -103,6 +103,27 @@ def test_the_clients_of_all_members_are_served_in_the_order_in_which_they_blocke
     assert [int(each.replies[0][1]) for each in clients] == list(range(7))
 
 
+@pytest.mark.parametrize("cause", ["timeout", "unblock", "disconnect", "another key"])
+@routes("unsharded proxy", "unsharded node", "sharded node", "quorum node")
+def test_a_client_does_not_inherit_the_position_of_one_that_has_left(name: str, cause: str) -> None:
+    route = Route(name)
+    first = route.connect()
+    number = first.ask("CLIENT", "ID")
+    first.send(*route.words(f"BLPOP @k @other {1 if cause == 'timeout' else 0}"))
+    route.cluster.run(SETTLE_SECONDS)
+    clients = [route.block("BLPOP @k 0", via=node)[0] for node in (route.primary, route.via)]
+    if cause == "unblock":
+        assert route.ask(f"CLIENT UNBLOCK {number}") == 1
+    elif cause == "disconnect":
+        first.close()
+    elif cause == "another key":
+        route.ask("RPUSH @other v")
+    route.cluster.wait(lambda: blocked_count(route, route.via) == 1)
+    route.cluster.run(SETTLE_SECONDS)
+    route.ask("RPUSH @k 0 1")
+    assert [int(each.replies[0][1]) for each in clients] == [0, 1]
+
+
 def test_a_client_counts_as_blocked_once_its_first_attempt_has_failed_and_only_at_its_node() -> None:
     route = Route("unsharded node")
     slow_link(route)

@@ -13,8 +13,8 @@ from tests.one_server.comparison import Comparison
 from tests.one_server.connections import SimulatedConnection, SocketConnection
 
 STORES = {
-    "sharded": [],
-    "unsharded": [("HYPERCACHE.STORE", "SET", "default", "SHARDING", "off")],
+    "sharded": [("HYPERCACHE.STORE", "SET", "default", "SHARDING", "on")],
+    "unsharded": [],
     "quorum": [("HYPERCACHE.STORE", "CREATE", "data", "LEVEL", "quorum"), ("HYPERCACHE.STORE", "MAP", 0, "data")],
     "raft": [("HYPERCACHE.STORE", "CREATE", "data", "LEVEL", "raft"), ("HYPERCACHE.STORE", "MAP", 0, "data")],
 }

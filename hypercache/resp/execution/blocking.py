@@ -306,11 +306,14 @@ class WaitQueues:
             queue = self._queues.get(store_key)
             if queue is None or waiter not in queue:
                 continue
+            was_first = next(iter(queue.clients.get(waiter.kind, ())), None) is waiter
             queue.remove(waiter)
             if self._deferred.by_key:
                 self._deferred.resume_soon(store_key)
             if waiter.kind not in queue.clients:
                 self._subscriptions.forget(*store_key, waiter.kind)
+            elif was_first:
+                self._subscriptions.reposition(*store_key, waiter.kind)
             if store_key in self._replicated:
                 if not queue:
                     self._replicated.remove(store_key)

@@ -127,6 +127,11 @@ class RemoteSubscriptions:
         self._reserved.discard(name)
         self._send_soon(store, key, _SAME_STREAM if is_same_stream else kind)
 
+    def reposition(self, store: StoreLike, key: bytes, kind: str) -> None:
+        """Move a subscription back to the position of the next client, because the first one has left without a turn."""
+        if (store.name, key, kind) in self._subscribed and self.is_ordered(store, kind):
+            self.subscribe(store, key, kind, again=True)
+
     def moved(self) -> None:
         """Make the next renewals new subscriptions: the keys may have changed at another primary."""
         self._outdated = set(self._subscribed)
