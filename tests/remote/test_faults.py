@@ -121,10 +121,12 @@ def test_source_without_a_majority_says_so() -> None:
     source.run(1.0)
     source.kill(2)
     source.run(8.0)
-    assert ask(source, "SET", "key", "1") == b"OK"
+    assert str(ask(source, "SET", "key", "0")).startswith("CLUSTERDOWN")
     row = status(source)["default"]
     assert (row["state"], "majority" in row["reason"], row["lag-ms"] > 5000) == ("offline", True, True)
     source.start(2)
+    source.wait_ready(1, 2)
+    assert ask(source, "SET", "key", "1") == b"OK"
     catch_up(source)
     assert ask(standby, "GET", "key") == b"1"
 
