@@ -34,8 +34,8 @@ _FULL_CACHES: Final = {
     "5 nodes, 64 MB each, TLS, log": ("64", "5", "`tls-log`"),
 }
 _FAILOVERS: Final = {
-    "sharded async store (default)": ("sharded `async`",),
-    "unsharded async store": ("unsharded `async`",),
+    "sharded async store": ("sharded `async`",),
+    "unsharded async store (default)": ("unsharded `async`",),
     "quorum store": ("`quorum`",),
     "raft store": ("`raft`",),
     "Valkey, fastest safe Sentinel settings": ("Valkey with Sentinel, fastest safe settings",),
