@@ -127,7 +127,7 @@ def assert_one_computation_per_invalidation(histories: list[tuple[int, History]]
     ],
 )
 def test_values_stay_within_their_bounds_and_are_computed_once_through_a_failover(tmp_path: Path, fault: str, seed: int) -> None:
-    with ProcessCluster(tmp_path, sharded=False) as cluster, ExitStack() as cleanup:
+    with ProcessCluster(tmp_path) as cluster, ExitStack() as cleanup:
         victim, *others = random.Random(seed).sample(form(cluster), 3)
         workload = Workload(cleanup, seed, victim, others, cluster.add("proxy.near_cache=1mb", role="proxy"))
         before = workload.run(2), workload.run(QUIET_ROUNDS)
@@ -148,7 +148,7 @@ def test_values_stay_within_their_bounds_and_are_computed_once_through_a_failove
 
 @pytest.mark.parametrize("side", ["majority", "cut off"])
 def test_partition_empties_the_local_tier(tmp_path: Path, side: str) -> None:
-    with ProcessCluster(tmp_path, sharded=False, relayed=True) as cluster:
+    with ProcessCluster(tmp_path, relayed=True) as cluster:
         nodes = form(cluster)
         with closing(Application(nodes[0].resp_at, is_async=False)) as app, nodes[1].client() as writer:
             function = app.cached(app.connect(socket_timeout=0.5), ttl=600, local=100)(lambda number: number)
@@ -163,7 +163,7 @@ def test_partition_empties_the_local_tier(tmp_path: Path, side: str) -> None:
 def test_cluster_client_skips_only_the_frozen_node_and_reads_a_batch_with_one_write_per_node(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with ProcessCluster(tmp_path, sharded=False) as cluster, closing(Application(form(cluster)[0].resp_at, is_async=False)) as app:
+    with ProcessCluster(tmp_path) as cluster, closing(Application(form(cluster)[0].resp_at, is_async=False)) as app:
         client, writes, send = app.connect("RedisCluster", socket_timeout=0.2), [], redis.Connection.send_packed_command
         batch = app.cached_batch(client, ttl=600, name="f")(lambda number: dict.fromkeys(number, "stored"))
         one = app.cached(client, ttl=600, name="f")(lambda number: "computed")

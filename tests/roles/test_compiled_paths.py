@@ -52,11 +52,11 @@ def in_python(monkeypatch):
 
 @pytest.fixture
 def pair(tmp_path, monkeypatch):
-    """Return a function that starts a cluster of two nodes."""
+    """Return a function that starts a sharded cluster of two nodes."""
     nodes = []
 
     async def start(*overrides):
-        given = dict(each.split("=", 1) for each in overrides)
+        given = dict(each.split("=", 1) for each in ("cluster.sharding=on", *overrides))
         for name in ("first", "second"):
             join = {"cluster.join": [nodes[0].address]} if nodes else {}
             nodes.append(Node({"node.data_dir": tmp_path / name, "replication.last_copy_wait": 0, **given, **join}))
