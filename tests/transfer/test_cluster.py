@@ -49,9 +49,10 @@ def without_deadlines(found):
     return {key: (kind, deadline > 0, value) for key, (kind, deadline, value) in found.items()}
 
 
-def start_cluster(start_node, count, prefix="node"):
-    first = start_node(name=f"{prefix}0")
-    return [first, *(start_node("--join", first.cluster, name=f"{prefix}{i}") for i in range(1, count))]
+def start_cluster(start_node, count, prefix="node", *, sharded=False):
+    options = ["--set=cluster.sharding=on"] if sharded else []
+    first = start_node(*options, name=f"{prefix}0")
+    return [first, *(start_node(*options, "--join", first.cluster, name=f"{prefix}{i}") for i in range(1, count))]
 
 
 @contextlib.contextmanager
@@ -127,7 +128,7 @@ def test_current_dumps_and_files_move_in_both_directions(name, start_node, tmp_p
 
 
 def test_backup_saves_what_the_last_of_three_nodes_has(start_node, tmp_path):
-    nodes = start_cluster(start_node, 3)
+    nodes = start_cluster(start_node, 3, sharded=True)
     port, stores, file = nodes[2].resp_port, (0, 3, 7, "durable", "majority"), tmp_path / "backup"
     run = connect(port).execute_command
     for name, level in (("durable", "raft"), ("majority", "quorum")):
@@ -159,7 +160,7 @@ def test_backup_saves_what_the_last_of_three_nodes_has(start_node, tmp_path):
 
 
 def test_backup_of_four_nodes_restores_into_two(start_node, tmp_path):
-    nodes = start_cluster(start_node, 4)
+    nodes = start_cluster(start_node, 4, sharded=True)
     port, stores = nodes[2].resp_port, (0, 3, "durable", "majority")
     fill(port)
     for name, level in (("durable", "raft"), ("majority", "quorum")):

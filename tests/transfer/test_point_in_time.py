@@ -39,7 +39,7 @@ def transfer(client, rng):
 
 
 def test_backup_never_has_half_a_transfer(start_node, tmp_path, request):
-    nodes = start_cluster(start_node, 3)
+    nodes = start_cluster(start_node, 3, sharded=True)
     proxy = ProxyProcess(tmp_path / "proxy", "--resp", "0", "--listen", "0", "--admin", "off", "--join", nodes[0].cluster)
     request.addfinalizer(proxy.kill)
     proxy.wait_ready()
@@ -79,7 +79,7 @@ def test_backup_never_has_half_a_transfer(start_node, tmp_path, request):
 
 def test_backup_starts_again_if_a_primary_fails(start_node, tmp_path, monkeypatch):
     monkeypatch.setattr(snapshot, "BACKUP_RETRY_SECONDS", 1)
-    nodes = start_cluster(start_node, 3)
+    nodes = start_cluster(start_node, 3, sharded=True)
     run = connect(nodes[0].resp_port, 3).execute_command
     run("MSET", *range(600))
     wait_until(lambda: run("WAIT", 2, 1000) == 2)
