@@ -259,9 +259,11 @@ class CommandHandler(CommandFastPath):
         self._clock.callLater(_POLL_SECONDS, resume)
 
     def release_runner(self, runner: _CommandRunner) -> None:
-        """Return a runner to the pool, if it is reusable."""
+        """Return a runner to the pool, if it is reusable. Otherwise close it."""
         if runner.clean and len(self._idle) < _IDLE_MAX_COUNT:
             self._idle.append(runner)
+        else:
+            runner.close()
 
 
 class _CommandRunner:
@@ -299,6 +301,11 @@ class _CommandRunner:
     def clean(self) -> bool:
         """Whether no state is left from the last message."""
         return not (self._is_cut_short or self.session.closing or self.engine.stalled or self.engine.buffered_bytes)
+
+    def close(self) -> None:
+        """Drop the commands that have not run, and break the reference cycles through the engine."""
+        self.engine.close()
+        self.session.find_client = None
 
     def serve(self, commands: bytes) -> CommandReply | Deferred[CommandReply]:
         """Run commands, and return their replies or a Deferred for them."""

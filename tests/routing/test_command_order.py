@@ -1,5 +1,6 @@
 """The order in which the commands of one connection take effect."""
 
+import gc
 import random
 from itertools import count
 from typing import TYPE_CHECKING
@@ -13,6 +14,7 @@ from hypercache.routing.command_handler import CommandHandler
 from hypercache.slots import SLOTS, slot_of
 from hypercache.wire.messages import Command, CommandReply
 from tests.conftest import seeds
+from tests.cycles.probe import cycles_with_data
 from tests.harness.simulated import SimulatedCluster
 from tests.resp.exchange import request
 from tests.routing.routes import RouterNet
@@ -92,6 +94,21 @@ def test_a_primary_runs_no_command_after_one_that_it_has_returned(later: tuple[s
     net.clock.pump([0.01] * 5)
     assert responses[0].replies.startswith(b"-MOVED ")
     assert node.store.get(key) is None
+
+
+def test_the_commands_after_a_returned_one_stay_in_no_reference_cycle() -> None:
+    net = RouterNet(2)
+    commands = request("SET", net.key_of(2), "v") + request("DBSIZE") + request("SET", net.key_of(1), "v")
+    thresholds = gc.get_threshold()
+    # This also turns the garbage collector off.
+    cycles_with_data()
+    try:
+        net.nodes[2].wires[1].ask(Command(2, 0, "default", commands), lambda *_: None, timeout=5)
+        net.clock.pump([0.01] * 5)
+        assert net.nodes[2].wires[1].answered == 1
+        assert not cycles_with_data()
+    finally:
+        gc.set_threshold(*thresholds)
 
 
 @pytest.mark.parametrize("cause", ["is not served yet", "has moved before a script runs"])
