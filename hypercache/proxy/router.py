@@ -178,8 +178,8 @@ class ProxyRouter(Router):
             if slot < 0:
                 if view.unsharded:
                     to_primaries.setdefault(primaries[0], []).append(task)
-                elif (entry.runs_script or entry.cluster_wide or entry.has_keys) and not key_positions(entry, request):
-                    # A data command without keys is invalid, and any node has the error reply.
+                elif not key_positions(entry, request):
+                    # A node runs a command without keys itself, or has its error reply.
                     self._any_node.send(session, [task])
                 elif may_split(entry, request):
                     self._spread(session, task, primaries, [], to_primaries)

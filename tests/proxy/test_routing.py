@@ -34,8 +34,8 @@ def test_proxy_stores_nothing_and_routes_each_command_to_its_primary() -> None:
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("words", ["MSETEX 0 k v", "MSETEX x k v", "MSETEX 9 k v", "ZUNION 0 k"])
-def test_invalid_number_of_keys_gets_the_error_of_a_node(words: str) -> None:
+@pytest.mark.parametrize("words", ["MSETEX 0 k v", "MSETEX x k v", "MSETEX 9 k v", "ZUNION 0 k", "SWAPDB 0 1"])
+def test_command_without_keys_gets_the_error_of_a_node(words: str) -> None:
     net = RouterNet(2)
     expected = net.nodes[1].client().run(*words.split())
     assert expected.startswith(b"-ERR")
