@@ -1,6 +1,5 @@
 """A store gets a new primary while a replica lacks writes of the old one, or while the old one still serves."""
 
-from itertools import count
 from unittest.mock import patch
 
 import pytest
@@ -293,11 +292,6 @@ def test_a_node_that_fails_during_its_handover_gets_a_failover(sharding, fault):
     assert not merged
 
 
-def independent_key_of(bank, number):
-    primaries = bank.node(number).sharding.ring.view.primaries
-    return next(key for key in (b"free%d" % each for each in count()) if primaries[slot_of(key)] == number)
-
-
 @both
 def test_a_late_unit_of_the_old_primary_has_whole_transactions_of_the_new_one(sharding):
     bank = Bank(sharding, "replication.repair_interval=60")
@@ -330,7 +324,7 @@ def test_only_a_node_that_returns_starts_comparisons():
 
 
 @pytest.mark.parametrize("is_planned", [False, True])
-def test_a_merge_does_not_wait_for_ever_for_a_replica_whose_outbox_has_once_overflowed(is_planned):
+def test_wait_counts_a_replica_whose_outbox_has_once_overflowed(is_planned):
     bank = Bank("on", "replication.outbox=10", "replication.repair_interval=60")
     lead_from(bank, bank.second)
     second, tag = replication(bank, bank.second), bank.key_of(bank.second)
@@ -346,13 +340,10 @@ def test_a_merge_does_not_wait_for_ever_for_a_replica_whose_outbox_has_once_over
     bank.start(bank.first)
     await_in_sync(bank, bank.first)
     assert second.anti_entropy.lacks_changes(bank.first) == is_planned
-    bank.partition([bank.third], [bank.first, bank.second])
-    bank.wait(lambda: not bank.state.members[bank.third].is_alive)
-    key = independent_key_of(bank, bank.second)
-    assert bank.ask(bank.third, "SET", key, 1) == b"OK"
-    bank.heal()
-    await_in_sync(bank, bank.third)
-    assert bank.node(bank.first).keyspace.stores["default"].peek(key) == b"1"
+    client = bank.client(bank.second)
+    assert (client.ask("SET", tag, 1), client.ask("WAIT", 2, 3000)) == (b"OK", 2)
+    assert not second.anti_entropy.lacks_changes(bank.first)
+    assert bank.node(bank.first).keyspace.stores["default"].peek(tag) == b"1"
 
 
 @pytest.mark.parametrize("has_planted_fault", [False, True])
@@ -370,17 +361,17 @@ def test_a_sick_node_that_misses_its_step_down_stops_serving_before_its_successo
     assert bool(owned[slot_of(bank.accounts[0].encode())]) == has_planted_fault
 
 
-def test_the_old_primary_keeps_its_slots_if_all_replicas_have_served_them_during_the_handover():
+def test_no_replica_serves_and_no_write_is_lost_if_all_are_cut_off_during_a_handover():
     bank = Bank("on", "replication.repair_interval=60")
     return_to_first(bank)
     bank.wait(lambda: primary_at(bank, bank.second) == bank.first, step=0.0002)
     bank.partition([bank.second], [bank.third])
     bank.run(3.0)
-    for number, transfer in ((bank.second, (1, 2, 5)), (bank.third, (0, 2, 1)), (bank.first, (0, 2, 7))):
-        bank.transfer(number, *transfer)
+    for number in bank.replicas:
+        assert str(bank.ask(number, "INCR", bank.accounts[2])).startswith("CLUSTERDOWN ")
     bank.heal()
     bank.run(3.0)
-    await_balances(bank, [70, 125, 105])
+    await_balances(bank, [70, 130, 100])
 
 
 def hand_over_in_a_plan(bank):
