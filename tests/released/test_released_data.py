@@ -151,7 +151,7 @@ def test_a_configuration_means_what_it_did_and_a_node_starts_with_it(data: Path,
     file = data / "node.toml"
     run = CliRunner().invoke(main, ["config", "show", "--config", str(file), "--json", "--no-mask-secrets"])
     assert run.exit_code == 0, run.output
-    means = json.loads(run.output)
+    means = json.loads(run.stdout)
     written = tomllib.loads(file.read_text())
     # It is ignored, and its value "refuse" is now the only behavior.
     del written["cluster"]["on_partition"]

@@ -224,12 +224,13 @@ def test_a_cluster_with_plugins_serves_and_its_tools_and_names_are_those_of_the_
     trusted = ["security.auth=released-passphrase", f"security.key_file={tmp_path / 'passphrase'}"]
     config = tmp_path / "one.toml"
     config.write_text(
+        '[cluster]\nsharding = "on"\n'
         '[memory]\npolicy = "released-tmp-first"\n'
         '[loading]\nloader = "released-greeter"\nstores = ["default"]\n'
         '[tracing]\nexport = "console"\n'
     )
     one = with_plugins(tmp_path / "one", settings=trusted, arguments=["--name", "one", "-c", str(config)])
-    two = with_plugins(tmp_path / "two", settings=[*trusted, "memory.policy=released-tmp-first"], join=[one])
+    two = with_plugins(tmp_path / "two", settings=[*trusted, "memory.policy=released-tmp-first", "cluster.sharding=on"], join=[one])
     two.arguments = ["--name", "two", "--advertise", f"127.0.0.1:{two.listen}"]
     proxy = with_plugins(tmp_path / "proxy", role="proxy", join=[one])
     proxy.settings = [*trusted, "proxy.near_cache=1mb", "proxy.read_from=nearest", "proxy.filters=true"]
