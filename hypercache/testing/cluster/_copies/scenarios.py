@@ -77,7 +77,7 @@ def copies_scenario_of(seed: int) -> CopiesScenario:
     nodes = rng.choices(list(_SIZES), list(_SIZES.values()))[0]
     replicas = rng.choice((1, 2, 2, 2, 3, 3, 3, 3, 3, 3))
     is_named = with_probability(0.3)
-    mode = rng.choice(list(Mode))
+    mode = rng.choice([Mode.ON, Mode.OFF, Mode.ON, *([Mode.OFF] * 2 if nodes <= replicas else [])])
     backing = rng.choices(("none", "tier", "source"), (7, 1.5, 1.5))[0]
     kinds = _FAULTS | (_MOVES if with_probability(0.3) else {}) | ({} if singly else _WIDE_FAULTS)
     faults = {kind: weight for kind, weight in kinds.items() if with_probability(0.6)}
@@ -88,7 +88,7 @@ def copies_scenario_of(seed: int) -> CopiesScenario:
     if seed % 10 in _SICK_REMAINDERS:
         faults["sick_disk"] = 4.0
     node_ids = tuple(rng.getrandbits(64) for _ in range(nodes + JOINS_MAX_COUNT))
-    return CopiesScenario(
+    cluster = CopiesScenario(
         nodes=nodes,
         node_ids=node_ids if with_probability(0.5) else (),
         zones=rng.choice((0, 0, 0, 2, 3)),
@@ -98,6 +98,11 @@ def copies_scenario_of(seed: int) -> CopiesScenario:
         replicas=replicas,
         default_replicas=rng.choice((1, 2, 3)) if is_named else replicas,
         mode=mode,
+    )
+    # An unused number. Without it, the seeds that tests pin would draw other scenarios.
+    rng.randrange(4)
+    return msgspec.structs.replace(
+        cluster,
         has_log=with_probability(0.6),
         has_tier=backing == "tier",
         repair_interval=rng.choice((2, 10)),
