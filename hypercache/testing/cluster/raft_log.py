@@ -198,6 +198,7 @@ class SimulatedLog:
         self.leader = 0  # 0 for none
         self.election_seconds = ELECTION_SECONDS  # the range of the time that an election takes
         self.is_scripted = False  # whether a fault script has taken the place of the reconcilers
+        self.reads_wait = False  # whether a follower's read waits for missing entries, as in Raft, instead of failing
         self.deposed_leader = 0  # a node that wrongly believes that it leads; 0 for none
         self.configuration = Configuration()  # the members, as of ``configuration_index``
         self.configuration_index = 0
@@ -352,7 +353,7 @@ class SimulatedLog:
             read.errback(NotLeaderError(0))
             return
         self._read_at = self._clock.seconds()
-        if self.store_entries and member.applied < self.last:
+        if (self.store_entries or self.reads_wait) and member.applied < self.last:
             # Clients of raft stores expect a read to wait. The control plane must also cope with one that fails.
             member.reads.append((self.last, read))
             self._clock.schedule(_TIMEOUT_SECONDS, _reject, member, self, read, NotLeaderError(0))

@@ -26,7 +26,12 @@ def planned_promotion(stage: Stage) -> None:
     stage.recover(lag_max_ms=1000)
     new, began = stage.standby, stage.clock.seconds()
     _allow_writes(stage, new)
+    # A failed read is a fault, and this promotion has none.
+    for world in stage.worlds:
+        world.log.reads_wait = True
     stage.require(new, REMOTE, "PROMOTE", NAME)
+    for world in stage.worlds:
+        world.log.reads_wait = False
     expect(stage.clock.seconds() - began < _PROMOTION_SECONDS, f"a promotion takes {stage.clock.seconds() - began:.2f} s")
     stage.source, stage.standby = new, stage.source
     _forbid_writes_at_standby(stage)
