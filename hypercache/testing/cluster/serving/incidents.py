@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 INCIDENTS: Final = (
     *("pooled_wait", "slow_link", "replicated_write", "lost_write", "lock_in_partition", "proxy_in_partition"),
     *("frozen_receiver", "cut_link", "writes_before_script", "subscribe_after_freeze", "clock_step"),
-    *("stop_of_leader", "expiry_in_restart"),
+    *("stop_of_leader", "expiry_in_restart", "script_in_unsharding"),
 )
 
 _SHARDED: Final = "sharded"
@@ -40,6 +40,9 @@ _STORES: Final = {
 """The options of each store."""
 
 _LOCK: Final = b"if redis.call('EXISTS', KEYS[1]) == 1 then return 0 end redis.call('SET', KEYS[1], 'owner') return 1"
+_TWO_WRITES: Final = b"redis.call('INCR', KEYS[1]) return redis.call('INCR', ARGV[1])"
+"""It declares only the first key, so it finds out about the second one after it has written."""
+
 _RECOVERY_SECONDS: Final = 10.0
 """Time within which a command that is repeated must succeed."""
 
@@ -243,6 +246,28 @@ class Incidents(Episodes):
         self._require(not lost, f"{len(lost)} of {len(acknowledged)} acknowledged writes are lost")
         for client in clients:
             client.close()
+
+    def _script_in_unsharding(self) -> None:
+        """A script runs whole at the primary of a store that was just unsharded, while the other nodes hand their slots over."""
+        world, hosts = self._world, self._world.hosts.values()
+        keys = {host: next(each for each in iter(self._key, None) if self._primary(_SHARDED, each) is host) for host in hosts}
+        clients = {host: self._connect(host, _SHARDED) for host in hosts}
+        change = b"HYPERCACHE.STORE", b"SET", _SHARDED.encode(), b"SHARDING"
+        world.wires.slow_down(world.hosts, world.hosts, self._random.uniform(*ROUND_TRIP_SECONDS))
+        with closing(self._connect(self._node(), "default")) as operator:
+            operator.send([(*change, b"off")])
+            end = world.clock.seconds() + _RECOVERY_SECONDS
+            while not (owners := [host for host in hosts if all(self._is_served_by(host, _SHARDED, key) for key in keys.values())]):
+                self._require(world.clock.seconds() < end, "the store stays sharded")
+                world.clock.advance(0.002)
+            primary, other = owners[0], self._random.choice([host for host in hosts if host is not owners[0]])
+            self._describe(f"primary {primary.name}, key of {other.name}")
+            reply = self._ask(clients[primary], b"EVAL", _TWO_WRITES, b"1", keys[primary], keys[other])
+        self._require(reply == 1, f"the script replies {reply}")
+        for client in clients.values():
+            client.close()
+        world.wires.slow.clear()
+        self._insist(primary, "default", *change, b"on")
 
     def _subscribe_after_freeze(self) -> None:
         """A message that is published after SUBSCRIBE was confirmed arrives, although the subscriber's node was frozen."""
