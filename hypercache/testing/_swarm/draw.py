@@ -86,7 +86,7 @@ def _stores(rng: random.Random, scenario: SwarmScenario) -> Iterator[StoreSpec]:
 
 
 def _async_store(rng: random.Random, store: StoreSpec) -> StoreSpec:
-    sharding = rng.choice(("on", "on", "off", "off", "off"))
+    sharding = rng.choice(("on", "on", "on", "off", "off"))
     return _with_workloads(rng, replace(store, sharding=sharding, is_resharded=rng.random() < 0.15))
 
 
