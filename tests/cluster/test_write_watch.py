@@ -114,7 +114,7 @@ CHANGING = (
 
 def target(kind):
     """Return a cluster, and the member of the application."""
-    cluster = SimulatedCluster(1 if kind == "single" else 3, *["cluster.sharding=on"] * (kind == "sharded"))
+    cluster = SimulatedCluster(1 if kind == "single" else 3, sharded=kind == "sharded")
     if level := next((each for each in ("raft", "quorum") if each in kind), ""):
         send(cluster, cluster.client(1), f"HYPERCACHE.STORE CREATE jobs LEVEL {level}; HYPERCACHE.STORE MAP 0 jobs")
         cluster.run(1.0)
