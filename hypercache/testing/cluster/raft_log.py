@@ -199,6 +199,7 @@ class SimulatedLog:
         self.election_seconds = ELECTION_SECONDS  # the range of the time that an election takes
         self.is_scripted = False  # whether a fault script has taken the place of the reconcilers
         self.reads_wait = False  # whether a follower's read waits for missing entries, as in Raft, instead of failing
+        self.control_delay = 0.0  # the seconds that are added to each proposal of the control plane
         self.deposed_leader = 0  # a node that wrongly believes that it leads; 0 for none
         self.configuration = Configuration()  # the members, as of ``configuration_index``
         self.configuration_index = 0
@@ -296,7 +297,8 @@ class SimulatedLog:
             return
         verdict = Verdict.SERVE if admit is None else admit()
         if verdict is Verdict.SERVE:
-            self._clock.schedule(self._latency() + self._commit_latency(member), self._decide, member, data, result)
+            delay = self.control_delay if self.control_delay and split_entry(data)[2] != EntryKind.STORES else 0.0
+            self._clock.schedule(self._latency() + self._commit_latency(member) + delay, self._decide, member, data, result)
         elif verdict is Verdict.REFUSE:
             self._clock.schedule(self._latency(), _reject, member, self, result, NotLeaderError(0))
         elif member.node_id in self.members:

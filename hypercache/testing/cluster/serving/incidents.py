@@ -318,10 +318,11 @@ class Incidents(Episodes):
         for host in world.hosts.values():
             host.die(durable=True)
         world.clock.advance(self._random.uniform(1.2, 5.0))
+        # Any entry expires the key, so the reads must precede those that admit the restarted nodes.
+        world.log.control_delay = _RETRY_SECONDS
         for host in world.hosts.values():
             host.start()
         with closing(PersistentClient(world, self._node())) as client:
-            # Only the first reads after the election precede the leader's next entry.
             end, value = world.clock.seconds() + _RECOVERY_SECONDS, b""
             while value is not None:
                 self._require(value != b"1" and world.clock.seconds() < end, f"GET replies {value!r}")
@@ -329,6 +330,7 @@ class Incidents(Episodes):
                 while len(replies) < 2:
                     world.clock.advance(0.002)
                 value = replies[1] if replies[0] == b"OK" else replies[0]
+        world.log.control_delay = 0.0
 
     # Machines and faults
 
