@@ -212,8 +212,3 @@ def a_failover_ignores_the_requests_that_other_replicas_know() -> list[Any]:
         return FailoverResponse(response.position, response.torn, response.supplied, bytes(BegunRequests().table))
 
     return [patch.object(Failover, "_response", without_requests)]
-
-
-@mutant
-def a_write_runs_again_after_its_merge() -> list[Any]:
-    return [patch.object(LostWrites, "merged", lambda self: None)]

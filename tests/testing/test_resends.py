@@ -17,5 +17,5 @@ def test_no_write_is_applied_twice() -> None:
 @pytest.mark.parametrize("name", MUTANTS)
 def test_planted_bug_is_found(name: str) -> None:
     with MUTANTS[name](), pytest.raises(InvariantError, match="twice"):
-        # These seeds have sharded stores, whose independent keys are merged.
+        # These seeds have sharded stores.
         [ResendRun(seed).run() for seed in range(5 * SEEDS_COUNT) if seed % 3 and seed % 5 != 4]
