@@ -23,8 +23,9 @@ def rests(node):
 
 
 def start_two(start_node):
-    leader = start_node("--admin", "0")
-    follower = start_node("--admin", "0", "--join", leader.cluster)
+    options = ("--admin", "0", "--set", "cluster.sharding=on")
+    leader = start_node(*options)
+    follower = start_node(*options, "--join", leader.cluster)
     wait_until(lambda: rests(leader) and rests(follower))
     return leader, follower
 
