@@ -117,9 +117,8 @@ WAIT_RESPONSE_SECONDS: Final = 0.25
 # The failures that a node remembers per connection and store. A repeated WAIT that needs an older one gets UNKNOWN.
 WAIT_INTERRUPTED_MAX_COUNT: Final = 16
 # A client sends a pipeline in parts if it exceeds the client's buffer. So two inputs that have this size together may belong to one
-# pipeline, which then includes the writes that were answered up to this long before.
+# pipeline.
 PIPELINE_SPLIT_MIN_BYTES: Final = 4 * KIB
-PIPELINE_SPLIT_MAX_MS: Final = 1000
 # The approximate size of a batch of records.
 REPLICATION_RUN_BYTES: Final = 64 * KIB
 # Beyond this size of a replication unit, a replica that is catching up gets the changes singly.

@@ -69,3 +69,6 @@ BACKUP_RENEW_SECONDS: Final = 1.0
 BACKUP_LEASE_SECONDS: Final = 30.0
 # HYPERCACHE.IMPORT RECORD. It is enough for a Redis Cluster with 1,000 primaries.
 IMPORT_RECORD_MAX_BYTES: Final = 64 * KIB
+
+# A pipeline that arrives in parts (`hypercache.limits.PIPELINE_SPLIT_MIN_BYTES`) includes the writes of up to this long before.
+PIPELINE_SPLIT_MAX_MS: Final = 1000

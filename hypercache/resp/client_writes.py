@@ -2,7 +2,8 @@
 
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
-from hypercache.limits import PIPELINE_SPLIT_MAX_MS, WAIT_INTERRUPTED_MAX_COUNT
+from hypercache.limits import WAIT_INTERRUPTED_MAX_COUNT
+from hypercache.resp._limits import PIPELINE_SPLIT_MAX_MS
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping

@@ -4,7 +4,8 @@ from typing import Any
 
 import pytest
 
-from hypercache.limits import FORWARD_TIMEOUT_SECONDS, PIPELINE_SPLIT_MAX_MS, PIPELINE_SPLIT_MIN_BYTES
+from hypercache.limits import FORWARD_TIMEOUT_SECONDS, PIPELINE_SPLIT_MIN_BYTES
+from hypercache.resp._limits import PIPELINE_SPLIT_MAX_MS
 from hypercache.resp.execution.failover import NO_LEASE, NO_PRIMARY
 from hypercache.resp.replies import OK, bulk, error
 from hypercache.ring import View
