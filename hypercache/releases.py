@@ -41,6 +41,9 @@ USER_SOURCES_LEVEL: Final = 8
 EXPLICIT_SHARDING_LEVEL: Final = 8
 """The level from which no store has the sharding mode ``auto``, and a new store is unsharded without a plan."""
 
+COMMITS_LEVEL: Final = 8
+"""From this level on, `quorum` stores are replicated like `async` ones, and a primary waits for a replica before it is in sync."""
+
 FAST_FAILOVER_LEVEL: Final = 6
 """From this level on, each member records its own timeouts, and a closed port starts a failover (docs/internals/failover.md)."""
 

@@ -116,7 +116,7 @@ def _versioned(before: ControlState, effect: Effect, index: int) -> Applied:
     state = effect.state
     if state is not before:
         ring = before.ring_version + (_ring(before, before.feature_level) != _ring(state, before.feature_level))
-        state = msgspec.structs.replace(state, version=before.version + 1, ring_version=ring)
+        state = msgspec.structs.replace(state, version=before.version + 1, ring_version=max(ring, state.ring_version))
     return Applied(state, Outcome(effect.code, effect.text, index, state.version), effect.forget)
 
 

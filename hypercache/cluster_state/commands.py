@@ -108,7 +108,7 @@ class MemberLevel(_Command, frozen=True):
 
     node_id: int
     boot: int
-    # False hands its primary roles to other nodes: it is about to stop, or is cut off from too many of them (rule 4).
+    # False hands its primary roles to other nodes, and no primary waits for it: it is about to stop, lacks writes, or is late.
     level: bool = True
     has_log: bool = False  # whether it has recovered its log up to each position that it has confirmed (`ConfirmFailover`)
     data_since: int = 0  # the first boot whose data it has kept through all restarts; 0 for this boot
@@ -325,7 +325,7 @@ class EndPlan(_Command, frozen=True):
     done: bool  # True makes the plan's target the active ring; False aborts the plan
     # Node id and boot of each node that has all its data under the target. The command is refused if one has restarted since.
     level: tuple[tuple[int, int], ...] = ()
-    # With quorum stores, the ring version in which all nodes were ready; the command is refused on a mismatch. Otherwise 0.
+    # The ring version in which all nodes were ready; the command is refused on a mismatch. 0 for any.
     view: int = 0
 
 

@@ -177,7 +177,7 @@ def _end(state: ControlState, view: RingView, target: Sequence[RingMember]) -> E
         if state.in_ring(each.node_id) and not member.is_in_sync:
             return None
         synced.append((member.node_id, member.boot))
-    return EndPlan(plan.index, done=True, level=tuple(synced), view=ring_version)
+    return EndPlan(plan.index, done=True, level=tuple(synced), view=state.ring_version)
 
 
 def _is_ready(state: ControlState, view: RingView, node_id: int) -> bool:

@@ -11,7 +11,7 @@ from hypercache.cluster_state.plans import decode_plan, target_layout_of
 from hypercache.cluster_state.state import MemberState, Plan
 from hypercache.errors import MalformedMessageError
 from hypercache.limits import MEMBER_TEXT_MAX_BYTES, VNODES_MAX_COUNT
-from hypercache.releases import COPY_HISTORIES_LEVEL
+from hypercache.releases import COMMITS_LEVEL, COPY_HISTORIES_LEVEL
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -30,6 +30,9 @@ def mark_in_sync(state: ControlState, command: MemberLevel) -> Effect:
     if command.version not in (0, state.ring_version) and state.feature_level >= COPY_HISTORIES_LEVEL:
         # It may have been marked down since, or another node may have become the primary of its slots.
         return refused(state, Code.STALE, f"node {known.node_id} was in sync in ring version {command.version}, which is outdated")
+    if not command.level and not known.is_in_sync and state.feature_level >= COMMITS_LEVEL:
+        # A primary waits for a replica that is joining, until the ring version changes.
+        return Effect(msgspec.structs.replace(state, ring_version=state.ring_version + 1))
     if not command.level:
         demoted = msgspec.structs.replace(known, synced_boot=0)
         return Effect(msgspec.structs.replace(state, members={**state.members, known.node_id: demoted}))

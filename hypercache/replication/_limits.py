@@ -28,5 +28,6 @@ HANDOVER_MAX_SECONDS: Final = 3.0
 # A failed member is marked down within so many times `cluster.failover_after`, also after an election.
 MARK_DOWN_SUSPICIONS_COUNT: Final = 2.5
 
-# How long a node that has caught up waits for the units that end its tear. Under load, it may get one only once it is in sync.
-CATCH_UP_UNIT_SECONDS: Final = 2.0
+# A replica ceases to be in sync if it owes an ack for this share of `cluster.failover_after`, plus the time for large units.
+LATE_ACK_SHARE: Final = 0.75
+SLOWEST_REPLICA_BYTES_PER_SECOND: Final = 4 * MIB

@@ -6,7 +6,9 @@ from typing import TYPE_CHECKING
 from hypercache.changes.dispatcher import Changes
 from hypercache.changes.stamps import is_too_far_ahead
 from hypercache.cluster_state.members import unfenced_members
+from hypercache.limits import FAILOVER_AFTER_SECONDS, FORWARD_TIMEOUT_SECONDS
 from hypercache.net.peers.handlers import OneWayHandler
+from hypercache.releases import COMMITS_LEVEL
 from hypercache.replication._copies.copies import Copies
 from hypercache.replication._copies.gate import CopyGate
 from hypercache.replication._copies.leftovers import Leftovers
@@ -14,10 +16,10 @@ from hypercache.replication._copies.relay import Relay
 from hypercache.replication._copies.replace_handler import ReplaceHandler
 from hypercache.replication._copies.replacement import Replacement
 from hypercache.replication._dropped_stores import DroppedStores
-from hypercache.replication._limits import CATCH_UP_UNIT_SECONDS
 from hypercache.replication._memory.caches import FullCaches
 from hypercache.replication._memory.primary import FullReplicas
 from hypercache.replication._memory.replica import MemoryReporter
+from hypercache.replication.commits import Committer, Timeouts
 from hypercache.replication.full_mesh import FullMesh, standalone_state
 from hypercache.replication.stream.batched_acks import BatchedAcks, handle_batched_acks
 from hypercache.replication.stream.feed import Feed
@@ -29,10 +31,11 @@ from hypercache.replication.sync._lost_writes import LostWrites
 from hypercache.replication.sync.anti_entropy import AntiEntropy
 from hypercache.replication.sync.failover import Failover
 from hypercache.replication.sync.groups import SyncGroups
-from hypercache.replication.sync.handlers import SyncHandler, sync_handlers
+from hypercache.replication.sync.handlers import SyncHandler, ring_version_of, sync_handlers
 from hypercache.replication.sync.handover_source import HandoverSource
+from hypercache.replication.sync.joining import Joining
 from hypercache.replication.sync.repair import Repair
-from hypercache.wire.messages import CopyReport, MemoryReport, RecordsTaken, ReplaceRequest
+from hypercache.wire.messages import AwaitReplica, CopyReport, MemoryReport, RecordsTaken, ReplaceRequest
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -60,10 +63,13 @@ class Replication:
         state: returns the applied cluster state; None without a control plane.
         feature_level: the one that the data directory records.
         failover_after: this node's ``cluster.failover_after``, in seconds.
+        commit_timeout: for how long output waits for a commit, in seconds.
 
     Attributes:
         changes: dispatches the stores' changes.
         replicator: sends them to the members.
+        committer: releases the output that waits for their acks.
+        joining: makes the primaries wait for a replica that has caught up.
         anti_entropy: syncs this node with members.
         inbound: the units received from them.
         failover: agrees with the other replicas on the last changes of a member that has failed.
@@ -90,7 +96,8 @@ class Replication:
         boot: int = 0,
         state: Callable[[], ControlState] | None = None,
         feature_level: int = 0,
-        failover_after: float = 0.0,
+        failover_after: float = FAILOVER_AFTER_SECONDS,
+        commit_timeout: float = FORWARD_TIMEOUT_SECONDS,
     ) -> None:
         if state is None:
             state, boot_of = partial(standalone_state, own_id, boot), {own_id: boot}.get
@@ -114,8 +121,10 @@ class Replication:
         )
         self._handover_source.lagging.subscribe(self.failover.handed_over)
         self.repair = Repair(self.anti_entropy, wall=wall, interval=settings.repair_interval, state=state)
-        self._awaits_units_until = 0.0
-        self.groups.caught_up.subscribe(self._await_units)
+        timeouts = Timeouts(settings.lease, failover_after, commit_timeout)
+        self.committer = Committer(self.anti_entropy, timeouts, clock=clock, boot_of=boot_of)
+        self.groups.changed.subscribe(self.committer.refresh)
+        self.joining = Joining(self.anti_entropy, self.committer)
 
     def _add_stream(self, own_id: int, ring: Ring | None, max_frame: int, tracer: Tracer | None) -> None:
         def new_feed(extended: bool, recipient: Recipient) -> Feed:
@@ -151,6 +160,10 @@ class Replication:
             member = self._state().members.get(node_id)
             return max(failover_after, 0.0 if member is None else member.failover_ms / 1000)
 
+        def lease_of(node_id: int) -> float:
+            member = self._state().members.get(node_id)
+            return max(self._settings.lease, 0.0 if member is None else member.lease_ms / 1000)
+
         keyspace, state, clock = self._keyspace, self._state, self._clock
         # It must see each ring change before the handovers do.
         self.failover: Failover = Failover(
@@ -159,6 +172,7 @@ class Replication:
             self.inbound,
             clock=clock,
             boot_of=boot_of,
+            lease_of=lease_of,
             is_awaited=lambda node_id: self.groups.succeeds(node_id),
         )
         self.anti_entropy: AntiEntropy = AntiEntropy(
@@ -227,6 +241,7 @@ class Replication:
         applier.free_memory = self._replacement.free_memory
         return [
             ReplicateHandler(applier, outside, self.anti_entropy.arrived, acks, self.inbound, self.gate),
+            SyncHandler(AwaitReplica, lambda context, _: self.joining.respond(context.node_id, ring_version_of(context) or 0)),
             SyncHandler(CopyReport, self.copies.reports.handle),
             SyncHandler(ReplaceRequest, self._replace_handler.handle),
             SyncHandler(MemoryReport, self._full_replicas.handle),
@@ -244,17 +259,13 @@ class Replication:
         ]
 
     def is_in_sync(self) -> bool:
-        """Return whether this node has all its data, and its catch-up has not left it torn.
+        """Return whether this node has all its data."""
+        return self.groups.is_in_sync and self.copies.is_complete()
 
-        A torn replica that is in sync could be ahead of the intact ones in a failover, and would make them merge their copies.
-        """
-        if not (self.groups.is_in_sync and self.copies.is_complete()):
-            return False
-        is_torn = any(map(self.inbound.is_torn, self.replicator.ring.view.live))
-        return not is_torn or self._clock.seconds() >= self._awaits_units_until
-
-    def _await_units(self) -> None:
-        self._awaits_units_until = self._clock.seconds() + CATCH_UP_UNIT_SECONDS
+    def join(self) -> bool:
+        """Return whether this node, which has caught up, may be marked as in sync (`Joining.join`)."""
+        view = self.replicator.ring.view
+        return view.own_id in view.live or self._state().feature_level < COMMITS_LEVEL or self.joining.join()
 
     def is_consistent_with(self, primary: int) -> bool:
         """Return True if this node's copy of a primary's slots has only complete transactions, so that it may serve reads.
@@ -312,6 +323,7 @@ class Replication:
 
     def maintain(self) -> None:
         """Do the periodic checks. Call it several times per second."""
+        self.committer.maintain()
         self.replicator.send_settled()
         self._full_caches.update()
         self._full_replicas.maintain()

@@ -250,6 +250,15 @@ class View:
         """Return the slots that have no primary at this replica count."""
         return list(slots_in(self.served_by((NO_NODE,), count))) if NO_NODE in self.acting(count) else []
 
+    def short_of_replicas(self, count: int, without_nodes: Collection[int] = ()) -> int:
+        """Return the slots of which fewer than half of the replicas are in sync (`slots_in`). They are not served.
+
+        A slot's only replica needs no mark. ``without_nodes`` do not count as in sync.
+        """
+        live = self.live.difference(without_nodes)
+        lists = (order[:count] for order in self.table.orders)
+        return self.table.slots_where([len(each) > 1 and 2 * len(live.intersection(each)) < len(each) for each in lists])
+
     def _first(self, order: Replicas) -> int:
         for node in order:
             if node in self.live:

@@ -182,6 +182,9 @@ class Router:
         self.scatter_gather = ScatterGather(self, link_to, clock, flush or FlushOptions())
         self.run_on_others = self.scatter_gather.run_on_others
         self._seen: View | None = None
+        # The results of `_short_of_replicas` in one ring, by a store's view and replica count.
+        self._short_view: View | None = None
+        self._short: dict[tuple[View, int], int] = {}
         self._owned: dict[tuple[str, int], bytearray | None] = {}
         # The results of `_consistent_slots` by store and replica count, and the values of their inputs.
         self._replica_slots: dict[tuple[str, int], bytes | None] = {}
@@ -214,8 +217,21 @@ class Router:
         return self._ring.view.of(store.name).unsharded
 
     def waiting_of(self, store: Store) -> bytearray | None:
-        """Return a slot map with 1 for the slots of an `async` store that await their handover here; None if there are none."""
-        return self._handover.waiting_of(store.name) if self._handover is not None else None
+        """Return a slot map with 1 for the slots that await their handover here, or more replicas in sync; None for none."""
+        if self._handover is None:
+            return None
+        waiting, short = self._handover.waiting_of(store.name), self._short_of_replicas(store)
+        return bytearray((int.from_bytes(waiting or b"") | short).to_bytes(SLOTS)) if short else waiting
+
+    def _short_of_replicas(self, store: Store) -> int:
+        """Return this primary's slots of a store that have too few replicas in sync (`hypercache.slots.slots_in`)."""
+        ring = self._ring.view
+        if ring is not self._short_view:
+            self._short_view, self._short = ring, {}
+        key = view, count = ring.of(store.name), self.count_of(store)
+        if key not in self._short:
+            self._short[key] = view.short_of_replicas(count) & view.served_by((ring.own_id,), count)
+        return self._short[key]
 
     def unserved(self, store: Store) -> bytearray | None:
         """Return a slot map with 1 for the store's slots that are assigned here but not served now; None if there are none."""

@@ -58,6 +58,7 @@ class Keyspace(MemoryLimits):
         super().__init__(rng, maxmemory, policy, samples)
         self.packing = packing or Packing()  # the node's limits of the compact encodings, which CONFIG SET changes in place
         self.created: Listeners[[Store]] = Listeners()  # called with each new local store
+        self.defined: Listeners[[]] = Listeners()  # called when a store has got another level or number of replicas
         self.databases = databases  # number of databases available to SELECT
         self.mapped: Mapping[int, str] = {}  # the named stores that take the place of databases, by number
         self._mapped_numbers: Mapping[str, int] = {}  # the lowest number of each
@@ -170,7 +171,10 @@ class Keyspace(MemoryLimits):
         store.created, store.creation_floor = created, floor
         self._own_policy.add(name)
         store.maxmemory, store.ttl_ms = maxmemory, ttl_ms
+        is_redefined = (store.level, store.replicas) != (level, replicas)
         store.level, store.replicas, store.expires_alone = level, replicas, level != QUORUM
+        if is_redefined:
+            self.defined()
         store.protect_tombstones(0 if level == QUORUM else inf)
         store.apply_flush(floor)
         store.conflict_resolver = conflict_resolver

@@ -26,6 +26,10 @@ class DataPlane:
         """Return whether the node is eligible to be a primary."""
         return True
 
+    def late_replicas(self) -> Collection[int]:
+        """Return the members that must cease to be in sync, because they delay the commit of this node's writes."""
+        return ()
+
     def sick_members(self) -> Collection[int]:
         """Return the members that have a sick disk."""
         return ()

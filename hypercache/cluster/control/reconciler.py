@@ -351,8 +351,8 @@ class Reconciler:
     def _own_update(self, state: ControlState) -> Command | None:
         """Return the next update about this node that the cluster state lacks and that Hello does not carry.
 
-        In order: the fences that it confirms; its timeouts; its address for Redis Cluster clients and its zone, which must precede
-        its slots; its configured weight, sharding and databases; its store plug-ins; that it has closed its
+        In order: the fences that it confirms; a late replica; its timeouts; its address for Redis Cluster clients and its zone,
+        which must precede its slots; its configured weight, sharding and databases; its store plug-ins; that it has closed its
         clients, if it is leaving; whether it is in sync; the stores with keys; and the age of its snapshot.
         """
         own = self._own().founder
@@ -361,6 +361,8 @@ class Reconciler:
             return None
         if (confirmation := self._fence_confirmation()) is not None:
             return confirmation
+        if late := sorted(state.members.keys() & self._data.late_replicas()):
+            return MemberLevel(late[0], state.members[late[0]].boot, level=False, version=state.ring_version)
         if (known.failover_ms, known.lease_ms) != self._timeouts_ms:
             return ReportTimeouts(own.node_id, own.boot, *self._timeouts_ms)
         zone = self._zone if known.zone != self._zone and supports_zones(state) else None

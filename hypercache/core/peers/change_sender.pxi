@@ -200,7 +200,10 @@ cdef class ChangeSender:
         # A revision needs a change with its own stamp (`hypercache.changes.journal`).
         if retimed and min(retimed.values()) < 0:
             return False
-        return self.send(plan, list(dirty), retimed, requests_acks, writes)
+        cdef Table table = plan.store.table
+        if table.commits is not None:
+            table.commits.note_keys(table, dirty)
+        return self.send(plan, list(dirty), retimed, requests_acks or table.awaits_commit, writes)
 
     cpdef bint has_left(self, Table table) except -1:
         """Return whether changes remain for Python. A command may also have changed other stores."""

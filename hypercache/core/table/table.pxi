@@ -93,6 +93,11 @@ cdef class Table:
     cdef public object dirty, received, invalidated, owned
     # Sends the keys in `dirty` to replicas (`peers/change_sender.pxi`), or None.
     cdef public ChangeSender change_sender
+    # What its output waits for (`peers/commits.pxi`); None if the store has no replicas. With `awaits_commit` that includes the
+    # commit of its writes, the last of which has `write_position`. Otherwise it is only the lease.
+    cdef public Commits commits
+    cdef public bint awaits_commit
+    cdef uint64_t write_position
     # Does that for a quorum store (`peers/quorum_sender.pxi`), or None.
     cdef public QuorumPlan quorum_plan
     cdef object deleted

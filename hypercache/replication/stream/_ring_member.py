@@ -61,7 +61,9 @@ class RingMember:
     def needs_whole_units(self) -> bool:
         link = self._replicator.link_to(self._node_id)
         greeting = None if link is None else link.greeting
-        return greeting is not None and self._node_id in self._replicator.ring.view.live
+        return greeting is not None and (
+            self._node_id in self._replicator.ring.view.live or self._node_id in self._replicator.joining
+        )
 
     def is_resyncing(self) -> bool:
         return self._replicator.is_resyncing(self._node_id)

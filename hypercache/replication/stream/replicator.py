@@ -7,6 +7,7 @@ Large values, traced changes, and the deadline changes of values of `UNIT_DEADLI
 
 import sys
 from functools import partial
+from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from twisted.internet.defer import Deferred
@@ -113,6 +114,7 @@ class RingReplicator(Sink):
             restarted, so that only this node knows of the need.
         on_link_lost: called with a member's id when its link is lost.
         unlinked: further such callbacks.
+        unlinking: called before them, with the link.
         resyncs: by member, the running jobs that the subscriber of `on_sync_needed` has started.
         remote_eviction: evicts on behalf of members that are out of memory.
         progress: waits for conditions on the feeds, and for the end of a suspended script.
@@ -120,6 +122,8 @@ class RingReplicator(Sink):
         lost_at: the same by member.
         lost: called with such a member's id, the view until then, and that time.
         position: how far this node's stream of units has come.
+        commits: learns the position of each write; None if no output waits for a commit.
+        joining: the members that this node waits for although they are not marked as in sync yet.
         begun: the forwarded requests whose writes these units may have.
         keeps_back: returns whether a member must not get a key that was queued under an earlier ring, in a unit or outside.
         is_settled: returns True only if `keeps_back` holds for no key of a unit.
@@ -149,6 +153,7 @@ class RingReplicator(Sink):
         self.on_sync_needed: Listeners[[int, bool]] = Listeners()
         self.on_link_lost: Listeners[[int]] = Listeners()
         self.unlinked: Listeners[[int]] = Listeners()
+        self.unlinking: Listeners[[PeerLink]] = Listeners()
         self.resyncs: dict[int, set[Resync]] = {}
         self.keeps_back = keeps_back
         self.is_settled = is_settled
@@ -178,6 +183,8 @@ class RingReplicator(Sink):
         self._collected: list[_Collected] = []
         # Positions start at the time, so that those of two boots differ.
         self.position = StreamPosition(self._now_ms() * _POSITIONS_PER_MS)
+        self.commits: _compiled.Commits | None = None
+        self.joining: set[int] = set()
         self.begun = BegunRequests()
         self._script_sends = TokenBucket(SCRIPT_SENDS_PER_SECOND, SCRIPT_SENDS_BURST_COUNT, clock.seconds())
         self._settled_position = 0
@@ -272,6 +279,7 @@ class RingReplicator(Sink):
         peer = self._peers.get(link.node_id)
         if peer is None or peer.link is not link:
             return
+        self.unlinking(link)
         self._plans.forget()
         peer.leave()
         peer.feed.unlinked()
@@ -368,6 +376,16 @@ class RingReplicator(Sink):
         for peer in self._peers.values():
             peer.request_acks(is_planned=peer.node_id in planned)
 
+    def send_awaited(self, position: int) -> None:
+        """Like `request_acks`, on the fast path if possible. The round with a position has begun afterwards."""
+        for store in self._keyspace.stores.values():
+            if store.dirty:
+                self._sender.flush_journals(store.table)
+        self.request_acks()
+        if self.position.last < position:
+            # The changes are queued, or no member is due any.
+            self.next_round()
+
     def watch_acks(self) -> list[AckWatch]:
         """Call `request_acks`, and return a watch for each member's acknowledgement of all changes so far."""
         self.request_acks()
@@ -453,6 +471,8 @@ class RingReplicator(Sink):
         if store.level == QUORUM:
             # `hypercache.replication.quorum.manager` replicates these.
             return
+        if self.commits is not None:
+            self.commits.note_keys(store.table, chain(whole, deadlines))
         self._assumed_bases.on_changed(store, whole, self._feeds_in_sync)
         self._collected.append((store, whole, deadlines))
         self.position.covering = self.position.last + 1
@@ -556,7 +576,7 @@ class RingReplicator(Sink):
 
     def _acknowledged(self, position: int, omitted: Feed | None = None) -> int:
         """Return how far the members in sync have acknowledged their changes, up to a position."""
-        live = self.ring.view.live
+        live = self.ring.view.live | self.joining
         feeds = [peer.feed for node_id, peer in self._peers.items() if node_id in live and peer.feed is not omitted]
         lagging = [
             each.window.last_confirmed for each in feeds if isinstance(each, UnitFeed) and each.was_linked and not each.is_confirmed
@@ -614,8 +634,13 @@ class RingReplicator(Sink):
 
     def flushing(self, store: Store) -> None:
         """Queue a deletion of each key for base peers, which do not support floors (`Sink`)."""
+        self._note_flush()
         self._queue_collected()
         self._operations.queue_deletions(store)
+
+    def _note_flush(self) -> None:
+        if self.commits is not None:
+            self.commits.note_flush()
 
     def value_moving(self, move: Move) -> None:
         """Queue a local move for the members that hold both keys (`Sink`)."""
@@ -631,6 +656,7 @@ class RingReplicator(Sink):
             return True
         self._queue_collected()
         self._plans.forget()
+        self._note_flush()
         self._swap_floor, self.position.covering = swap.floor, self.position.last + 1
         return self._operations.queue_swap(swap)
 
@@ -643,6 +669,7 @@ class RingReplicator(Sink):
     def send_flush(self, store: Store) -> None:
         """Replicate a store's floor to all members."""
         self._queue_collected()
+        self._note_flush()
         self.position.covering = self.position.last + 1
         self._plans.forget()
         self._operations.queue_floor(store)

@@ -127,6 +127,11 @@ class UnitFeed(Feed):
         return is_busy and self._mode is _Mode.UNITS
 
     @property
+    def unacknowledged_bytes(self) -> int:
+        """The size of the units that Python has built and the member has not acknowledged. All large units are among them."""
+        return sum(unit.size for unit in self._units.values())
+
+    @property
     def queued_position(self) -> int:
         """The lowest position of a unit that has, or builds on, all changes queued so far."""
         window = self.window

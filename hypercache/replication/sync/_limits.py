@@ -45,3 +45,10 @@ REPAIR_STRIKES_COUNT: Final = 8
 
 # After a ring change or a sync, a node waits this long to report that it has no former slots. It exceeds PLAN_REPORT_SECONDS.
 FORMER_SLOTS_SECONDS: Final = 5.0
+
+# A successor waits this many times the lease of a failed primary, which tolerates clock rates within 4 % of the true rate.
+LEASE_MARGIN: Final = 1.1
+
+# A primary waits for a joining replica once that has at most so many keys queued, or else after this time.
+JOIN_BACKLOG_MAX_COUNT: Final = 8192
+JOIN_DRAIN_SECONDS: Final = 2.0

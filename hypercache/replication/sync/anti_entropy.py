@@ -175,7 +175,10 @@ class AntiEntropy:
             self._missed[node_id] = view.tables
         if overflowed or node_id in self._unsynced:
             self._unsynced[node_id] = view.tables
-        # Only a sync that this node starts ends `lacks_changes`.
+        if not known and node_id not in view.live:
+            # It has yet to compare all its slots with this boot of this node.
+            self._unsynced.pop(node_id, None)
+        # Otherwise only a sync that this node starts ends `lacks_changes`.
         both, is_needed = {node_id, view.own_id}, node_id in self._unsynced
         if not known and (both & view.syncing or not (is_needed or both <= self.replicator.ring.view.live)):
             return
@@ -232,6 +235,21 @@ class AntiEntropy:
     def lacks_changes(self, node_id: int) -> bool:
         """Like `has_missed`, but only for the slots that both nodes hold now."""
         return node_id in self._unsynced or node_id in self._resyncing
+
+    def has_overflowed(self, node_id: int) -> bool:
+        """Return True if a member lacks changes that its feed has dropped, so that its acks prove nothing."""
+        return node_id in self._unsynced
+
+    def repair_stream(self, node_id: int) -> None:
+        """Send a member the changes that it has refused for good, and sync with it if its feed has dropped some."""
+        peer = self.replicator.peers.get(node_id)
+        if peer is None or peer.link is None:
+            return
+        for name in list(peer.feed.rejected):
+            peer.feed.resend_rejected(name)
+            self.replicator.poke()
+        if self.has_overflowed(node_id):
+            self.meet(node_id, known=True)
 
     def resync_if_lacking(self, node_id: int) -> None:
         """Sync with a member that `lacks_changes`, unless it is offline or one of the two nodes is catching up."""

@@ -11,11 +11,14 @@ arrive later (docs/internals/copies.md).
 A node that steps down hands its slots over instead. If it fails or restarts before that has ended, the node that waits for it
 begins the failover, and the other replicas join on its request.
 
+A failover ends only when the failed node's lease has ended, counted from the last traffic that this node has got from it.
+
 A failover has no time limit. A silent replica may have confirmed writes, so it is awaited until it responds or is marked down.
 """
 
 from enum import Enum, auto
 from functools import partial
+from math import inf
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -27,7 +30,7 @@ from hypercache.listeners import Listeners
 from hypercache.replication.stream.inbound import Backlog
 from hypercache.replication.stream.peer_feed import AckWatch
 from hypercache.replication.stream.unit_feed import UnitFeed
-from hypercache.replication.sync._limits import FAILOVER_MAX_SECONDS, FAILOVER_SUPPLY_SECONDS, HANDOVER_RETRY_SECONDS
+from hypercache.replication.sync._limits import FAILOVER_MAX_SECONDS, FAILOVER_SUPPLY_SECONDS, HANDOVER_RETRY_SECONDS, LEASE_MARGIN
 from hypercache.ring import View
 from hypercache.slots import SLOTS, slot_of
 from hypercache.wire import ErrorCode, Extension, More
@@ -39,6 +42,7 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime
 
     from hypercache.errors import RequestError
+    from hypercache.net.peers.protocol import PeerLink
     from hypercache.replication.stream.inbound import InboundStreams
     from hypercache.replication.stream.replicator import RingReplicator
     from hypercache.store import Keyspace
@@ -71,6 +75,7 @@ class FailedNode(msgspec.Struct, eq=False):
     supplied: set[int] = set()  # the replicas for which keys or floors that they lack were queued
     lagging: set[int] = set()  # the replicas that this node could not bring in sync
     timeout: Any = None  # logs a warning
+    lease_ends: float = 0.0  # the clock time until which it may serve with this node's acks
     begun: bytes = b""  # as in the last unit
     copied: dict[tuple[str, bytes], int] = {}  # `InboundStream.copied`. These records are dropped, so they cannot be supplied
     unanswered: set[int] = set()  # the replicas that were not sent this node's response yet
@@ -81,6 +86,7 @@ class Failover:
 
     Args:
         is_awaited: returns whether a handover waits for a member.
+        lease_of: returns the length of a member's lease, in seconds.
 
     Attributes:
         failed: the members that have failed, by node id.
@@ -99,8 +105,11 @@ class Failover:
         *,
         clock: IReactorTime,
         boot_of: Callable[[int], int | None],
+        lease_of: Callable[[int], float],
         is_awaited: Callable[[int], bool] = lambda node_id: False,
     ) -> None:
+        self._lease_of = lease_of
+        self._unlinked_at: dict[int, float] = {}  # by member, the clock time of the last traffic on its last link
         self._handed_over_until: dict[tuple[int, int], int] = {}  # positions, by successor and replica
         self._stepped_down: dict[int, View] = {}  # as `FailedNode.view`, for the members that have had no failover since
         self._is_awaited = is_awaited
@@ -116,6 +125,15 @@ class Failover:
         self._clock = clock
         self._committed = replicator.ring.view
         replicator.ring.changed.subscribe(self._ring_changed)
+        replicator.unlinking.subscribe(self._note_last_traffic)
+
+    def _note_last_traffic(self, link: PeerLink) -> None:
+        self._unlinked_at[link.node_id] = link.last_received
+
+    def _lease_end(self, node_id: int) -> float:
+        link = self._replicator.link_to(node_id)
+        last_traffic = self._unlinked_at.get(node_id, -inf) if link is None else link.last_received
+        return last_traffic + LEASE_MARGIN * self._lease_of(node_id)
 
     @property
     def pending(self) -> set[int]:
@@ -216,6 +234,8 @@ class Failover:
         if stream.copied and not self._replicator.changes.script_suspended():
             failed.torn, failed.copied = False, stream.copied
             self._drop_copied(failed)
+        if not self._has_restarted(node_id, stream.boot):
+            failed.lease_ends = self._lease_end(node_id)
         self.failed[node_id] = failed
         self._stepped_down.pop(node_id, None)
         self._inbound.failover_changed()
@@ -266,7 +286,10 @@ class Failover:
             failed.timeout.cancel()
         failed.awaited.clear()
         # Deferred, because a ring change may still be under way.
-        self._clock.callLater(0, self._publish, failed, outcome)
+        is_current = self.failed.get(failed.node_id) is failed
+        self._clock.callLater(
+            max(0.0, failed.lease_ends - self._clock.seconds()) if is_current else 0, self._publish, failed, outcome
+        )
 
     def _publish(self, failed: FailedNode, outcome: Outcome) -> None:
         if failed.outcome in (Outcome.PENDING, Outcome.BEHIND):

@@ -73,7 +73,7 @@ def sync_handlers(
     def digests(context: PeerContext, message: DigestRequest) -> Any:
         if gate.is_unannounced(context.link):
             return _FAILOVER_FIRST
-        respond = partial(anti_entropy.compare_digests, message, context.stamp, _view(context))
+        respond = partial(anti_entropy.compare_digests, message, context.stamp, ring_version_of(context))
         return after_relay(context.node_id, respond, _RELAY_FIRST)
 
     def pull(context: PeerContext, message: PackedPull) -> Any:
@@ -81,7 +81,7 @@ def sync_handlers(
             return GenericError(ErrorCode.MALFORMED_MESSAGE, 0, "the list of records is truncated")
         if gate.is_unannounced(context.link):
             return _FAILOVER_FIRST
-        respond = partial(anti_entropy.serve_pull, context.node_id, message, _view(context), context.stamp)
+        respond = partial(anti_entropy.serve_pull, context.node_id, message, ring_version_of(context), context.stamp)
         return after_relay(context.node_id, respond, _RELAY_FIRST)
 
     def admit(link: PeerLink, message: PackedRecords, extension: Extension | None) -> bool:
@@ -99,15 +99,18 @@ def sync_handlers(
     return [
         SyncHandler(DigestRequest, digests),
         SyncHandler(
-            JointDigest, lambda context, message: anti_entropy.compare_joint_digest(message, context.stamp, _view(context))
+            JointDigest,
+            lambda context, message: anti_entropy.compare_joint_digest(message, context.stamp, ring_version_of(context)),
         ),
         SyncHandler(PackedPull, pull),
         SyncHandler(
             PackedRecords,
             lambda context, message: anti_entropy.take(applier, message, partial(admit, context.link, message, context.extension)),
         ),
-        SyncHandler(FailoverRequest, lambda context, message: failover.answer(context.node_id, message, _view(context) or 0)),
-        SyncHandler(HandoverLagRequest, lambda context, message: source.respond(context.node_id, _view(context) or 0)),
+        SyncHandler(
+            FailoverRequest, lambda context, message: failover.answer(context.node_id, message, ring_version_of(context) or 0)
+        ),
+        SyncHandler(HandoverLagRequest, lambda context, message: source.respond(context.node_id, ring_version_of(context) or 0)),
     ]
 
 
@@ -121,6 +124,7 @@ def _repeats_removals(store: Store | None, message: PackedRecords) -> bool:
     )
 
 
-def _view(context: PeerContext) -> int | None:
+def ring_version_of(context: PeerContext) -> int | None:
+    """Return the ring version that a request carries, if any."""
     extension = context.extension
     return extension.more.view if extension is not None and extension.more is not None else None

@@ -105,6 +105,7 @@ class ShardingWiring(DataPlane):
             state=self._state,
             feature_level=identity.feature_level,
             failover_after=settings.cluster.failover_seconds,
+            commit_timeout=settings.cluster.forward_timeout,
         )
         self.handover = self.replication.groups  # slots still to be taken over from their previous primary
         skew_max_ms, replay = int(settings.replication.clock_skew_max * 1000), Replayer(report_failure, keyspace.packing).replay
@@ -156,6 +157,8 @@ class ShardingWiring(DataPlane):
         """Subscribe the control plane to the events of the data plane, and serve the quorum stores on the cluster port."""
         self.replication.copies.ignore_while(lambda: control.may_replay_former_self)
         self.handover.caught_up.subscribe(control.report_progress)
+        self.replication.joining.awaited.subscribe(control.report_fitness, control.report_progress)
+        self.replication.committer.late_found.subscribe(control.report_fitness)
         self.replication.failover.on_behind.subscribe(control.report_fitness)
         self.replication.groups.stuck.subscribe(control.report_fitness)
         control.leader_elected.subscribe(self.replication.groups.restart_timers)
@@ -220,6 +223,7 @@ class ShardingWiring(DataPlane):
         self.ring.suspects = suspects
         if suspects:
             self.serving.record(Event.CUT_OFF, self._reactor.seconds())
+            self.replication.committer.discard()
         elif self.serving.is_set(CUT_OFF):
             self.serving.record(Event.RECONNECTED, self._reactor.seconds())
 
@@ -234,6 +238,9 @@ class ShardingWiring(DataPlane):
         if not groups.is_running and any(each.node_id == self.ring.own_id for each in target or ()):
             return None
         done, total, records, size = groups.progress()
+        if done == total and not state.in_ring(self.ring.own_id) and not self.replication.join():
+            # The end of the plan marks this node as in sync.
+            total += 1
         if target == state.ring:
             # Only the layout changes, which does not concern quorum stores.
             return done, total, records, size
@@ -264,6 +271,10 @@ class ShardingWiring(DataPlane):
         """Return whether this node may remain a primary."""
         lacks_writes = self.replication.failover.is_behind or self.replication.groups.is_stuck
         return self.quorum.can_reach_majority() and not lacks_writes
+
+    def late_replicas(self) -> Collection[int]:
+        """Return the members that must cease to be in sync, because they delay the commit of this node's writes."""
+        return self.replication.committer.late
 
     def sick_members(self) -> Collection[int]:
         """Return the members that have a sick disk."""
@@ -301,7 +312,7 @@ class ShardingWiring(DataPlane):
         """Return whether this boot of the node holds all the data that the ring assigns to it, and can save it."""
         if self.disks is not None and self.disks.stays_out_of_sync():
             return False
-        return self.replication.is_in_sync() and self.quorum.is_in_sync()
+        return self.replication.is_in_sync() and self.quorum.is_in_sync() and self.replication.join()
 
     def slot_counts(self) -> Mapping[int, int]:
         """Return how many slots each node holds."""

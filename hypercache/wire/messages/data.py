@@ -466,6 +466,16 @@ class SlotRecords(Message, frozen=True, gc=False):
     records: tuple[QuorumRecord, ...]  # kind 3 marks an evicted record, which the storage tier has
 
 
+class AwaitReplica(Message, frozen=True, gc=False):
+    """Asks a member to commit no write without the sender, which has caught up, until the ring version (MORE tag 4) changes.
+
+    It is answered by ReplicateResponse once the sender has acknowledged all earlier changes.
+    """
+
+    TYPE, ANSWER, IDEMPOTENT = 0x5E, 0x21, True
+    PARTS = ()
+
+
 class HandoverLagRequest(Message, frozen=True, gc=False):
     """Asks a former primary whether it has sent all its accepted writes to the sender, the new primary.
 

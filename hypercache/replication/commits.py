@@ -1,0 +1,323 @@
+"""Commits a primary's writes, and keeps its lease (docs/internals/replication.md, "Commits").
+
+The *awaited* members are the replicas in sync, and those that are about to be marked as in sync. A position is committed when each
+of them has acknowledged all changes that it was due up to that position. Only a ring change ends the wait for a member.
+
+The lease is a commit in which every awaited replica of this node's slots has taken part, if only with an empty unit. A replica
+that has begun this node's failover acknowledges no unit, and serves only when such a lease has ended.
+"""
+
+from collections import deque
+from functools import partial
+from typing import TYPE_CHECKING, NamedTuple
+
+from twisted.logger import Logger
+
+from hypercache.core import _compiled
+from hypercache.levels import QUORUM
+from hypercache.listeners import Listeners
+from hypercache.replication._limits import LATE_ACK_SHARE, SLOWEST_REPLICA_BYTES_PER_SECOND
+from hypercache.replication.stream.unit_feed import UnitFeed
+from hypercache.slots import without
+from hypercache.waiters import round_end_scheduler
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from twisted.internet.interfaces import IReactorTime
+
+    from hypercache.replication.sync.anti_entropy import AntiEntropy
+    from hypercache.ring import View
+    from hypercache.store import Store
+
+_log = Logger()
+
+
+class Timeouts(NamedTuple):
+    """The settings that limit the waits of a primary, in seconds."""
+
+    lease: float  # `replication.lease`
+    failover_after: float  # `cluster.failover_after`
+    commit: float  # `cluster.forward_timeout`
+
+
+class _Send(NamedTuple):
+    """When the changes up to a position were sent or queued."""
+
+    position: int
+    time: float
+
+
+class Committer:
+    """Follows the acks of the awaited members, and releases the output that waits for them.
+
+    Args:
+        boot_of: returns a member's committed boot number.
+
+    Attributes:
+        commits: where output asks what it must wait for, and waits.
+        late: the awaited members that must cease to be in sync, because they delay the commit.
+        late_found: called when `late` is no longer empty.
+    """
+
+    def __init__(
+        self, anti_entropy: AntiEntropy, timeouts: Timeouts, *, clock: IReactorTime, boot_of: Callable[[int], int | None]
+    ) -> None:
+        self._anti_entropy = anti_entropy
+        self._replicator = replicator = anti_entropy.replicator
+        self._stores = anti_entropy.keyspace.stores
+        self._timeouts = timeouts
+        self._clock = clock
+        self._boot_of = boot_of
+        self._after_round = round_end_scheduler(clock)
+        self.commits = _compiled.Commits(
+            replicator.position, self._stores, clock.seconds, self._renew, partial(self._after_round, self._send)
+        )
+        self.late: frozenset[int] = frozenset()
+        self.late_found: Listeners[[]] = Listeners()
+        self._awaited: frozenset[int] = frozenset()
+        self._lessors: frozenset[int] = frozenset()  # the awaited members that hold a slot of this primary
+        self._lease_number = 0  # counts the leases that have ended early, so that their renewals are ignored
+        self._required: dict[int, int] = {}  # by member, a position that it must acknowledge even if it gets no change
+        self._sends: deque[_Send] = deque()  # those that are not committed
+        self._was_late: frozenset[int] = frozenset()  # the late members at the previous `maintain`
+        self._is_waiting = False  # whether the replicator's acks wake `_on_progress`
+        self._failures = 0  # `_count_failures` when this node was last in sync, or last gave up its writes
+        replicator.commits = self.commits
+        replicator.ring.changed.subscribe(self._ring_changed)
+        anti_entropy.keyspace.created.subscribe(self._store_created)
+        anti_entropy.keyspace.defined.subscribe(self.refresh)
+
+    # Members and stores
+
+    def refresh(self) -> None:
+        """End the lease, and find whom the stores wait for. Call it if this node may serve other slots than before."""
+        view = self._replicator.ring.view
+        self._awaited = (view.live | self._replicator.joining).intersection(view.other_nodes())
+        self._required = {node_id: position for node_id, position in self._required.items() if node_id in self._awaited}
+        self._lessors = self._prepare(self._stores.values())
+        self._end_lease()
+        self._replicator.progress.check_soon()
+
+    def await_member(self, node_id: int, done: Callable[[bool], None]) -> None:
+        """Await a member until the ring changes. ``done`` gets True once it has all changes so far."""
+        self._replicator.joining.add(node_id)
+        self.refresh()
+        self.commits.hold(self._require((node_id,)), done)
+
+    def _store_created(self, store: Store) -> None:
+        lessors = self._prepare((store,))
+        if not lessors <= self._lessors:
+            self._lessors |= lessors
+            self._end_lease()
+
+    def _prepare(self, stores: Iterable[Store]) -> frozenset[int]:
+        """Tell the tables of some stores what their output waits for. Return the awaited replicas of this primary in them."""
+        placements: set[tuple[View, int]] = set()
+        for store in stores:
+            view, count = self._placement_of(store)
+            has_replicas = bool(view.other_nodes()) and (count > 1 or view.pending is not None)
+            is_replicated = has_replicas and self._replicator.wants_changes(store)
+            store.table.commits = self.commits if is_replicated else None
+            store.table.awaits_commit = is_replicated and store.level == QUORUM
+            if is_replicated:
+                placements.add((view, count))
+        return frozenset(
+            node_id
+            for view, count in placements
+            if (served := view.served_by((view.own_id,), count))
+            for node_id in self._awaited
+            if served & view.shared_with(node_id, count)
+        )
+
+    def _placement_of(self, store: Store) -> tuple[View, int]:
+        return self._replicator.ring.view.of(store.name), self._replicator.replicas_of(store)
+
+    def _ring_changed(self, old: View, new: View) -> None:
+        self._replicator.joining.clear()
+        self.late = self._was_late = frozenset()
+        before = self._awaited
+        self.refresh()
+        if new.own_id in old.live:
+            self._failures = self._count_failures()
+        if self._may_be_replaced(old, new, before) or self._loses_replicas(old, new):
+            self.discard()
+
+    def _may_be_replaced(self, old: View, new: View, awaited: frozenset[int]) -> bool:
+        """Return whether an ack after a ring change may no longer mean that the replica has kept the writes."""
+        if new.version > old.version + 1 or new.own_id not in new.live | new.syncing:
+            return True
+        if new.own_id in new.live:
+            return False
+        # It has stepped down, and hands its writes over. Units that follow a refusal may reach a replica after a failover.
+        is_interrupted = any(self._acknowledged(each) is not None and not self._is_streaming(each) for each in awaited)
+        return is_interrupted or not awaited <= self._awaited
+
+    def _loses_replicas(self, old: View, new: View) -> bool:
+        """Return whether a slot of this primary no longer has enough replicas in sync."""
+        return any(
+            without(view.short_of_replicas(count), old.of(name).short_of_replicas(count)) & view.served_by((new.own_id,), count)
+            for (view, count), name in self._placements().items()
+        )
+
+    def _placements(self) -> dict[tuple[View, int], str]:
+        """Return the view and the replica count of the replicated stores, each with the name of one such store."""
+        return {self._placement_of(store): name for name, store in self._stores.items() if store.table.commits is not None}
+
+    # The lease
+
+    def _end_lease(self) -> None:
+        self._lease_number += 1
+        self.commits.lease_until = self.commits.renew_at = 0.0
+
+    def _renew(self) -> None:
+        now, commits = self._clock.seconds(), self.commits
+        commits.renew_at = now + self._timeouts.lease / 2
+        if self._lessors:
+            commits.renewal = self._require(self._lessors)
+            commits.hold(commits.renewal, partial(self._renewed, self._lease_number, now))
+        else:
+            self._renewed(self._lease_number, now, is_committed=True)
+
+    def _renewed(self, number: int, requested_at: float, is_committed: bool) -> None:
+        if is_committed and number == self._lease_number:
+            self.commits.lease_until = requested_at + self._timeouts.lease
+
+    def _require(self, members: Iterable[int]) -> int:
+        """Make some members take part in the commit of the next position, and return it."""
+        position = self._replicator.position.last + 1
+        for node_id in members:
+            self._required[node_id] = position
+            if (peer := self._replicator.peers.get(node_id)) is not None:
+                peer.want_unit()
+        self._replicator.poke()
+        return position
+
+    # Commits
+
+    def _send(self) -> None:
+        """Send the changes that output waits for, and ask for their acks."""
+        commits, replicator = self.commits, self._replicator
+        commits.is_send_scheduled = False
+        if not commits.held:
+            return
+        if not replicator.changes.script_suspended():
+            replicator.send_awaited(commits.highest_held)
+            if not self._sends or self._sends[-1].position < commits.highest_held:
+                self._sends.append(_Send(commits.highest_held, self._clock.seconds()))
+        self._release()
+
+    def _has_progressed(self) -> bool:
+        return not self.commits.held or self._commit_position() > self.commits.committed
+
+    def _on_progress(self) -> None:
+        self._is_waiting = False
+        self._release()
+
+    def _release(self) -> None:
+        """Release the output whose position is committed, and follow the acks while other output waits."""
+        view = self._replicator.ring.view
+        if self.commits.held and view.own_id not in view.live and self._count_failures() != self._failures:
+            self.discard()
+            return
+        callbacks = self.commits.advance(self._commit_position())
+        while self._sends and self._sends[0].position <= self.commits.committed:
+            self._sends.popleft()
+        self._call(callbacks, is_committed=True)
+        if self.commits.held and not self._is_waiting:
+            self._is_waiting = True
+            self._replicator.progress.wait(self._has_progressed, self._on_progress)
+
+    def discard(self) -> None:
+        """Give up the writes that are not committed, so that the output that waits for them fails. They may still take effect."""
+        self._sends.clear()
+        self._failures = self._count_failures()
+        self._end_lease()
+        if callbacks := self.commits.discard():
+            # A ring change may be under way, and a callback may run a client's next commands.
+            self._after_round(partial(self._call, callbacks, is_committed=False))
+        self._replicator.progress.check_soon()
+
+    def _call(self, callbacks: Iterable[Callable[[bool], object]], *, is_committed: bool) -> None:
+        for callback in callbacks:
+            try:
+                callback(is_committed)
+            except Exception:  # noqa: BLE001 - one connection's error must not leave the others without replies
+                _log.failure("releasing the replies to committed writes failed")
+
+    def _commit_position(self) -> int:
+        position = self._replicator.position.last
+        for node_id in self._awaited:
+            if (acknowledged := self._acknowledged(node_id)) is not None and acknowledged < position:
+                position = acknowledged
+        return max(position, self.commits.committed)
+
+    def _acknowledged(self, node_id: int) -> int | None:
+        """Return the position up to which a member has acknowledged its changes; None if it owes no ack."""
+        peer = self._replicator.peers.get(node_id)
+        if peer is None or not isinstance(feed := peer.feed, UnitFeed):
+            return 0 if node_id in self._required else None
+        if feed.overflowed or feed.rejected or self._anti_entropy.has_overflowed(node_id):
+            return 0
+        if peer.boot and self._boot_of(node_id) not in (None, peer.boot):
+            # It has restarted, and may lack earlier units.
+            return 0
+        confirmed = feed.window.last_confirmed
+        return None if feed.is_confirmed and confirmed >= self._required.get(node_id, 0) else confirmed
+
+    def _is_streaming(self, node_id: int) -> bool:
+        """Return whether a member's next unit builds on the one before."""
+        feed = self._replicator.unit_feed(node_id)
+        return feed is not None and bool(feed.window.last_sent)
+
+    def _count_failures(self) -> int:
+        return sum(peer.feed.failures for node_id, peer in self._replicator.peers.items() if node_id in self._awaited)
+
+    # Late members
+
+    def maintain(self) -> None:
+        """Find the members that delay the commit, and give up after the timeout. Call it several times per second."""
+        if self._replicator.changes.script_suspended():
+            # No unit can leave.
+            self._sends.clear()
+            return
+        self._send()
+        late = self._find_late()
+        # If this node was stalled, their acks are waiting in its sockets.
+        lasting, self._was_late = late & self._was_late, late
+        for node_id in lasting:
+            self._anti_entropy.repair_stream(node_id)
+        if lasting and self._is_overdue(lasting, self._timeouts.commit):
+            self.discard()
+        # If too many are late, this node is probably the one that is cut off.
+        dropped = lasting if self._keeps_replicas(lasting) else frozenset()
+        is_new, self.late = dropped > self.late, dropped
+        if is_new:
+            _log.warn("node {ids} does not acknowledge writes in time; it must catch up", ids=", ".join(map(str, sorted(dropped))))
+            self.late_found()
+
+    def _find_late(self) -> frozenset[int]:
+        if not self._sends:
+            return frozenset()
+        position, seconds = self._sends[0].position, LATE_ACK_SHARE * self._timeouts.failover_after
+        return frozenset(
+            node_id
+            for node_id in self._awaited
+            if (acknowledged := self._acknowledged(node_id)) is not None
+            and acknowledged < position
+            and self._is_overdue((node_id,), seconds)
+        )
+
+    def _is_overdue(self, members: Iterable[int], seconds: float) -> bool:
+        """Return whether the oldest send has taken more than some seconds, and the time that large units need."""
+        feeds = (peer.feed for node_id in members if (peer := self._replicator.peers.get(node_id)) is not None)
+        size = max((feed.unacknowledged_bytes for feed in feeds if isinstance(feed, UnitFeed)), default=0)
+        waited: float = self._clock.seconds() - self._sends[0].time
+        return waited > seconds + size / SLOWEST_REPLICA_BYTES_PER_SECOND
+
+    def _keeps_replicas(self, members: frozenset[int]) -> bool:
+        """Return whether all slots that have enough replicas in sync would also have enough without some members."""
+        return not members or all(
+            view.short_of_replicas(count, without_nodes=members) == view.short_of_replicas(count)
+            for view, count in self._placements()
+        )
