@@ -7,6 +7,7 @@ from twisted.internet.defer import CancelledError, Deferred, ensureDeferred, may
 from twisted.internet.endpoints import HostnameEndpoint
 from twisted.internet.error import ConnectError, ConnectingCancelledError, DNSLookupError
 from twisted.internet.error import ConnectionRefusedError as PortClosedError
+from twisted.internet.error import TimeoutError as ConnectTimeoutError
 from twisted.internet.protocol import Factory
 from twisted.internet.task import deferLater
 from twisted.logger import Logger, LogLevel
@@ -114,9 +115,8 @@ class Dialer:
         if self._secure is not None:
             factory = self._secure(factory, server_name or host)
         link.machine.dial()
-        connecting = maybeDeferred((endpoint or self._endpoint_for(host, port)).connect, factory)
         try:
-            await connecting
+            await self._connect(endpoint or self._endpoint_for(host, port), factory)
         except BaseException:
             link.machine.lose()
             raise
@@ -138,6 +138,26 @@ class Dialer:
                 raise PeerAbsentError(str(error)) from error
             raise
         return link
+
+    async def _connect(self, endpoint: Any, factory: Factory) -> None:
+        """Connect, and try once more if this node was stalled at the timeout. Its timers then run before it polls the socket."""
+        deadline = self.reactor.seconds() + self._connect_timeout
+        is_stalled = False
+
+        def check() -> None:
+            nonlocal is_stalled
+            is_stalled = self.reactor.seconds() >= deadline
+
+        timer = self.reactor.callLater(self._connect_timeout / 2, check)
+        try:
+            await maybeDeferred(endpoint.connect, factory)
+        except ConnectTimeoutError:
+            if not is_stalled:
+                raise
+            await maybeDeferred(endpoint.connect, factory)
+        finally:
+            if timer.active():
+                timer.cancel()
 
     def _is_identified_by_handshake(self, link: PeerLink) -> bool:
         terms = self._factory.terms

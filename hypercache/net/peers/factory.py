@@ -144,6 +144,7 @@ class PeerFactory(Factory):
         self._non_members: set[PeerLink] = set()
         self.last_response: Message = KeepAlive()
         self.last_frame = b""
+        self._swept_at = 0.0
         # Check timeouts only after the next poll: if this node stalled, data that arrived in time is still in the sockets.
         self._sweep = PeriodicTask(lambda: clock.callLater(0, self._check_timeouts), clock)
 
@@ -168,6 +169,8 @@ class PeerFactory(Factory):
     def opened(self, link: PeerLink) -> None:
         """Register a link and start checking its timeouts."""
         self.links[link] = None
+        if not self._sweep.running:
+            self._swept_at = self.clock.seconds()
         self._sweep.start(_SWEEP_SECONDS, now=False)
 
     def closed(self, link: PeerLink) -> None:
@@ -236,6 +239,11 @@ class PeerFactory(Factory):
 
     def _check_timeouts(self) -> None:
         now, wall = self.clock.seconds(), self.wall()
+        late, self._swept_at = now - self._swept_at - _SWEEP_SECONDS, now
+        if late > _SWEEP_SECONDS:
+            # One poll does not make up for a stall: the peer may have waited for this node's part of the handshake.
+            for link in self._handshakes:
+                link.discount_stall(late, now)
         for link in list(self.links):
             try:
                 link.check_time(now, wall)

@@ -7,7 +7,7 @@ caller's bug, and raises `NoTransition`.
 
 CONNECTING ends after ``cluster.connect_timeout``, HANDSHAKING after ``cluster.hello_timeout``, and AUTHENTICATING after
 ``cluster.auth_timeout``. CONNECTED ends after a silence of ``cluster.silence`` for members and ``cluster.idle_timeout`` for
-others, or when the credentials expire. CLOSING and ERROR end after 5 s.
+others, or when the credentials expire. CLOSING and ERROR end after 5 s. A stall of this node does not end the first three.
 """
 
 from collections.abc import Callable

@@ -134,7 +134,7 @@ class PeerLink(SendingLink):
         # Like `ended`, but nothing more is sent either.
         self._closed = False
         self._close_when_idle = False
-        self._deadline = inf
+        self._entered_at = self._deadline = inf  # when the current state began, and when it times out
         self._first_read = True
         self._held_input: bytearray | None = None  # see `hold_input`
         self.reading = True
@@ -294,12 +294,17 @@ class PeerLink(SendingLink):
             LinkState.CLOSING: LINK_LINGER_SECONDS,
             LinkState.ERROR: LINK_LINGER_SECONDS,
         }
-        self._deadline = self.factory.clock.seconds() + limits.get(state, inf)
+        self._entered_at = self.factory.clock.seconds()
+        self._deadline = self._entered_at + limits.get(state, inf)
         self.factory.changed(self)
 
     def extend_deadline(self, seconds: float) -> None:
         """Extend the timeout of the current state."""
         self._deadline += seconds
+
+    def discount_stall(self, seconds: float, now: float) -> None:
+        """Extend the timeout of the current state by its part of a stall of this node that has just ended."""
+        self.extend_deadline(min(seconds, now - self._entered_at))
 
     def retire(self, reason: str, code: int = ErrorCode.SHUTTING_DOWN) -> None:
         """Shut the link down gracefully (see `hypercache.net.peers.shutdown`)."""
