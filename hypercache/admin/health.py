@@ -164,9 +164,6 @@ def _member_reasons(member: dict[str, Any]) -> Iterator[Reason]:
             f"{name} is {'unreachable' if state == 'unknown' else state}",
             "start it, or remove it with hypercache node remove",
         )
-        if (seconds := member.get("fence_seconds") or 0) > HEALTH_REASON_SECONDS:
-            text = f"the unsharded stores of {name} and its removal wait until it must have stopped, up to {seconds:g} s"
-            yield WARNING, text, "wait, or start it; its cluster.failover_after determines that time"
         return
     if state != "up":
         yield NOTICE, f"{name} is {state}", "wait for it to finish"

@@ -65,10 +65,10 @@ from hypercache.cluster_state.commands import (
     decode_command,
 )
 from hypercache.cluster_state.effects import Effect, refused
-from hypercache.cluster_state.old_logs import auto_sharding, failovers
+from hypercache.cluster_state.old_logs import auto_sharding, failovers, fences
 from hypercache.cluster_state.state import ControlState, Level
 from hypercache.errors import MalformedMessageError
-from hypercache.releases import COPY_HISTORIES_LEVEL, FAST_FAILOVER_LEVEL
+from hypercache.releases import COPY_HISTORIES_LEVEL
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -107,8 +107,8 @@ def apply_configuration(state: ControlState, voters: tuple[int, ...], learners: 
     """Record a committed, non-joint Raft configuration."""
     if (voters, learners) == (state.voters, state.learners):
         return state
-    if voters != state.voters and state.feature_level >= FAST_FAILOVER_LEVEL:
-        state = members.begin_voter_epoch(state)
+    if voters != state.voters:
+        state = fences.count_voter_change(state)
     return msgspec.structs.replace(state, voters=voters, learners=learners, version=state.version + 1)
 
 
@@ -146,7 +146,7 @@ _RULES: Final[Mapping[type, Callable[[ControlState, Any, int, int], Effect]]] = 
     RaiseFeatureLevel: lambda state, command, index, when_ms: feature_level.raise_level(state, command),
     UpdateMember: lambda state, command, index, when_ms: members.update(state, command),
     SetMemberState: lambda state, command, index, when_ms: members.set_state(state, command, when_ms),
-    ConfirmFence: lambda state, command, index, when_ms: members.confirm_fence(state, command),
+    ConfirmFence: lambda state, command, index, when_ms: fences.confirm(state, command),
     ReportTimeouts: lambda state, command, index, when_ms: members.report_timeouts(state, command),
     RemoveMember: lambda state, command, index, when_ms: members.remove(state, command),
     MemberLevel: lambda state, command, index, when_ms: rings.mark_in_sync(state, command),

@@ -76,11 +76,11 @@ class SetMemberState(_Command, frozen=True):
     reason: str = ""  # human-readable
     was: MemberState | None = None  # the expected current state; the command is refused on a mismatch. None for any.
     gone: bool = False  # the leaving member is dead; implied if it was down before it began to leave
-    unfenced: bool = False  # the dead member may still serve its unsharded stores, until `ConfirmFence`
+    unfenced: bool = False  # below feature level 8, the dead member may still serve its unsharded stores, until `ConfirmFence`
 
 
 class ConfirmFence(_Command, frozen=True):
-    """Record that a voter knows a member as down, and that its promises to it have ended. From feature level 6 on."""
+    """Record that a voter knows a member as down, and that its promises to it have ended. At feature levels 6 and 7."""
 
     node_id: int
     voter: int

@@ -10,9 +10,9 @@ import msgspec
 
 from hypercache.cluster_state.commands import Code, RaiseFeatureLevel
 from hypercache.cluster_state.effects import Effect, refused
-from hypercache.cluster_state.old_logs import auto_sharding
+from hypercache.cluster_state.old_logs import auto_sharding, fences
 from hypercache.cluster_state.state import MemberState
-from hypercache.releases import COPY_HISTORIES_LEVEL, EXPLICIT_SHARDING_LEVEL, LOWEST_LEVEL, describe_level
+from hypercache.releases import COMMITS_LEVEL, COPY_HISTORIES_LEVEL, EXPLICIT_SHARDING_LEVEL, LOWEST_LEVEL, describe_level
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -101,7 +101,8 @@ def raise_level(state: ControlState, command: RaiseFeatureLevel) -> Effect:
         members[each.node_id] = msgspec.structs.replace(each, capabilities=bits[each.node_id, each.boot])
     if state.feature_level < EXPLICIT_SHARDING_LEVEL <= command.level:
         state = auto_sharding.end(state)
-    return Effect(msgspec.structs.replace(state, feature_level=command.level, members=members))
+    raised = msgspec.structs.replace(state, feature_level=command.level, members=members)
+    return Effect(fences.end(raised) if command.level >= COMMITS_LEVEL else raised)
 
 
 def _catching_up(state: ControlState) -> set[int]:

@@ -111,17 +111,13 @@ def _forget_rings(state: ControlState, view: GroupView) -> ForgetRings | None:
 def _update_member_state(state: ControlState, view: GroupView, policy: Policy) -> SetMemberState | MemberLevel | None:
     # Of two members that return together, the one with the later data must serve first.
     for node_id, member in sorted(state.members.items(), key=lambda each: (-each[1].synced_until, each[0])):
-        if member.unfenced_since:
-            # It stays down until the voters have confirmed its fence.
-            continue
         leaves = member.state is MemberState.LEAVING
         if not leaves and member.state not in _BELONGS:
             continue
         suspected = node_id != view.node_id and _majority_suspects(state, view, node_id)
         if suspected and member.is_alive:
             reason = f"suspected by {state.format_nodes(*sorted(_reporters(view, node_id)))}"
-            command = mark_down(member, f"{reason}; its port is closed" if node_id in view.refusals else reason)
-            return msgspec.structs.replace(command, unfenced=_needs_fence(state, node_id))
+            return mark_down(member, f"{reason}; its port is closed" if node_id in view.refusals else reason)
         may_return = _may_resume_leaving(state, member) if leaves else member.state is not MemberState.UP
         if not suspected and may_return and _serves(view, policy, member):
             if _must_catch_up(state, member):
@@ -161,11 +157,6 @@ def _majority_suspects(state: ControlState, view: GroupView, node_id: int) -> bo
 
 def _reporters(view: GroupView, node_id: int) -> set[int]:
     return {*view.suspects.get(node_id, ()), *view.refusals.get(node_id, ())}
-
-
-def _needs_fence(state: ControlState, node_id: int) -> bool:
-    """Return True if a member may go on serving an unsharded store. Reports prove nothing: a firewall or a delay can cause them."""
-    return bool(state.layout.unsharded) and state.in_ring(node_id)
 
 
 def _serves(view: GroupView, policy: Policy, member: Member) -> bool:
@@ -269,8 +260,7 @@ def _remove_drained(state: ControlState, view: GroupView) -> RemoveMember | None
         return None
     for node_id in sorted(state.members):
         leaves = state.members[node_id].state is MemberState.LEAVING and not state.in_ring(node_id)
-        # The fence of a member is part of its record.
-        if state.members[node_id].unfenced_since or (node_id in view.draining and node_id in view.reachable):
+        if node_id in view.draining and node_id in view.reachable:
             continue
         if leaves and not state.in_group(node_id) and node_id not in view.voters and node_id not in view.learners:
             return RemoveMember(node_id)

@@ -14,6 +14,7 @@ from hypercache.cluster_state._limits import REMOVED_NODES_MAX_COUNT
 from hypercache.cluster_state.commands import Code
 from hypercache.cluster_state.effects import Effect, refused
 from hypercache.cluster_state.feature_level import level_refusal
+from hypercache.cluster_state.old_logs import fences
 from hypercache.cluster_state.rings import is_last_holder
 from hypercache.cluster_state.sharding import with_first_layout
 from hypercache.cluster_state.state import ORDERED_SLOTS, ZONES, Member, MemberState, NodeKind, RingMember
@@ -25,7 +26,6 @@ from hypercache.slots import Placement
 if TYPE_CHECKING:
     from hypercache.cluster_state.commands import (
         AddMember,
-        ConfirmFence,
         FoundCluster,
         RemoveMember,
         ReportTimeouts,
@@ -134,26 +134,6 @@ def report_timeouts(state: ControlState, command: ReportTimeouts) -> Effect:
     return Effect(_with(state, msgspec.structs.replace(known, failover_ms=command.failover_ms, lease_ms=command.lease_ms)))
 
 
-def confirm_fence(state: ControlState, command: ConfirmFence) -> Effect:
-    """Count a voter. With half of them, no majority supports the member, so its successors may serve its unsharded stores."""
-    known = state.members.get(command.node_id)
-    if known is None:
-        return _unknown(state, command.node_id)
-    if not known.unfenced_since or (known.unfenced_since, state.voter_epoch) != (command.since, command.voter_epoch):
-        # Other voters were faster, it has restarted, or the voters have changed.
-        return Effect(state)
-    confirmed = {*known.fenced_by, command.voter}
-    if 2 * len(confirmed.intersection(state.voters)) >= len(state.voters):
-        return Effect(_with(state, msgspec.structs.replace(known, unfenced_since=0, fenced_by=())))
-    return Effect(_with(state, msgspec.structs.replace(known, fenced_by=tuple(sorted(confirmed)))))
-
-
-def begin_voter_epoch(state: ControlState) -> ControlState:
-    """Count a change of the voters. They must confirm the fences again."""
-    members = {node_id: msgspec.structs.replace(member, fenced_by=()) for node_id, member in state.members.items()}
-    return msgspec.structs.replace(state, members=members, voter_epoch=state.voter_epoch + 1)
-
-
 def set_state(state: ControlState, command: SetMemberState, when_ms: int) -> Effect:
     """Change a member's state."""
     known = state.members.get(command.node_id)
@@ -172,8 +152,7 @@ def set_state(state: ControlState, command: SetMemberState, when_ms: int) -> Eff
     member = _in_state(known, command.state, command.reason[:MEMBER_TEXT_MAX_BYTES], when_ms)
     # Only the leader names the former state of a leaving member, and it says whether that member is alive.
     gone = command.state is MemberState.LEAVING and (command.gone or not (known.is_alive or command.was is MemberState.LEAVING))
-    unfenced_since = state.ring_version + 1 if command.unfenced else known.unfenced_since
-    return Effect(_with(state, msgspec.structs.replace(member, gone=gone, unfenced_since=unfenced_since)))
+    return Effect(_with(state, msgspec.structs.replace(member, gone=gone, unfenced_since=fences.unfenced_since(state, command))))
 
 
 def remove(state: ControlState, command: RemoveMember) -> Effect:
@@ -187,11 +166,6 @@ def remove(state: ControlState, command: RemoveMember) -> Effect:
     members = {each: member for each, member in state.members.items() if each != node_id}
     removed = (*(each for each in state.removed if each != node_id), node_id)[-REMOVED_NODES_MAX_COUNT:]
     return Effect(msgspec.structs.replace(state, members=members, removed=removed), forget=(node_id,))
-
-
-def unfenced_members(state: ControlState) -> set[int]:
-    """Return the members that are marked down, but may still serve their unsharded stores."""
-    return {node_id for node_id, member in state.members.items() if member.unfenced_since}
 
 
 def former_selves(state: ControlState, node_id: int) -> list[int]:
@@ -227,7 +201,7 @@ def _newcomer(state: ControlState, command: AddMember, index: int, when_ms: int)
 def _restarted(state: ControlState, known: Member, command: AddMember) -> Effect:
     """Update a restarted member's record. Its ring position and its state stay unchanged."""
     if command.boot != known.boot:
-        known = msgspec.structs.replace(known, failover_ms=0, lease_ms=0, unfenced_since=0, fenced_by=())
+        known = msgspec.structs.replace(fences.fenced(known), failover_ms=0, lease_ms=0)
     vnodes, configured = _weights(known, command)
     cluster_client_address = command.cluster_client_address
     if cluster_client_address is None:

@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from hypercache.cluster_state._limits import REMOVED_NODES_MAX_COUNT
 from hypercache.cluster_state.losses import LOSSES_LEVEL
+from hypercache.cluster_state.old_logs import fences
 from hypercache.cluster_state.state import Level, MemberState, NodeKind, RingMember
 from hypercache.limits import VNODES_COUNT
 
@@ -26,7 +27,7 @@ def recovered_state(state: ControlState, survivor: int, *, index: int, history: 
     own = state.members[survivor]
     vnodes = own.vnodes or own.configured_vnodes or VNODES_COUNT
     members = {node_id: member for node_id, member in state.members.items() if member.node_type == NodeKind.STORAGE}
-    own = replace(own, state=MemberState.UP, reason="recovered", gone=False, vnodes=vnodes, unfenced_since=0, fenced_by=())
+    own = replace(fences.fenced(own), state=MemberState.UP, reason="recovered", gone=False, vnodes=vnodes)
     members[survivor] = own if is_running and not own.is_in_sync else replace(own, synced_boot=own.boot, synced_until=0)
     stores = {
         name: replace(store, accepted_index=index) if store.level is Level.QUORUM else store for name, store in state.stores.items()

@@ -149,7 +149,6 @@ def _member(member: Member, status: GroupStatus) -> dict[str, Any]:
         "feature_level": status.announced[node_id].level if node_id in status.announced else None,
         "slots": status.slots.get(node_id),
         "match": status.commit if own and status.leader == node_id else status.match.get(node_id),
-        "fence_seconds": member.failover_ms / 1000 if member.unfenced_since else None,
         "suspected_by": sorted(status.suspects.get(node_id, ())),
         "phi": 0.0 if own else round(min(status.phi.get(node_id, 0.0), _PHI_MAX), 2),
     }

@@ -83,7 +83,7 @@ def _must_replace_half(state: ControlState) -> bool:
     """Return True if a quorum store cannot serve because half of the ring is down, and the other half has all stores."""
     ring = [state.members[each.node_id] for each in state.ring if each.node_id in state.members]
     half, odd = divmod(len(state.ring), 2)
-    down = [each for each in ring if not each.is_alive and not each.unfenced_since]
+    down = [each for each in ring if not each.is_alive]
     if odd or len(down) != half or sum(each.may_be_primary for each in ring) != half:
         return False
     replicas = {name: state.replicas_of(name) for name in state.stores}

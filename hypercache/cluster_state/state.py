@@ -109,7 +109,7 @@ class Member(msgspec.Struct, frozen=True):
     # The silence after which this boot may be replaced, and its longest lease; 0 until it has reported them.
     failover_ms: int = 0
     lease_ms: int = 0
-    # The ring version in which it was marked down, while it may still serve its unsharded stores; otherwise 0.
+    # Below feature level 8, the ring version in which it was marked down, while it may still serve its unsharded stores; else 0.
     unfenced_since: int = 0
     fenced_by: tuple[int, ...] = ()  # the voters of this epoch that have confirmed since then that their promises have ended
 
@@ -407,7 +407,7 @@ class ControlState(msgspec.Struct, frozen=True):
     unrelated_losses: Mapping[str, int] = {}  # by remote, how many of `data_losses` concerned none of its stores
     unmapped_losses: int = 0  # how many of them concerned no store that a database number selects
     imports: tuple[Import, ...] = ()  # oldest first
-    voter_epoch: int = 0  # increases with each change of `voters`
+    voter_epoch: int = 0  # below feature level 8, it increases with each change of `voters`
     database_limits: Mapping[str, StoreLimits] = {}  # of numbered stores, by name; empty below feature level 7
     user_sources: bytes = b""  # the record of the members' users files and passwords, opaque here; empty below feature level 8
     databases_count: int = 0  # the highest `resp.databases` that a member has reported; 0 below feature level 8

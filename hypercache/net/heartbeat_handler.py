@@ -26,7 +26,7 @@ def _ignore_clock(node_id: int, now_ms: int) -> None:
 class HeartbeatHandler:
     """Responds to Heartbeat. ``on_peer_clock`` is called with the sender's node id and its time in Unix milliseconds.
 
-    ``promise`` gets the sender's node id and its voter epoch, if any, and returns whether the heartbeat postpones its failover.
+    ``promise`` answers a heartbeat that has a voter epoch (`hypercache.cluster.control.old_fences.grants_promise`).
     """
 
     message_type = Heartbeat.TYPE
@@ -35,7 +35,7 @@ class HeartbeatHandler:
     def __init__(
         self,
         on_peer_clock: Callable[[int, int], None] = _ignore_clock,
-        promise: Callable[[int, int | None], bool] = lambda *_: True,
+        promise: Callable[[int, int], bool] = lambda *_: True,
     ) -> None:
         self._promise = promise
         self._on_peer_clock = on_peer_clock
@@ -50,5 +50,5 @@ class HeartbeatHandler:
             return refusal
         self._on_peer_clock(message.node_id, message.timestamp // _NS_PER_MS)
         more = None if context.extension is None else context.extension.more
-        is_promised = self._promise(message.node_id, None if more is None else more.view)
+        is_promised = more is None or more.view is None or self._promise(message.node_id, more.view)
         return HeartbeatResponse(message.timestamp, Status.SUCCESS if is_promised else Status.RETRY_LATER)

@@ -5,7 +5,6 @@ from typing import TYPE_CHECKING
 
 from hypercache.changes.dispatcher import Changes
 from hypercache.changes.stamps import is_too_far_ahead
-from hypercache.cluster_state.members import unfenced_members
 from hypercache.limits import FAILOVER_AFTER_SECONDS, FORWARD_TIMEOUT_SECONDS
 from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.releases import COMMITS_LEVEL
@@ -164,7 +163,7 @@ class Replication:
             member = self._state().members.get(node_id)
             return max(self._settings.lease, 0.0 if member is None else member.lease_ms / 1000)
 
-        keyspace, state, clock = self._keyspace, self._state, self._clock
+        keyspace, clock = self._keyspace, self._clock
         # It must see each ring change before the handovers do.
         self.failover: Failover = Failover(
             keyspace,
@@ -192,7 +191,6 @@ class Replication:
             has_failed=lambda: self.copies.has_failed(),
             unmet=lambda store: self.copies.unmet(store),
             unready=lambda store, node_id: self.copies.unready(store, node_id),
-            unfenced=lambda: unfenced_members(state()),
             suspicion_seconds=suspicion_seconds,
         )
         self.failover.begun.subscribe(self.groups.count_given_up)

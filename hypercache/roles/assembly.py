@@ -134,7 +134,7 @@ def assemble_node(env: NodeEnvironment) -> NodeParts:
     maintenance.tick.subscribe(
         cluster.routing.maintain, server.store_plugins.maintain, remote.service.maintain, data.sharding.losses.maintain
     )
-    disks = data.sharding.watch_disks(control, cluster.port, cluster.routing.fence.confirm)
+    disks = data.sharding.watch_disks(control, cluster.port, cluster.routing.view_monitor.confirm)
     maintenance.tick.subscribe(disks.tick, data.sharding.replication.maintain)
     has_log_requests = cluster.consensus.gateway.is_busy
     drain = Drain(env, data.sharding, control, server.clients, data.persistence, has_log_requests, gateway.feeds, server.tier)
@@ -194,7 +194,7 @@ def _services(
     yield Step("cluster port", partial(ports.listen, "cluster", port.port_factory), partial(ports.close, "cluster"))
     yield Step("membership", lambda: port.join(ports.host_of("cluster"), *ports.advertised_addresses()), port.leave)
     yield Step("consensus", consensus.start, consensus.stop)
-    yield Step("fences", stop=cluster.routing.stop)
+    yield Step("view monitor", stop=cluster.routing.stop)
     yield Step("quorum stores", stop=data.sharding.quorum.stop)
     if env.settings.plugins.strict:
         yield Step("check of store plug-ins", server.store_plugins.require_attached)

@@ -1,4 +1,4 @@
-"""A node's periodic work: fences, expiry, eviction and idle detection."""
+"""A node's periodic work: monitors, expiry, eviction and idle detection."""
 
 from typing import TYPE_CHECKING
 

@@ -752,7 +752,7 @@ class Router:
             self._retries.add(wait, partial(self._retry, session, tasks))
 
     def _retry(self, session: Session, tasks: list[CommandTask]) -> None:
-        # A command that waited ahead of these may have stalled this node (`hypercache.cluster.fences.stall_fence`).
+        # A command that waited ahead of these may have stalled this node (`hypercache.cluster.serving.view_monitor`).
         session.keyspace.before_advance()
         if (session.closing or session.is_finishing) and session.keyspace.is_replaced(session.store):
             # The client may have selected the store by a number, and its connection was too late to follow the mapping.

@@ -1,6 +1,6 @@
 """The one answer to "may this node serve?" (docs/internals/consistency.md).
 
-`reasons` has the table, and `Serving` has the state. `hypercache.cluster.fences` reports the events and applies the decisions.
+`reasons` has the table, and `Serving` has the state. `hypercache.cluster.serving` reports the events and applies the decisions.
 """
 
 from hypercache.serving.reasons import REASONS, Event, Reason, Request, StoreKind, Verdict

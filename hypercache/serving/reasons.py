@@ -17,12 +17,10 @@ class Event(Enum):
 
     STALLED = "stalled"  # it has run no timer for `ClusterSettings.stall_seconds`
     VIEW_DOUBTED = "view doubted"  # it has slots in a replayed state, or cannot follow the log
-    VIEW_CONFIRMED = "view confirmed"  # a later read of the Raft log has ended
-    CONFIRMATION_FAILED = "confirmation failed"  # no leader has answered such a read
+    MAJORITY_LATE = "majority late"  # it has had no contact with a majority of the voters, which may be about to replace it
+    VIEW_CONFIRMED = "view confirmed"  # a later read of the Raft log has ended, and it has that contact
+    CONFIRMATION_FAILED = "confirmation failed"  # it lacks a leader or that contact, and busy voters do not explain that
     REJOINED = "rejoined"  # it is marked up and linked to all live members, or has waited long enough for that
-    MAJORITY_LATE = "majority late"  # a majority of the voters may be about to replace it
-    MAJORITY_SILENT = "majority silent"  # the same, and that is not explained by busy voters or a short delay
-    MAJORITY_CONFIRMED = "majority confirmed"  # a later read of the Raft log has ended, or it is the only voter
     CUT_OFF = "cut off"  # it has no leader and suspects a majority of the voters
     RECONNECTED = "reconnected"
     LEADER_LOST = "leader lost"
@@ -185,24 +183,17 @@ CUT_OFF: Final = Reason(
     cleared_by=(Event.RECONNECTED,),
     rules=(Rule(_REFUSE, _COMMANDS, _ASYNC), *_MINORITY_RULES),
 )
-MAJORITY_LATE: Final = Reason(
-    "majority late",
-    "it waits for a majority of the voters to respond",
-    set_by=(Event.MAJORITY_LATE,),
-    cleared_by=(Event.MAJORITY_SILENT, Event.MAJORITY_CONFIRMED),
-    rules=(_ASYNC_HELD,),
-)
 NO_MAJORITY: Final = Reason(
     "no majority",
     _MINORITY_TEXT,
-    set_by=(Event.MAJORITY_SILENT,),
-    cleared_by=(Event.MAJORITY_CONFIRMED,),
+    set_by=(Event.CONFIRMATION_FAILED,),
+    cleared_by=(Event.VIEW_CONFIRMED,),
     rules=_MINORITY_RULES,
 )
 NO_LEADER: Final = Reason(
     "no leader",
     "it knows no leader",
-    set_by=(Event.LEADER_LOST, Event.CONFIRMATION_FAILED),
+    set_by=(Event.LEADER_LOST,),
     cleared_by=(Event.LEADER_FOUND,),
     rules=(),
 )
@@ -216,7 +207,7 @@ ELECTION_OVERDUE: Final = Reason(
 VIEW_UNCONFIRMED: Final = Reason(
     "view unconfirmed",
     "it is checking whether other nodes have taken over its slots",
-    set_by=(Event.STALLED, Event.VIEW_DOUBTED),
+    set_by=(Event.STALLED, Event.VIEW_DOUBTED, Event.MAJORITY_LATE),
     cleared_by=(Event.VIEW_CONFIRMED, Event.CONFIRMATION_FAILED),
     rules=(_ASYNC_HELD,),
 )
@@ -241,7 +232,6 @@ REASONS: Final = (
     LOG_BLOCKED,
     CUT_OFF,
     NO_MAJORITY,
-    MAJORITY_LATE,
     NO_LEADER,
     ELECTION_OVERDUE,
     VIEW_UNCONFIRMED,

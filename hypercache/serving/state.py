@@ -6,7 +6,6 @@ from typing import Final, NamedTuple
 from hypercache.listeners import Listeners
 from hypercache.serving.reasons import (
     CUT_OFF,
-    MAJORITY_LATE,
     NO_MAJORITY,
     REASONS,
     VIEW_UNCONFIRMED,
@@ -96,7 +95,7 @@ class Serving:
 
     def is_interrupted(self, began: float) -> bool:
         """Return whether this node has stalled or lost its majority since a request began."""
-        return self.last(Event.STALLED, Event.MAJORITY_LATE, Event.MAJORITY_SILENT) > began
+        return self.last(Event.STALLED, Event.MAJORITY_LATE, Event.CONFIRMATION_FAILED) > began
 
     def decide_interrupted(self, began: float) -> Verdict:
         """Decide whether a request that began at a time may still be sent to the leader.
@@ -108,7 +107,7 @@ class Serving:
             return Verdict.SERVE
         if self.last(Event.REPLACED, Event.CUT_OFF) >= began or self.is_set(CUT_OFF):
             return Verdict.REFUSE
-        return Verdict.HOLD if any(map(self.is_set, (VIEW_UNCONFIRMED, MAJORITY_LATE, NO_MAJORITY))) else Verdict.SERVE
+        return Verdict.HOLD if self.is_set(VIEW_UNCONFIRMED) or self.is_set(NO_MAJORITY) else Verdict.SERVE
 
     def _first(self, verdict: Verdict, store: StoreKind, request: Request) -> Reason | None:
         for reason in filter(self.is_set, REASONS):

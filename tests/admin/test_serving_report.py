@@ -45,7 +45,7 @@ def test_a_brief_reason_is_shown_but_leaves_the_cluster_healthy(event):
     assert (verdict, len(lines)) == ("healthy", len(texts))
 
 
-@pytest.mark.parametrize("event", [Event.STALLED, Event.STOPPING, Event.MAJORITY_SILENT])
+@pytest.mark.parametrize("event", [Event.STALLED, Event.STOPPING, Event.CONFIRMATION_FAILED])
 def test_a_node_that_is_briefly_not_ready_degrades_the_cluster(event):
     assert health_after(event)[0] == "degraded"
 

@@ -9,8 +9,6 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from hypercache.cluster.control.reconciler import Reconciler
-from hypercache.cluster_state.commands import SetMemberState
-from hypercache.cluster_state.state import MemberState
 from hypercache.slots import slot_of
 from hypercache.testing.cluster.connection import Connection
 from tests.cluster import loaded
@@ -26,12 +24,8 @@ STORES = {
     "quorum": "LEVEL quorum",
     "raft": "LEVEL raft",
 }
-# The longest pause of each store, in seconds. To the other nodes, a frozen one looks like a partition.
-TIMES = {
-    "kill": (0.5, 1.5, 1.5, 0.5),
-    "partition": (1.5, 1.5, 1.5, 1.5),
-    "stop": (0.25, 0.25, 0.25, 0.25),
-}
+# The longest pause of any store, in seconds. To the other nodes, a frozen one looks like a partition.
+TIMES = {"kill": 0.5, "partition": 1.5, "stop": 0.25}
 
 
 def connect(node: Node, done: Any, store: str = "default") -> Connection:
@@ -98,7 +92,7 @@ def pauses(net: Network, nodes: list[Node], victim: Node, fault: str, seconds: f
 def test_writes_resume_in_time(net: Network, fault: str, victim: int) -> None:
     nodes = start(net)
     found = pauses(net, nodes, nodes[victim], fault)
-    assert all(seconds <= limit for seconds, limit in zip(found.values(), TIMES[fault], strict=True)), found
+    assert max(found.values()) <= TIMES[fault], found
 
 
 @pytest.mark.medium
@@ -152,18 +146,6 @@ def test_a_leader_with_a_raft_lease_grants_no_lease_that_outlasts_the_failover(
     assert not old.parts.data.sharding.quorum.holds_lease()
 
 
-@pytest.mark.medium
-def test_an_unfenced_member_that_becomes_the_leader_returns(net: Network) -> None:
-    nodes = start(net)
-    leader, victim = nodes[0], nodes[1]
-    node_id = victim.identity.node_id
-    assert leader.propose(SetMemberState(node_id, MemberState.DOWN, unfenced=True)).ok
-    leader.control.transfer(node_id)
-    net.until(lambda: victim.leads)
-    assert victim.cluster_state.members[node_id].unfenced_since
-    net.until(lambda: victim.cluster_state.members[node_id].may_be_primary, 5.0)
-
-
 def serve_again(net: Network, nodes: list[Node], seconds: float) -> None:
     """Check that after a time some nodes are all in sync, and that each takes writes to each store."""
     net.run(seconds)
@@ -171,16 +153,6 @@ def serve_again(net: Network, nodes: list[Node], seconds: float) -> None:
     writers = [Writer(node, store, b"key") for node in nodes for store in STORES]
     net.run(1.0)
     assert [each.store for each in writers if each.longest_pause() > 0.5] == []
-
-
-@pytest.mark.medium
-@pytest.mark.parametrize("victim", [0, 1], ids=["leader", "follower"])
-def test_an_unfenced_member_returns_although_another_voter_is_dead(net: Network, victim: int) -> None:
-    *nodes, dead = start(net)
-    dead.kill()
-    net.run(3.0)
-    assert nodes[0].propose(SetMemberState(nodes[victim].identity.node_id, MemberState.DOWN, unfenced=True)).ok
-    serve_again(net, nodes, 3.0)
 
 
 @pytest.mark.slow

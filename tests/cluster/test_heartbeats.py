@@ -26,7 +26,7 @@ def beats(*, rests: bool, silence: float, hears_more: bool) -> int:
     clock = Clock()
     clock.rest = IdleDetector(clock)
     clock.rest.is_on = rests
-    link = Mock(silence=lambda now: silence, last_received=0, request=Mock(side_effect=lambda message, extension: succeed(None)))
+    link = Mock(silence=lambda now: silence, last_received=0, request=Mock(side_effect=lambda message: succeed(None)))
     Heartbeats(Mock(identity=Mock(node_id=1), links=lambda: [link]), clock=clock, wall=clock.seconds, interval=0.5).start()
     link.request.reset_mock()
     for _ in range(3 * REST_HEARTBEATS_COUNT):

@@ -1,11 +1,11 @@
-"""Idle nodes: their late timers, and the cost of promises."""
+"""Idle nodes: their late timers, and their contact with the voters."""
 
 from typing import TYPE_CHECKING, Any
 
 import pytest
 from twisted.internet.task import Clock
 
-from hypercache.cluster.fences.stall_fence import StallFence
+from hypercache.cluster.serving.view_monitor import ViewMonitor
 from hypercache.net.reactor.idle import IdleDetector
 from hypercache.testing.sim.clock import NodeClock
 from hypercache.wire.messages import Heartbeat
@@ -38,15 +38,15 @@ def idle_cluster(sharding: str) -> SimulatedCluster:
 
 def pauses(cluster: SimulatedCluster, number: int, seconds: float) -> Iterator[bool]:
     """Pause a node at several times between its ticks. Yield whether it has stalled."""
-    fence = cluster.node(number).routing.fence
+    monitor = cluster.node(number).routing.view_monitor
     for step in range(5):
         cluster.run(1.0 + (0.05 + 0.1 * step - cluster.world.clock.seconds()) % 0.5)
-        before = fence.stalls
+        before = monitor.stalls
         cluster.pause(number)
         cluster.run(seconds)
         cluster.resume(number)
         cluster.run(0.05)
-        yield fence.stalls > before
+        yield monitor.stalls > before
 
 
 @pytest.mark.parametrize("number", [1, 2, 3])
@@ -66,23 +66,10 @@ def test_a_pause_after_which_a_member_may_suspect_the_node_is_a_stall() -> None:
     link.send(Heartbeat(2, 0, 0))
     link.outgoing.settle()
     node.keyspace.before_advance()
-    assert node.routing.fence.stalls == 1
+    assert node.routing.view_monitor.stalls == 1
 
 
-def heartbeats(cluster: SimulatedCluster, number: int) -> int:
-    """Return how many heartbeats a node sends in 10 s."""
-    meter = cluster.node(number).cluster_port.metrics.meter(Heartbeat.TYPE)
-    before = meter.sent
-    cluster.run(10.0)
-    return int(meter.sent - before)
-
-
-def test_requests_for_promises_replace_heartbeats() -> None:
-    cluster = idle_cluster("off")
-    assert heartbeats(cluster, cluster.primary()) <= 2 * 20
-
-
-def test_the_primary_keeps_serving_if_the_voter_that_it_relies_on_falls_silent() -> None:
+def test_the_primary_keeps_serving_if_one_voter_falls_silent() -> None:
     cluster = idle_cluster("off")
     primary = cluster.primary()
     cluster.pause(next(each for each in (3, 2) if each != primary))
@@ -93,11 +80,11 @@ def test_the_primary_keeps_serving_if_the_voter_that_it_relies_on_falls_silent()
 
 
 def test_loading_the_stores_is_not_reported_as_a_stall() -> None:
-    running, clock = SimulatedCluster(2).node(1).routing.fence, Clock()
-    fence = StallFence(running._log, running._ring, running.serving, running._majority, clock=clock)
+    running, clock = SimulatedCluster(2).node(1).routing.view_monitor, Clock()
+    monitor = ViewMonitor(running._log, running._ring, running.serving, running._contact, clock=clock)
     stalls = []
     for _ in range(2):
         clock.advance(10)
-        fence.tick()
-        stalls.append(fence.stalls)
+        monitor.tick()
+        stalls.append(monitor.stalls)
     assert stalls == [0, 1]

@@ -161,10 +161,10 @@ def test_a_node_that_is_still_stopping_gets_no_vote(net: Network) -> None:
     net.until(lambda: voters(other) == {"n2"})
     other.kill()
     other = restart(other)
-    epoch = slow.cluster_state.voter_epoch
-    net.run(8)
+    for _ in range(400):
+        net.run(0.02)
+        assert other.control.consensus.raft.configuration.voters == (other.identity.node_id,)
     assert other.control.is_marked_in_sync
-    assert other.cluster_state.voter_epoch == epoch
 
 
 def test_the_last_node_in_sync_keeps_its_vote(net: Network) -> None:

@@ -7,12 +7,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from hypercache.cluster_state.apply import apply_configuration
-from hypercache.cluster_state.commands import ConfirmFence, EndPlan, RemoveMember, SetMemberState
+from hypercache.cluster_state.commands import EndPlan, RemoveMember, SetMemberState
 from hypercache.cluster_state.leader_actions import ChangeGroup, GroupView, LeaderAction, Policy, next_action
-from hypercache.cluster_state.members import confirm_fence, set_state
+from hypercache.cluster_state.members import set_state
 from hypercache.cluster_state.plans import PlanData, encode_plan
-from hypercache.cluster_state.state import ControlState, Layout, Member, MemberState, NodeKind, Plan, RingMember
+from hypercache.cluster_state.state import ControlState, Member, MemberState, NodeKind, Plan, RingMember
 from hypercache.cluster_state.worker_ids import worker_id
 
 COMMIT = 10_000
@@ -442,39 +441,3 @@ def test_group_changes_are_always_valid_and_converge(view_fields: tuple[ControlS
             break
     else:
         pytest.fail("the leader never comes to rest")
-
-
-@pytest.mark.parametrize("kind", ["suspects", "refusals"])
-def test_a_member_is_unfenced_and_stays_down_until_half_of_all_voters_confirm(kind: str) -> None:
-    state, view = cluster("uuuud", "12345", ring=(RingMember(3, 1),))
-    state = msgspec.structs.replace(state, layout=Layout(unsharded=("default",)), feature_level=6)
-    down = next_action(state, msgspec.structs.replace(view, **{kind: {3: {1, 2}}}), Policy())
-    assert isinstance(down, SetMemberState)
-    assert (down.node_id, down.state, down.unfenced) == (3, MemberState.DOWN, True)
-    state = set_state(state, down, 0).state
-    since = state.members[3].unfenced_since
-    for command in (ConfirmFence(3, 1, since), ConfirmFence(3, 2, since), ConfirmFence(3, 9, since), ConfirmFence(3, 4, since + 1)):
-        state = confirm_fence(state, command).state
-        assert not isinstance(next_action(state, view, Policy()), SetMemberState)
-    state = confirm_fence(state, ConfirmFence(3, 4, since)).state
-    assert next_action(state, view, Policy()) == SetMemberState(3, MemberState.UP, "it is reachable", MemberState.DOWN)
-
-
-def test_a_confirmation_counts_only_in_its_voter_epoch() -> None:
-    state, _ = cluster("uuuuu", "123", "45")
-    state = set_state(msgspec.structs.replace(state, feature_level=6), SetMemberState(3, MemberState.DOWN, unfenced=True), 0).state
-    since = state.members[3].unfenced_since
-    state = confirm_fence(state, ConfirmFence(3, 1, since, 0)).state
-    assert apply_configuration(state, state.voters, (4,)).members[3].fenced_by == (1,)
-    state = apply_configuration(state, (1, 2, 4), (3, 5))
-    for command in (ConfirmFence(3, 2, since, 0), ConfirmFence(3, 4, since, 1)):
-        state = confirm_fence(state, command).state
-    assert state.members[3].fenced_by == (4,)
-    assert not confirm_fence(state, ConfirmFence(3, 1, since, 1)).state.members[3].unfenced_since
-
-
-def test_an_unfenced_member_is_not_removed() -> None:
-    state, view = cluster("uuul", "123")
-    assert next_action(state, view, Policy()) == RemoveMember(4)
-    state = set_state(state, SetMemberState(4, MemberState.LEAVING, gone=True, unfenced=True), 0).state
-    assert next_action(state, view, Policy()) is None

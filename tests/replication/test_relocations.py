@@ -196,8 +196,8 @@ def test_operation_that_no_replica_has_is_discarded_as_a_whole(command, restarts
     assert [cluster.values(each) for each in cluster.running()] == [expected] * 3
 
 
-@pytest.mark.parametrize("waits_for_fence", [False, True])
-def test_swap_that_only_a_member_without_the_stores_has_seen_deletes_nothing(waits_for_fence):
+@pytest.mark.parametrize("waits_for_lease", [False, True])
+def test_swap_that_only_a_member_without_the_stores_has_seen_deletes_nothing(waits_for_lease):
     cluster = Unsharded(4)
     expected = cluster.values(cluster.first)
     (other,) = {*cluster.running()} - {cluster.first, *cluster.replicas}
@@ -208,9 +208,9 @@ def test_swap_that_only_a_member_without_the_stores_has_seen_deletes_nothing(wai
     cluster.heal()
     cluster.wait(lambda: cluster.primary() != cluster.first)
     (replica,) = {*cluster.running()} - {cluster.primary(), other}
-    if not waits_for_fence:
+    if not waits_for_lease:
         cluster.wait(cluster.serving)
-    assert cluster.serving() == ([] if waits_for_fence else [cluster.primary()])
+    assert cluster.serving() == ([] if waits_for_lease else [cluster.primary()])
     cluster.slow_down(0.2, [other], [cluster.primary()])
     cluster.node(other).control.propose(proposal(SetWeight(cluster.first, 0)))
 

@@ -18,9 +18,8 @@ ENDS = {
     Event.LOG_BLOCKED: (Event.LOG_WRITABLE,),
     Event.STALLED: (Event.VIEW_CONFIRMED, Event.REJOINED),
     Event.VIEW_DOUBTED: (Event.VIEW_CONFIRMED,),
-    Event.CONFIRMATION_FAILED: (Event.LEADER_FOUND,),
-    Event.MAJORITY_LATE: (Event.MAJORITY_CONFIRMED,),
-    Event.MAJORITY_SILENT: (Event.MAJORITY_CONFIRMED,),
+    Event.CONFIRMATION_FAILED: (Event.VIEW_CONFIRMED,),
+    Event.MAJORITY_LATE: (Event.VIEW_CONFIRMED,),
     Event.CUT_OFF: (Event.RECONNECTED,),
     Event.LEADER_LOST: (Event.LEADER_FOUND,),
     Event.ELECTION_OVERDUE: (Event.LEADER_FOUND,),
@@ -64,7 +63,7 @@ def test_every_event_but_two_sets_or_clears_a_reason():
 
 
 def test_a_refusal_precedes_a_hold_which_still_applies():
-    serving = after(Event.MAJORITY_SILENT, Event.CUT_OFF)
+    serving = after(Event.CONFIRMATION_FAILED, Event.CUT_OFF)
     assert serving.decide(StoreKind.ASYNC, Request.READ).verdict is Verdict.REFUSE
     assert serving.holds(StoreKind.ASYNC, Request.READ)
 
@@ -91,9 +90,9 @@ def test_listeners_hear_only_of_changes():
         ((Event.STALLED, Event.VIEW_CONFIRMED), Verdict.SERVE),
         ((Event.STALLED, Event.REPLACED, Event.VIEW_CONFIRMED), Verdict.REFUSE),
         ((Event.MAJORITY_LATE,), Verdict.HOLD),
-        ((Event.MAJORITY_SILENT,), Verdict.HOLD),
-        ((Event.MAJORITY_SILENT, Event.MAJORITY_CONFIRMED), Verdict.SERVE),
-        ((Event.MAJORITY_SILENT, Event.CUT_OFF, Event.RECONNECTED, Event.MAJORITY_CONFIRMED), Verdict.REFUSE),
+        ((Event.CONFIRMATION_FAILED,), Verdict.HOLD),
+        ((Event.CONFIRMATION_FAILED, Event.VIEW_CONFIRMED), Verdict.SERVE),
+        ((Event.CONFIRMATION_FAILED, Event.CUT_OFF, Event.RECONNECTED, Event.VIEW_CONFIRMED), Verdict.REFUSE),
     ],
 )
 def test_an_interrupted_request_is_sent_only_if_its_sender_still_waits(events, verdict):

@@ -1,5 +1,6 @@
 """Mutants of async replication and rebalancing, and of the rules for serving and confirming."""
 
+from math import inf
 from typing import Any
 from unittest.mock import patch
 
@@ -8,12 +9,11 @@ from twisted.internet.defer import succeed
 from hypercache.changes import message_builder
 from hypercache.cluster.clients.barrier import ClusterBarrier
 from hypercache.cluster.control.control_plane import ControlPlane
-from hypercache.cluster.control.reconciler import Reconciler
-from hypercache.cluster.fences.majority_fence import MajorityFence
 from hypercache.cluster.fences.reply_fence import ReplyFence
 from hypercache.cluster.links.busy_connections import BusyConnections
 from hypercache.cluster.links.late_requests import LateRequests
-from hypercache.cluster_state import leader_actions, ring_actions
+from hypercache.cluster.serving.majority_contact import MajorityContact
+from hypercache.cluster_state import ring_actions
 from hypercache.limits import WAIT_RESPONSE_SECONDS
 from hypercache.proxy.any_node import AnyNode
 from hypercache.proxy.stall_monitor import StallMonitor
@@ -28,6 +28,7 @@ from hypercache.replication.stream.peer_feed import PeerFeed
 from hypercache.replication.stream.replicator import RingReplicator
 from hypercache.replication.stream.request_writer import RequestWriter
 from hypercache.replication.sync.catch_up import CatchUp
+from hypercache.replication.sync.failover import Failover
 from hypercache.replication.sync.handover import Handover
 from hypercache.replication.sync.repair import Repair
 from hypercache.replication.wait import ReplicaAcks
@@ -212,7 +213,7 @@ def wait_orders_failures_by_the_wall_clock() -> list[Any]:
 
 @mutant
 def a_node_serves_without_a_majority() -> list[Any]:
-    return [patch.object(MajorityFence, "_is_needed", lambda _: False), patch.object(ShardingWiring, "suspects_changed")]
+    return [patch.object(MajorityContact, "until", lambda self, now: inf), patch.object(ShardingWiring, "suspects_changed")]
 
 
 @mutant
@@ -270,25 +271,8 @@ def only_the_periodic_check_expires_the_keys_of_raft_stores() -> list[Any]:
 
 
 @mutant
-def a_closed_port_proves_that_a_primary_has_stopped() -> list[Any]:
-    return [patch.object(leader_actions, "_needs_fence", lambda state, node_id: False)]
-
-
-@mutant
-def any_traffic_counts_as_a_promise() -> list[Any]:
-    return [patch.object(MajorityFence, "_is_primary", lambda self: False)]
-
-
-@mutant
-def a_member_that_is_down_gets_promises() -> list[Any]:
-    real = Reconciler.promise
-    return [patch.object(Reconciler, "promise", lambda self, node_id: real(self, node_id) or True)]
-
-
-@mutant
-def all_members_get_the_shortest_timeout() -> list[Any]:
-    real = Reconciler.__init__
-    return [patch.object(Reconciler, "__init__", lambda *given, **named: real(*given, **named | {"failover_after": 0.5}))]
+def a_successor_ignores_the_lease() -> list[Any]:
+    return [patch.object(Failover, "_lease_end", lambda self, node_id: 0.0)]
 
 
 @mutant

@@ -33,15 +33,8 @@ RUNS: Final = 32
 SLOW_MOVES: Final = only(every=0.3, weigh=3.0, drain=1.0, slow=4.0)
 REJECTIONS: Final = only(every=0.2, isolate=1.0, rejects=1.0, longest=2.5, singly=True)
 SCENARIOS: Final = {
-    variant(scenarios.firewalls, "cluster.relay=false", weights=(128,) * 3, faults=REJECTIONS, clients=1): (
-        "a_closed_port_proves_that_a_primary_has_stopped",
-        "a_member_that_is_down_gets_promises",
-    ),
-    variant(scenarios.firewalls, weights=(128,) * 3, faults=replace(REJECTIONS, rejects=0.0), clients=1): (
-        "any_traffic_counts_as_a_promise",
-    ),
-    variant(scenarios.firewalls, "cluster.failover_after=3", weights=(128,) * 3, faults=REJECTIONS, own_settings=()): (
-        "all_members_get_the_shortest_timeout",
+    variant(scenarios.firewalls, "cluster.relay=false", "replication.lease=1", weights=(128,) * 3, faults=REJECTIONS, clients=1): (
+        "a_successor_ignores_the_lease",
     ),
     variant(quorum_scenarios.leases, "replication.lease=4", faults=replace(REJECTIONS, longest=4.0), keys=8, think=0.05): (
         "the_leader_forgets_its_grants",

@@ -84,7 +84,7 @@ def test_a_short_stall_costs_no_error_and_at_most_a_few_round_trips(seconds: flo
     cluster.resume(3)
     cluster.run(0.1)
     assert write == [b"OK"]
-    assert cluster.node(3).routing.fence.stalls == stalls
+    assert cluster.node(3).routing.view_monitor.stalls == stalls
 
 
 def test_a_stalled_follower_does_not_wait_for_another_follower_that_is_busy() -> None:

@@ -26,7 +26,6 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime
 
     from hypercache.cluster.control.control_plane import ControlPlane
-    from hypercache.cluster_state.state import Member
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.persistence._disk_watch import WatchedDisk
     from hypercache.replication.ring_view import RingView
@@ -133,7 +132,7 @@ class DiskMonitor:
 
     def _disks(self) -> Disks:
         members = self._control.state.members.values()
-        reached = {self._own_id, *(each.node_id for each in members if each.may_vote and self._is_reached(each))}
+        reached = {self._own_id, *(each.node_id for each in members if each.may_vote and self._control.reaches(each.node_id))}
         reports = {node_id: self._report_of(node_id) for node_id in reached}
         return Disks(
             reached=frozenset(reached),
@@ -141,13 +140,6 @@ class DiskMonitor:
             fast_logs=frozenset(node_id for node_id, report in reports.items() if report.raft == DiskState.HEALTHY),
             blocked_logs=frozenset(node_id for node_id, report in reports.items() if report.raft == DiskState.BLOCKED),
         )
-
-    def _is_reached(self, member: Member) -> bool:
-        if not member.unfenced_since:
-            return self._control.reaches(member.node_id)
-        # It stays a suspect until its fence is committed, which may need its own disk.
-        received = self._control.last_received(member.node_id)
-        return received is not None and self._clock.seconds() - received < _VALID_SECONDS
 
     def _report_of(self, node_id: int) -> DiskReport:
         return self._known[node_id].report if node_id in self._known else _HEALTHY

@@ -10,7 +10,6 @@ from hypercache.cluster_state.commands import (
     BeginPlan,
     Code,
     Command,
-    ConfirmFence,
     EndPlan,
     ForgetRings,
     FoundCluster,
@@ -121,7 +120,7 @@ def was_overtaken(command: Command, outcome: Outcome) -> bool:
 
 
 def _is_routine(command: Command) -> bool:
-    return isinstance(command, ReportUnsaved | ReportPlugins | ReportKeys | ReportTimeouts | ConfirmFence | ForgetRings)
+    return isinstance(command, ReportUnsaved | ReportPlugins | ReportKeys | ReportTimeouts | ForgetRings)
 
 
 def _may_move_primaries(command: Command) -> bool:
@@ -140,8 +139,6 @@ def _describe(command: Command, state: ControlState) -> str:
         return f"node {node} is at {command.address or 'no address'}, boot {command.boot}"
     if isinstance(command, SetMemberState):
         return f"node {state.format_nodes(command.node_id)} is {command.state} ({command.reason})"
-    if isinstance(command, ConfirmFence):
-        return f"node {state.format_nodes(command.voter)} no longer supports node {state.format_nodes(command.node_id)}"
     if isinstance(command, ReportTimeouts):
         return f"node {state.format_nodes(command.node_id)} has reported its timeouts"
     if isinstance(command, RemoveMember):

@@ -614,22 +614,7 @@ class ControlPlane:
             self.consensus.hung_up(link.node_id)
             self._check_leadership()
         if self._reconciler is not None:
-            self._reconciler.forget_reports(link.node_id)
-
-    @property
-    def voter_epoch(self) -> int | None:
-        """The epoch in which this node makes and requests promises; None while its log may have other voters than its state."""
-        state, identity = self.state, self._identity
-        own = state.members.get(identity.node_id)
-        # After a restart, the state may be older than the one in which this node has confirmed a fence.
-        if self.consensus is None or own is None or own.boot != identity.boot:
-            return None
-        latest = self.consensus.raft.configuration
-        return None if latest.joint or latest.voters != state.voters else state.voter_epoch
-
-    def promise(self, node_id: int, voter_epoch: int | None = None) -> bool:
-        """Handle a member's heartbeat (`Reconciler.promise`). Only one that requests a promise has a voter epoch."""
-        return (self._reconciler is None or self._reconciler.promise(node_id)) and voter_epoch in (None, self.voter_epoch)
+            self._reconciler.link_lost(link.node_id, link.last_received)
 
     def traffic_resumed(self, node_id: int) -> None:
         """Handle a member's first traffic after a silence."""

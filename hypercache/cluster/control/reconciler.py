@@ -19,12 +19,12 @@ from hypercache.cluster._limits import INDEXING_WAIT_MAX_SECONDS, LEAVE_DRAIN_SE
 from hypercache.cluster.control._proposer import Proposer, was_overtaken
 from hypercache.cluster.control._suspicion_reports import SuspicionReports
 from hypercache.cluster.control.data_plane import DataPlane
+from hypercache.cluster.control.old_fences import with_fences
 from hypercache.cluster.control.plan_reports import PlanReports
 from hypercache.cluster.nodes.failure_detector import FailureDetector
 from hypercache.cluster_state.commands import (
     AddMember,
     Command,
-    ConfirmFence,
     FoundCluster,
     MemberLevel,
     ReportDatabases,
@@ -150,7 +150,6 @@ class Reconciler:
         self._plugins = plugins  # the names of this node's store plug-ins, sorted
         self._checked_at = self._due_at = 0.0
         self._is_cut_off = False
-        self._voter_epoch, self._voter_epoch_since = -1, 0.0  # the latest one, and when this node first saw it
         self._suspicions_count_from = -inf  # the clock time from which this node may mark members down
         self._reports = SuspicionReports(own_id, state, clock=clock, send=send, interval=interval)
         # Leader state: its term, and since when each member has been down or draining.
@@ -183,8 +182,6 @@ class Reconciler:
             if self._reports.sent_to != self._group.raft.leader:
                 # A failover waits for this report.
                 self._report_suspects()
-            if self._fence_confirmation() is not None:
-                self._clock.callLater(0, self.propose_own_update)
         elif self._scheduled is None:
             self._scheduled = self._clock.callLater(0, self._lead_now)
 
@@ -194,14 +191,6 @@ class Reconciler:
             self.schedule_check()
         elif self._periodic.running:
             self._report_suspects()
-
-    def promise(self, node_id: int) -> bool:
-        """Promise a member not to report its silence for its timeout from now on. Return False if it is too late for that."""
-        member = self._state().members.get(node_id)
-        if member is not None and member.may_vote and (node_id in self.suspects or not member.is_alive):
-            return False
-        self._detector.record_arrival(node_id, self._clock.seconds())
-        return True
 
     def report_progress(self) -> None:
         """Let the leader know this node's progress on the current plan now."""
@@ -232,9 +221,10 @@ class Reconciler:
         if suspects and suspects & (self.suspects | self._refusing()):
             self.schedule_check()
 
-    def forget_reports(self, sender: int) -> None:
-        """Drop the reports of a member whose link is lost. Their withdrawal may be lost with it."""
-        self._reports.forget(sender)
+    def link_lost(self, node_id: int, last_received: float) -> None:
+        """Record the last traffic of a member's link, and drop its reports. Their withdrawal may be lost with the link."""
+        self._detector.record_arrival(node_id, last_received)
+        self._reports.forget(node_id)
 
     def set_cut_off(self, *, is_cut_off: bool) -> None:
         """Record whether this node is cut off from the majority.
@@ -247,12 +237,8 @@ class Reconciler:
         self._is_cut_off = is_cut_off
 
     def traffic_resumed(self, node_id: int) -> None:
-        """Stop suspecting a member at once, so that no leader marks it down for an outage that has ended.
-
-        The promises to an unfenced member must end. But a node that is cut off would refuse commands for too long.
-        """
-        member = self._state().members.get(node_id)
-        if node_id in self.suspects and (self._is_cut_off or member is None or not member.unfenced_since):
+        """Stop suspecting a member at once, so that no leader marks it down for an outage that has ended."""
+        if node_id in self.suspects:
             self._detector.record_arrival(node_id, self._clock.seconds())
             self.suspects -= {node_id}
             self.suspects_changed(self.suspects)
@@ -327,10 +313,8 @@ class Reconciler:
         watched = {node_id: member for node_id, member in self._state().members.items() if node_id != own}
         detector.watch(watched, now)
         detector.timeouts = {node_id: member.failover_ms / 1000 for node_id, member in watched.items()}
-        for node_id, member in watched.items():
-            last_received = self._last_received(node_id)
-            # The promises to an unfenced member must end, even if messages from it arrive again.
-            if last_received is not None and not member.unfenced_since:
+        for node_id in watched:
+            if (last_received := self._last_received(node_id)) is not None:
                 detector.record_arrival(node_id, last_received)
         before, silent = self.suspects, detector.suspects(now)
         self.suspects = silent & before if is_late else silent
@@ -351,7 +335,7 @@ class Reconciler:
     def _own_update(self, state: ControlState) -> Command | None:
         """Return the next update about this node that the cluster state lacks and that Hello does not carry.
 
-        In order: the fences that it confirms; a late replica; its timeouts; its address for Redis Cluster clients and its zone,
+        In order: a late replica; its timeouts; its address for Redis Cluster clients and its zone,
         which must precede its slots; its configured weight, sharding and databases; its store plug-ins; that it has closed its
         clients, if it is leaving; whether it is in sync; the stores with keys; and the age of its snapshot.
         """
@@ -359,8 +343,6 @@ class Reconciler:
         known = state.members.get(own.node_id)
         if known is None or known.boot != own.boot or not known.may_vote or known.state is MemberState.REJOINING:
             return None
-        if (confirmation := self._fence_confirmation()) is not None:
-            return confirmation
         if late := sorted(state.members.keys() & self._data.late_replicas()):
             return MemberLevel(late[0], state.members[late[0]].boot, level=False, version=state.ring_version)
         if (known.failover_ms, known.lease_ms) != self._timeouts_ms:
@@ -410,22 +392,6 @@ class Reconciler:
     def _lacks_majority(self, state: ControlState) -> bool:
         """Return True if a proposal could be committed only after the outage, when its reason may have ended."""
         return self._is_cut_off or 2 * len(self._unreachable().intersection(state.voters)) >= len(state.voters)
-
-    def _fence_confirmation(self) -> ConfirmFence | None:
-        """Return the confirmation for an unfenced member to which this voter's promises have ended. It makes no further ones.
-
-        The promises of former voters end at most one timeout after the voter epoch has begun (docs/internals/failover.md).
-        This node has stopped serving if it is unfenced itself, and the only live majority may need its confirmation.
-        """
-        state, own, now = self._state(), self._group.raft.node_id, self._clock.seconds()
-        if state.voter_epoch != self._voter_epoch:
-            self._voter_epoch, self._voter_epoch_since = state.voter_epoch, now
-        for node_id in sorted((self.suspects | {own}) & state.members.keys()) if own in state.voters else ():
-            member = state.members[node_id]
-            timeout = member.failover_ms / 1000 or self._interval + 2 * SUSPICION_PAUSE_SECONDS
-            if member.unfenced_since and own not in member.fenced_by and now >= self._voter_epoch_since + timeout:
-                return ConfirmFence(node_id, own, member.unfenced_since, state.voter_epoch)
-        return None
 
     def _in_sync_report(self, state: ControlState, known: Member) -> MemberLevel:
         data = self._data
@@ -487,7 +453,7 @@ class Reconciler:
         if update is not None:
             self._proposer.propose(update)
             return
-        action = next_action(state, self.view(), self._policy)
+        action = with_fences(state, next_action(state, self.view(), self._policy))
         if isinstance(action, ChangeGroup):
             self._change(action)
         elif action is not None:
@@ -521,7 +487,7 @@ class Reconciler:
 
     def _on_outcome(self, command: Command, outcome: Outcome) -> None:
         """Propose the next update about this node now, if it must not wait for a heartbeat."""
-        is_urgent = outcome.ok and (isinstance(command, ReportTimeouts) or self._fence_confirmation() is not None)
+        is_urgent = outcome.ok and isinstance(command, ReportTimeouts)
         if is_urgent or was_overtaken(command, outcome):
             self.propose_own_update()
 

@@ -1,6 +1,6 @@
 """Keeps a node from acknowledging writes that a failover has discarded while they ran (consistency.md, rule 6).
 
-`hypercache.cluster.fences.stall_fence` guards the start of commands. This fence guards the replies of commands on ``async`` stores
+`ViewMonitor` guards the start of commands. This fence guards the replies of commands on ``async`` stores
 that were in progress during a stall or a long script. They are confirmed in three steps:
 
 1. After a stall, the replicas acknowledge the changes.
@@ -28,8 +28,8 @@ if TYPE_CHECKING:
 
     from twisted.internet.interfaces import IReactorTime
 
-    from hypercache.cluster.fences.stall_fence import Log, StallFence
     from hypercache.cluster.links.busy_connections import BusyConnections
+    from hypercache.cluster.serving.view_monitor import Log, ViewMonitor
     from hypercache.replication.ring_view import RingView
     from hypercache.resp.session import Session
 
@@ -49,7 +49,7 @@ class ReplyFence:
         self,
         log: Log,
         ring: RingView,
-        stalls: StallFence,
+        stalls: ViewMonitor,
         busy: BusyConnections,
         *,
         watch_acks: Callable[[], Callable[[], bool]],

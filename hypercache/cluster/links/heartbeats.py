@@ -10,13 +10,11 @@ from hypercache.errors import RequestError
 from hypercache.limits import HEARTBEAT_INTERVAL_SECONDS, LINK_SILENCE_SECONDS
 from hypercache.net.reactor.idle import idle_detector_of
 from hypercache.net.reactor.periodic import PeriodicTask
-from hypercache.wire import Extension, More, Status
 from hypercache.wire.messages import Heartbeat
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from twisted.internet.defer import Deferred
     from twisted.internet.interfaces import IReactorTime
     from twisted.python.failure import Failure
 
@@ -42,8 +40,7 @@ class Heartbeats:
     A link is aborted after ``silence`` seconds without traffic, unless this node itself was blocked that long, in which case data
     may be waiting to be read. ``load`` returns the CPU use in units of 0.01 %.
 
-    An idle node skips most heartbeats to a member that recently sent anything other than a heartbeat response. Its request for
-    a promise replaces the next heartbeat on that link.
+    An idle node skips most heartbeats to a member that recently sent anything other than a heartbeat response.
     """
 
     def __init__(
@@ -66,7 +63,6 @@ class Heartbeats:
         self._silent: dict[PeerLink, int] = {}
         # Per link, when the last heartbeat response arrived.
         self._responded_at: WeakKeyDictionary[PeerLink, float] = WeakKeyDictionary()
-        self._requested: set[PeerLink] = set()  # the links with a request for a promise since the last interval began
         self._idle_detector = idle_detector_of(clock)
         self._beats = self._last_load = 0
         self._beat = PeriodicTask(self._send, clock)
@@ -79,30 +75,14 @@ class Heartbeats:
         """Stop sending heartbeats."""
         self._beat.stop()
 
-    def request_promise(self, node_id: int, voter_epoch: int, granted: Callable[[], None]) -> None:
-        """Send a member a heartbeat now. ``granted`` is called if that has postponed this node's failover."""
-
-        def on_response(response: HeartbeatResponse) -> None:
-            if response.status == Status.SUCCESS:
-                granted()
-
-        link = self._membership.link_to(node_id)
-        if link is not None:
-            self._requested.add(link)
-            self._request(link, self._message(), Extension(more=More(view=voter_epoch))).addCallbacks(on_response, _unanswered)
-
-    def _message(self) -> Heartbeat:
-        return Heartbeat(self._membership.identity.node_id, int(self._wall() * 1e9), self._last_load)
-
     def _send(self) -> None:
         self._beats += 1
         send_to_all = not self._idle_detector.is_on or not self._beats % REST_HEARTBEATS_COUNT
         if send_to_all:
             self._last_load = self._load()
-        message = self._message()
+        message = Heartbeat(self._membership.identity.node_id, int(self._wall() * 1e9), self._last_load)
         now = self._clock.seconds()
         known, self._silent = self._silent, {}
-        requested, self._requested = self._requested if self._idle_detector.is_on else set(), set()
         for link in self._membership.links():
             # Any traffic proves that the peer is alive.
             silence = link.silence(now)
@@ -110,20 +90,14 @@ class Heartbeats:
                 self._silent[link] = known.get(link, 0) + 1
             if silence > self._silence and 2 * self._silent.get(link, 0) * self._interval > self._silence:
                 link.cut(f"nothing was received for {self._silence:g} seconds")
-            elif link not in requested and (
-                send_to_all or silence >= self._interval or link.last_received == self._responded_at.get(link)
-            ):
-                self._request(link, message).addErrback(_unanswered)
+            elif send_to_all or silence >= self._interval or link.last_received == self._responded_at.get(link):
+                if link.unanswered_since is None:
+                    link.unanswered_since = now
+                link.request(message).addCallback(self._on_response, link).addErrback(_unanswered)
 
-    def _request(self, link: PeerLink, message: Heartbeat, extension: Extension | None = None) -> Deferred[HeartbeatResponse]:
-        if link.unanswered_since is None:
-            link.unanswered_since = self._clock.seconds()
-        return link.request(message, extension=extension).addCallback(self._on_response, link)
-
-    def _on_response(self, response: HeartbeatResponse, link: PeerLink) -> HeartbeatResponse:
+    def _on_response(self, response: HeartbeatResponse, link: PeerLink) -> None:
         self._responded_at[link] = link.last_received
         link.unanswered_since = None
-        return response
 
 
 def _unanswered(failure: Failure) -> None:

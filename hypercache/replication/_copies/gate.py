@@ -256,7 +256,7 @@ class CopyGate:
         if verdict is Verdict.REFUSE or (verdict is Verdict.DISCARD and not serves) or self._is_skewed(floor):
             return False
         if verdict is Verdict.DISCARD:
-            # The records of a slot that waits for a fence or a handover are not rewritten, so the floor would delete them.
+            # The records of a slot that waits for a failover or a handover are not rewritten, so the floor would delete them.
             is_overwritten = self._groups.waiting_of(name) is None and self._stale_floors.overwrite(store, floor)
             self.count_discarded(node_id, name, int(is_overwritten))
             return is_overwritten

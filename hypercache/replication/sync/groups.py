@@ -15,7 +15,7 @@ from hypercache.cluster_state.sharding import is_numbered
 from hypercache.listeners import Listeners
 from hypercache.replication.sync.catch_up import CatchUp
 from hypercache.replication.sync.handover import Handover
-from hypercache.slots import without
+from hypercache.slots import SLOTS, without
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
@@ -59,13 +59,13 @@ class Group(NamedTuple):
 class SyncGroups:
     """All groups of a node. ``has_failed`` is passed to `CatchUp`, as are ``unmet`` and ``unready`` with a store of the group.
 
-    ``unfenced`` returns the members that are marked down but may still serve their unsharded stores. Their successors hold those.
     ``suspicion_seconds`` is passed to `Handover`.
 
     Attributes:
         sharded: the group of all stores that have none of their own.
         changed: callbacks, called when the result of `waiting_of` changes, unless a ring change notification is about to follow.
         waiting: an opaque object that is replaced before `changed` is called. The compiled core compares it.
+        held_stores: stores of which all slots wait; set by `hypercache.cluster.control.old_fences`.
         caught_up: called when a group has no more slots to sync.
         handed_over: called with a group's handover and the arguments of `Handover.received`.
         stuck: called when `is_stuck` may have become true.
@@ -81,13 +81,11 @@ class SyncGroups:
         has_failed: Callable[[], bool] = bool,
         unmet: Callable[[str], int] = lambda store: 0,
         unready: Callable[[str, int], int] = lambda store, node_id: 0,
-        unfenced: Callable[[], set[int]] = set,
         suspicion_seconds: Callable[[int], float] = lambda node_id: 0.0,
     ) -> None:
         self._suspicion_seconds = suspicion_seconds
-        self._unfenced = unfenced
         self._logged_version = -1  # the ring version with which this node has last logged that it has caught up
-        self._unfenced_primaries: dict[str, set[int]] = {}  # by separate group, the unfenced members that may be serving it
+        self.held_stores: frozenset[str] = frozenset()
         self.changed: Listeners[[]] = Listeners()
         self.waiting = object()
         self.caught_up: Listeners[[]] = Listeners()
@@ -148,6 +146,8 @@ class SyncGroups:
 
     def waiting_of(self, name: str) -> bytearray | None:
         """Return the slots of a store that this node does not serve yet (`Handover.waiting`)."""
+        if name in self.held_stores:
+            return bytearray(b"\1" * SLOTS)
         group = self._group_of.get(name)
         if group is None:
             return self.sharded.handover.waiting
@@ -209,41 +209,12 @@ class SyncGroups:
     def release(self) -> None:
         """End `hold` (`Handover.release`)."""
         for group in self._all():
-            if not self._must_hold(group):
-                group.handover.release()
+            group.handover.release()
 
     def restart_timers(self) -> None:
         """Call `Handover.restart_timers` for all stores."""
         for group in self._all():
             group.handover.restart_timers()
-
-    def fences_changed(self) -> None:
-        """Apply a change in the result of ``unfenced``."""
-        unfenced = self._unfenced()
-        self._unfenced_primaries = {name: nodes & unfenced for name, nodes in self._unfenced_primaries.items()}
-        self._update_holds()
-        self.publish()
-
-    def _find_unfenced_primaries(self, name: str, old: View, new: View, unfenced: set[int]) -> set[int]:
-        """Return the unfenced members that may be serving a store. Call it before the store's group follows a ring change."""
-        before = self._separate[name].ring.view
-        # Only the primary knows whether its predecessor has handed the store over.
-        if not before.unsharded or before.primaries[0] != new.own_id or new.version > old.version + 1:
-            return unfenced
-        return unfenced & {*self._separate[name].handover.by_source(), *self._unfenced_primaries.get(name, ())}
-
-    def _must_hold(self, group: Group) -> bool:
-        view = group.ring.view
-        has_unfenced = bool(self._unfenced_primaries.get(group.ring.name))
-        return has_unfenced and view.unsharded and view.primaries[0] == view.own_id
-
-    def _update_holds(self) -> None:
-        for group in self._separate.values():
-            holding = self.holding or self._must_hold(group)
-            if holding and not group.handover.holding:
-                group.handover.hold()
-            elif group.handover.holding and not holding:
-                group.handover.release()
 
     # Catch-up
 
@@ -316,15 +287,12 @@ class SyncGroups:
         if old.pending is None and not self._failover.pending:
             self._merge_groups(old, new)
         added = self._split_groups(old, new)
-        unfenced = self._unfenced()
-        self._unfenced_primaries = (
-            {name: self._find_unfenced_primaries(name, old, new, unfenced) for name in self._separate} if unfenced else {}
-        )
         for group in self._separate.values():
             group.ring.update()
         for group in added if self._started else ():
             group.catch_up.start()
-        self._update_holds()
+        for group in added if self.holding else ():
+            group.handover.hold()
 
     def _end_ring_change(self, shared: StoreRing) -> None:
         shared.update()
@@ -365,7 +333,6 @@ class SyncGroups:
                 ring = StoreRing(self._ring, name, old if former is self.sharded else former.ring.view)
                 added[key] = self._separate[name] = self._new_group(ring)
                 added[key].handover.inherit(former.handover)
-                self._unfenced_primaries[name] = self._unfenced_primaries.get(former.ring.name, set())
             self._group_of[name] = added[key]
         return list(added.values())
 

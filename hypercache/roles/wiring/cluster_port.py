@@ -10,6 +10,7 @@ from twisted.internet.defer import Deferred, DeferredList, ensureDeferred
 
 from hypercache.changes._large_values import prepare
 from hypercache.cluster.control.control_plane import ControlPlane
+from hypercache.cluster.control.old_fences import grants_promise
 from hypercache.cluster.links.busy_connections import BusyConnections
 from hypercache.cluster.links.heartbeats import Heartbeats
 from hypercache.cluster.links.peer_links import PeerLinks
@@ -206,16 +207,11 @@ class ClusterPort:
         if self._replication is not None:
             self._replication.start()
 
-    def request_promise(self, node_id: int, voter_epoch: int, granted: Callable[[], None]) -> None:
-        """Send a member a heartbeat now (`Heartbeats.request_promise`)."""
-        if self._heartbeats is not None:
-            self._heartbeats.request_promise(node_id, voter_epoch, granted)
-
     def _own_identity(self) -> CertificateIdentity | None:
         return None if self._tls is None else self._tls.identity
 
-    def _promise(self, node_id: int, voter_epoch: int | None) -> bool:
-        return not isinstance(self._control, ControlPlane) or self._control.promise(node_id, voter_epoch)
+    def _promise(self, node_id: int, voter_epoch: int) -> bool:
+        return not isinstance(self._control, ControlPlane) or grants_promise(self._control, node_id, voter_epoch)
 
     def _start_site(self, facts: NodeFacts) -> None:
         site, control = self.site, self._control

@@ -4,7 +4,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from hypercache.cluster.clients.barrier import ClusterBarrier
-from hypercache.cluster.fences.gates import gate_confirmations
+from hypercache.cluster.serving.gates import gate_confirmations
 from hypercache.cluster_state.remotes import is_demoted, standby_for, write_refusals
 from hypercache.cluster_state.sharding import affects_sharding
 from hypercache.cluster_state.state import ControlState, NodeKind

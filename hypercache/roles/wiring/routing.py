@@ -1,4 +1,4 @@
-"""Construction of a node's command routing, and of the fences that stop it from serving slots that it may have lost."""
+"""Construction of a node's command routing, and of the monitors that stop it from serving slots that it may have lost."""
 
 import time
 from typing import TYPE_CHECKING
@@ -6,13 +6,14 @@ from typing import TYPE_CHECKING
 from hypercache.cluster.clients._deliveries import Deliveries
 from hypercache.cluster.clients.monitored import MonitoredCluster
 from hypercache.cluster.clients.topology import ClusterTopology
-from hypercache.cluster.fences._script_monitor import ScriptMonitor
-from hypercache.cluster.fences.gates import gate_commands, gate_confirmations
-from hypercache.cluster.fences.majority_fence import MajorityFence
-from hypercache.cluster.fences.monitor import ServingMonitor
+from hypercache.cluster.control.old_fences import OldFences
 from hypercache.cluster.fences.reply_fence import ReplyFence
-from hypercache.cluster.fences.stall_fence import StallFence
 from hypercache.cluster.links.late_requests import LateRequests
+from hypercache.cluster.serving._script_monitor import ScriptMonitor
+from hypercache.cluster.serving.gates import gate_commands, gate_confirmations
+from hypercache.cluster.serving.majority_contact import MajorityContact
+from hypercache.cluster.serving.monitor import ServingMonitor
+from hypercache.cluster.serving.view_monitor import ViewMonitor
 from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.net.reactor.epoll import output_gate_of
 from hypercache.net.reactor.idle import idle_detector_of
@@ -87,26 +88,20 @@ class RoutingWiring:
         self._silence = settings.cluster.suspicion_seconds
         cluster, ring, replication = settings.cluster, sharding.ring, sharding.replication
         busy = cluster_port.busy
-        majority = MajorityFence(
+        self._old_fences = OldFences(control, ring, sharding.handover, link_to=cluster_port.link_to, clock=reactor, wall=wall)
+        self.view_monitor = ViewMonitor(
             control,
             ring,
             sharding.serving,
-            clock=reactor,
-            silence=self._silence,
-            request_promise=cluster_port.request_promise,
-            grace_period=self._grace_period,
-        )
-        self.fence = StallFence(
-            control,
-            ring,
-            sharding.serving,
-            majority,
+            MajorityContact(ring.own_id, lambda: control.state.voters, self._old_fences.last_contact, self._silence),
             clock=reactor,
             grace_period=busy.grace_period,
             seconds=cluster.stall_seconds,
             has_kept_sending=self._has_kept_sending,
         )
-        self._monitor = ServingMonitor(control, ring, self.fence, sharding.clock_skew, clock=reactor, is_founder=sharding.alone)
+        self._monitor = ServingMonitor(
+            control, ring, self.view_monitor, sharding.clock_skew, clock=reactor, is_founder=sharding.alone
+        )
         self._topology = ClusterTopology(
             ring, lambda: control.state, cluster_port.links, own_addresses, is_at_site=cluster_port.site.has
         )
@@ -134,7 +129,7 @@ class RoutingWiring:
             may_run_again=replication.lost_writes.may_run_again,
         )
         self.reply_fence = ReplyFence(
-            control, ring, self.fence, busy, watch_acks=lambda: self.replica_acks.watch(), clock=reactor, wall=wall
+            control, ring, self.view_monitor, busy, watch_acks=lambda: self.replica_acks.watch(), clock=reactor, wall=wall
         )
         self._near = Invalidator(replication.changes, clock=reactor, view_of=ring.latest_view_of)
         self._filtering = Filtering(ring, clock=reactor, keyspace=keyspace, changes=replication.changes)
@@ -171,12 +166,12 @@ class RoutingWiring:
         self._connect_peers()
         gate_commands(self._sharding.serving, self.router, server)
         self._script_monitor = ScriptMonitor(self._sharding.serving, server, self._reactor.seconds)
-        gate_confirmations(self._sharding.serving, self._barrier, self.fence.check)
+        gate_confirmations(self._sharding.serving, self._barrier, self.view_monitor.check)
         self._monitor.check_identity()
 
     def stop(self) -> None:
-        """Stop the fences."""
-        self.fence.stop()
+        """Stop confirming the view."""
+        self.view_monitor.stop()
         self.reply_fence.stop()
 
     def _has_kept_sending(self, since: float) -> bool:
@@ -185,7 +180,7 @@ class RoutingWiring:
         return idle_detector_of(self._reactor).is_on and bool(links) and not any(each.outgoing.was_silent(since) for each in links)
 
     def _grace_period(self) -> float:
-        return self._cluster_port.busy.grace_period(self.fence.stalled_at)
+        return self._cluster_port.busy.grace_period(self.view_monitor.stalled_at)
 
     def _has_long_work(self) -> bool:
         steps = self._server.local.steps
@@ -219,7 +214,7 @@ class RoutingWiring:
         handover.changed.subscribe(self._own_slots, self.router.wake, self._recheck_blocked)
         self._sharding.quorum.opened.subscribe(self._own_slots)
         self._sharding.quorum.leases_ended.subscribe(self.router.wake)
-        self._keyspace.before_advance = self.fence.check
+        self._keyspace.before_advance = self.view_monitor.check
         ring.changing.subscribe(self._expire_before_leaving)
         self._sharding.serving.changed.subscribe(self._follow_contact)
         self._ring_changed(ring.view, ring.view)
@@ -300,6 +295,7 @@ class RoutingWiring:
         if self._has_long_work():
             self._cluster_port.busy.report_work()
         self._script_monitor.check()
+        self._old_fences.maintain()
         self._monitor.tick()
         self._monitored.check()
         self._sharding.clock_skew.correct(latest=self._control.is_marked_in_sync)

@@ -9,11 +9,10 @@ from hypercache.changes.apply import Applier
 from hypercache.cluster.control._disk_monitor import DiskMonitor
 from hypercache.cluster.control._loss_monitor import LossMonitor
 from hypercache.cluster.control.data_plane import DataPlane
-from hypercache.cluster.fences.gates import gate_slots
-from hypercache.cluster.fences.probes import Probes
 from hypercache.cluster.links.peer_links import PeerLinks
+from hypercache.cluster.serving.gates import gate_slots
+from hypercache.cluster.serving.probes import Probes
 from hypercache.cluster_state.machine import ControlMachine
-from hypercache.cluster_state.members import unfenced_members
 from hypercache.cluster_state.plans import target_of
 from hypercache.cluster_state.sharding import affects_sharding
 from hypercache.cluster_state.state import ControlState
@@ -195,8 +194,6 @@ class ShardingWiring(DataPlane):
         self.quorum.applied(before, after)
         self.replication.copies.refresh()
         self.losses.applied(after)
-        if before.members is not after.members and unfenced_members(before) - unfenced_members(after):
-            self.handover.fences_changed()
         if affects_sharding(before, after):
             self.handover.publish()
 

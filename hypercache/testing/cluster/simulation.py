@@ -29,6 +29,7 @@ from hypercache.testing.sim._reports import Outcome, Trace
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from hypercache.store import Store
     from hypercache.testing.cluster.host import Host
 
 CLUSTER_SECONDS: Final = 25.0
@@ -165,13 +166,14 @@ class _Run(Preset[Outcome]):
             raise InvariantError("the final read of all keys failed after all faults were repaired")
 
     def _watch_primaries(self) -> None:
-        """Check from now on that at most one node would run a command on the store."""
+        """Check from now on that at most one node would reply to a command on the store without asking its replicas."""
         serving = []
         for host in self.world.hosts.values():
             if host.is_running and host.node is not None:
                 host.node.keyspace.before_advance()
                 store = store_of(host)
-                serving += [host.number] if store is not None and (store.owned is None or any(store.owned)) else []
+                if store is not None and (store.owned is None or any(store.owned)):
+                    serving += [host.number] if _has_lease(store, host.node.env.reactor.seconds()) else []
         if len(serving) > 1:
             self._record_violation(f"nodes {serving} serve the store at {self.world.clock.seconds():.3f}")
         self.world.clock.schedule(_WATCH_SECONDS, self._watch_primaries)
@@ -257,3 +259,12 @@ class _Run(Preset[Outcome]):
             if self.world.clock.seconds() >= end:
                 raise InvariantError("the final read of all keys did not complete after all faults were repaired")
             self.advance(0.1)
+
+
+def _has_lease(store: Store, now: float) -> bool:
+    """Return whether a primary has its lease or needs none. Like a command, this starts a renewal if one is due."""
+    commits = store.table.commits
+    if commits is None:
+        return True
+    commits.position_for(store.table)
+    return now < commits.lease_until

@@ -8,7 +8,6 @@ from twisted.internet.task import Clock
 
 from hypercache.changes.units import UnitHead
 from hypercache.cluster.control.plan_reports import PlanReports
-from hypercache.cluster.control.reconciler import Reconciler
 from hypercache.cluster_state.commands import MemberLevel, SetWeight
 from hypercache.replication._copies.copies import Copies
 from hypercache.replication.resolvers import ConflictResolvers
@@ -318,18 +317,6 @@ def test_no_node_takes_over_from_a_silent_primary_that_is_in_sync(monkeypatch, i
     assert cluster.serving() == []
     cluster.heal()
     cluster.wait(lambda: cluster.serving() == [second], 8)
-
-
-def test_a_node_catches_up_while_its_primary_waits_for_a_fence():
-    bank = Bank("off")
-    with patch.object(Reconciler, "_fence_confirmation", lambda _: None):
-        bank.pause(bank.first)
-        bank.wait(lambda: bank.state.members[bank.first].unfenced_since)
-        bank.run(0.5)
-        bank.kill(bank.third)
-        bank.start(bank.third)
-        await_in_sync(bank, bank.third)
-        assert bank.node(bank.second).sharding.replication.groups.waiting_of("default") is not None
 
 
 def test_an_elected_primary_does_not_wait_for_a_copy_that_it_replaces():

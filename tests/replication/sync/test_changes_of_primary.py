@@ -111,18 +111,21 @@ def test_a_replica_reads_locally_again_when_its_failover_has_ended(sharding):
     assert reads_locally(bank, bank.third)
 
 
-def test_the_successor_of_a_node_that_never_took_over_waits_until_the_old_primary_is_fenced():
-    bank = Bank("off")
+def test_the_successor_of_a_node_that_never_took_over_waits_for_the_lease_of_the_old_primary():
+    bank = Bank("off", "replication.replicas=5", size=5)
     lead_from(bank, bank.third)
     log = bank.world.log
+    commits = replication(bank, bank.first).committer.commits
+    commits.position_for_all()
+    bank.wait(lambda: commits.lease_until > bank.node(bank.first).env.reactor.seconds())
     # The second replica is promoted and steps down again, and the old primary learns of neither change.
-    bank.partition([bank.first], [bank.second, bank.third])
+    bank.partition([bank.first], set(bank.running()) - {bank.first})
     log.append(MemberLevel(bank.first, 1, level=False))
-    log.append(SetMemberState(bank.first, MemberState.DOWN, unfenced=True))
+    log.append(SetMemberState(bank.first, MemberState.DOWN))
     step_down(bank, bank.second)
-    for _ in range(150):
+    while bank.node(bank.first).env.reactor.seconds() < commits.lease_until:
+        assert bank.serving() == [bank.first]
         bank.run(0.01)
-        assert len(bank.serving()) <= 1
     bank.wait(lambda: bank.serving() == [bank.third])
 
 

@@ -18,8 +18,7 @@ pytestmark = pytest.mark.few_slots
 
 
 def is_replaceable(bank: Bank) -> bool:
-    member = bank.state.members[bank.first]
-    return not (member.may_be_primary or member.unfenced_since)
+    return not bank.state.members[bank.first].may_be_primary
 
 
 @both
@@ -145,7 +144,7 @@ def test_a_replica_that_is_not_in_sync_is_not_promoted(sharding: str, cause: str
         second.keyspace.stores["default"].apply_put(key, record.value, 0, record.stamp)
         second.sharding.replication.inbound.by_node[bank.first].torn = True
     bank.kill(bank.first)
-    # Otherwise it would catch up, and take an unsharded store back, before the fence has ended.
+    # Otherwise it would catch up, and take an unsharded store back, before the lease has ended.
     with patch.object(second.sharding.replication.copies, "is_complete", lambda: False):
         bank.wait(lambda: is_replaceable(bank))
         began = bank.world.clock.seconds()

@@ -1,10 +1,11 @@
-"""An unsharded store keeps one primary while the set of voters changes, with real Raft in virtual time."""
+"""Below feature level 8, an unsharded store keeps one primary while the voters change, with real Raft in virtual time."""
 
 from itertools import product
 from typing import TYPE_CHECKING
 
 import pytest
 
+from hypercache.cluster.control.old_fences import grants_promise
 from tests.cluster.test_consensus import cluster
 
 if TYPE_CHECKING:
@@ -12,7 +13,8 @@ if TYPE_CHECKING:
     from tests.cluster.nodes import Node
 
 pytestmark = [pytest.mark.slow, pytest.mark.few_slots]
-SETTINGS = ("raft.voters=3", "replication.replicas=5", "cluster.sharding=off")
+HELD = "cluster.max_feature_level=7"
+SETTINGS = (HELD, "raft.voters=3", "replication.replicas=5", "cluster.sharding=off")
 
 
 class Five:
@@ -88,13 +90,13 @@ def test_a_change_of_voters_does_not_pause_the_primary(net: Network) -> None:
 
 
 def test_a_restarted_voter_makes_no_promise_before_it_has_applied_its_restart(net: Network) -> None:
-    first, second, third = cluster(net, 3)
-    epoch = first.control.voter_epoch
-    assert third.control.promise(first.identity.node_id, epoch)
+    first, second, third = cluster(net, 3, overrides=(HELD,))
+    epoch = first.cluster_state.voter_epoch
+    assert grants_promise(third.control, first.identity.node_id, epoch)
     third.kill()
-    third = net.node(3)
+    third = net.node(3, overrides=(HELD,))
     net.until(lambda: third.cluster_state.voter_epoch == epoch)
     for other in (first, second):
         net.cut(third, other)
     assert third.cluster_state.members[third.identity.node_id].boot != third.identity.boot
-    assert not third.control.promise(first.identity.node_id, epoch)
+    assert not grants_promise(third.control, first.identity.node_id, epoch)

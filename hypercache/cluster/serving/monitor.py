@@ -10,14 +10,14 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime
 
     from hypercache.cluster.control.control_plane import ControlPlane
-    from hypercache.cluster.fences.stall_fence import StallFence
+    from hypercache.cluster.serving.view_monitor import ViewMonitor
     from hypercache.replication.clock_skew import ClockSkewMonitor
     from hypercache.replication.ring_view import RingView
     from hypercache.ring import View
 
 
 class ServingMonitor:
-    """Reports the events that need no read of the Raft log, and drives the fences, which report the others.
+    """Reports the events that need no read of the Raft log, and drives ``view``, which reports the others.
 
     ``is_founder`` is whether the node has started without other members.
     """
@@ -26,17 +26,17 @@ class ServingMonitor:
         self,
         control: ControlPlane,
         ring: RingView,
-        stalls: StallFence,
+        view: ViewMonitor,
         clock_skew: ClockSkewMonitor,
         *,
         clock: IReactorTime,
         is_founder: bool,
     ) -> None:
-        self._serving = stalls.serving
+        self._serving = view.serving
         self._control = control
         self._identity = control.identity
         self._ring = ring
-        self._stalls = stalls
+        self._view = view
         self._clock_skew = clock_skew
         self._clock = clock
         self._is_founder = is_founder
@@ -46,7 +46,7 @@ class ServingMonitor:
     def tick(self) -> None:
         """Report what has changed. Call it several times per second."""
         self.check_identity()
-        self._stalls.tick()
+        self._view.tick()
         self._check_leader()
         self._check_rejoined()
         if seconds := self._clock_skew.seconds_ahead():
@@ -75,7 +75,7 @@ class ServingMonitor:
         is_doubtful = (self.may_be_outdated() and not self._control.is_only_member) or self._control.may_replay_former_self
         if is_doubtful and not self._has_doubted_replay and any(any(each.owned) for each in (view, *view.stores.values())):
             self._has_doubted_replay = True
-            self._stalls.confirm()
+            self._view.confirm()
 
     def _check_leader(self) -> None:
         serving = self._serving
@@ -83,7 +83,7 @@ class ServingMonitor:
             if serving.is_set(NO_LEADER):
                 self._record(Event.LEADER_FOUND)
         elif not serving.is_set(NO_LEADER):
-            # While the view is being confirmed, the stall fence gives the node time to find the leader.
+            # While the view is being confirmed, `ViewMonitor` gives the node time to find the leader.
             if not serving.is_set(VIEW_UNCONFIRMED):
                 self._record(Event.LEADER_LOST)
         elif self._clock.seconds() - serving.since(NO_LEADER) > READY_NO_LEADER_SECONDS and not serving.is_set(ELECTION_OVERDUE):
