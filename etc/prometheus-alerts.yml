@@ -30,13 +30,6 @@ groups:
         annotations:
           summary: "{{ $value }} slots have no primary"
           description: "Start the nodes that are down."
-      - alert: HyperCacheQuorumSlotsLost
-        expr: hypercache_quorum_slots_lost > 0
-        for: 30s
-        labels: {severity: critical}
-        annotations:
-          summary: "{{ $value }} slots of quorum stores may have lost writes, and are not served"
-          description: "Run HYPERCACHE.STORE RECOVER name ACCEPT-LOSS."
       - alert: HyperCacheScriptBusy
         expr: hypercache_script_busy_seconds > 15
         labels: {severity: critical}

@@ -69,8 +69,7 @@ class IRESPCommand(Interface):
 
     These writes are refused, because the reply would not wait for them:
 
-    - In a ``quorum`` store, a write to a key that the command does not declare in ``keys``.
-    - In a ``quorum`` or ``raft`` store, a write by a message handler or by a command without the flag ``write``.
+    - In a ``raft`` store, a write by a message handler or by a command without the flag ``write``.
     - With ``persistence.fsync = "always"`` or a storage tier, a write by a command without the flag ``write``.
 
     In a ``raft`` store, the command runs on the node that has received it, on copies of its keys, and may also use keys that it
@@ -121,18 +120,18 @@ class IAsyncCommand(IRESPCommand):
 
         In a transaction or a script it runs to completion, and yielded functions block the node. A Deferred without a result is
         cancelled, and raises CommandError. A ``cluster_wide`` write is not allowed there. ``call`` can then use only the command's
-        declared keys if the store is sharded, is a ``quorum`` store, or has a loader or a storage tier.
+        declared keys if the store is sharded, or has a loader or a storage tier.
         """
 
 
 class IScatterGatherCommand(IAsyncCommand):
     """A command without keys that queries all slots of a store. `hypercache.resp.shares.gather_command` declares one.
 
-    A ``raft`` store is read linearizably, and a ``quorum`` store under its lease, but the result is not a snapshot. The error of a
+    A ``raft`` store is read linearizably, but the result is not a snapshot. The error of a
     share query, even ``-TRYAGAIN``, reaches the client without a retry. So does the error of a node that lacks the plug-in.
 
     In a transaction or a script, the command runs to completion on a single node or an unsharded store, and is refused if other
-    nodes serve slots. On ``quorum`` and ``raft`` stores, MULTI refuses it.
+    nodes serve slots. On a ``raft`` store, MULTI refuses it.
     """
 
     def function(session, arguments):  # noqa: N805

@@ -160,16 +160,6 @@ FORWARDS_MAX_COUNT: Final = 65_536
 # Bytes in flight of the forwarded commands that fit into a batch. A single command may exceed the limit.
 FORWARD_MAX_BYTES: Final = 64 * MIB
 
-# The lease that a member is assumed to have until it has recorded its own, and the longest that `cluster.failover_after` gives.
-LEASE_SECONDS: Final = 2.0
-QUORUM_BATCH_BYTES: Final = 256 * KIB
-# Space in a message that is reserved for everything but the largest value.
-QUORUM_FRAME_SPARE_BYTES: Final = 64 * KIB
-# The compiled core creates values up to this size without checking a store's value limit (`PENDING_BATCH_BYTES` in
-# core/engine/forwarding.pxi).
-QUORUM_UNCHECKED_VALUE_BYTES: Final = 1 * MIB
-
-QUORUM_WINDOW_COUNT: Final = 8
 # A tombstone is kept at least this long after all replicas were seen in sync.
 TOMBSTONE_SETTLE_SECONDS: Final = 60.0
 

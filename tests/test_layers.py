@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 ROOT = Path(__file__).parents[1]
 PURE = {
     *("wire", "raft", "ring", "serving", "cluster_state", "store", "changes", "resp"),
-    *("replication.quorum.model", "replication.stream.feed", "replication.stream.backfill", "replication.stream.full_copy"),
+    *("replication.stream.feed", "replication.stream.backfill", "replication.stream.full_copy"),
     *(f"replication.stream.{name}" for name in ("background", "flushes", "recipient", "request_writer", "retries")),
     *("replication.stream.unit_feed", "replication.stream.outgoing_unit"),
     *("replication.sync.pulls", "replication.sync.diff", "replication.sync.record_packer", "replication.sync.rate_limit"),

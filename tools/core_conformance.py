@@ -36,11 +36,6 @@ if TYPE_CHECKING:
     from hypercache.proxy.router import ProxyRouter, _ChangeToken
     from hypercache.raft_stores.gateway import _StoreLog
     from hypercache.replication._copies.copies import Copies
-    from hypercache.replication.quorum.feed import QuorumFeed
-    from hypercache.replication.quorum.guard import QuorumGuard
-    from hypercache.replication.quorum.handlers import WriteHandler
-    from hypercache.replication.quorum.manager import QuorumStores
-    from hypercache.replication.quorum.primary import QuorumPrimary
     from hypercache.replication.ring_view import RingView
     from hypercache.replication.stream._begun_requests import BegunRequests
     from hypercache.replication.stream.feed import Sent
@@ -84,7 +79,6 @@ if TYPE_CHECKING:
     from hypercache.storage_tier.loading.read_through import OriginSource, _Freshness
     from hypercache.storage_tier.write_behind.back_pressure import BackPressure
     from hypercache.store.fill_leases import FillLeases
-    from hypercache.store.guards import Guards
     from hypercache.store.keyspace import Keyspace
     from hypercache.store.missing_keys import MissingKeys
     from hypercache.store.operation_log import OperationLog
@@ -111,7 +105,7 @@ if TYPE_CHECKING:
     fill_leases: list[contracts.FillLeasesLike] = [cast("FillLeases", ...)]
     tagged: list[contracts.TaggedLike] = [cast("Tagged", ...)]
     operation_log: list[contracts.OperationLogLike] = [cast("OperationLog", ...)]
-    guard: list[contracts.GuardLike[Command]] = [cast("Guards", ...), cast("QuorumGuard", ...), cast("LogGuard", ...)]
+    guard: list[contracts.GuardLike[Command]] = [cast("LogGuard", ...)]
     gated_log: list[contracts.GatedLogLike] = [cast("StoreLog", ...)]
     store_log: list[contracts.StoreLogLike[Command]] = [cast("_StoreLog", ...), cast("RefusingLog", ...)]
     pressure: list[contracts.PressureLike[Store, Command]] = [cast("BackPressure", ...)]
@@ -159,7 +153,7 @@ if TYPE_CHECKING:
     handover: list[contracts.HandoverLike] = [cast("SyncGroups", ...), cast("_ChangeToken", ...)]
     inbound_streams: list[contracts.InboundStreamsLike] = [cast("InboundStreams", ...)]
     copies: list[contracts.CopiesLike] = [cast("Copies", ...)]
-    router: list[contracts.RouterLike[Store, Session, Command]] = [cast("Router", ...), cast("ProxyRouter", ...)]
+    router: list[contracts.RouterLike[Store, Session]] = [cast("Router", ...), cast("ProxyRouter", ...)]
     forwarding: list[contracts.ForwardingLike[Session]] = [cast("Forwarding", ...), cast("ProxyForwarding", ...)]
     bundles: list[contracts.BundlesLike[Session, Command, Message]] = [cast("Bundles", ...)]
     read_batches: list[contracts.ReadBatchesLike[Store, Session, Command]] = [cast("ProxyReads", ...)]
@@ -201,17 +195,6 @@ if TYPE_CHECKING:
     begun_requests: list[contracts.BegunRequestsLike[PeerLink]] = [cast("BegunRequests", ...)]
     command_handler: list[contracts.CommandHandlerLike[PeerLink]] = [cast("CommandHandler", ...)]
     command_runner: list[contracts.CommandRunnerLike[PeerLink]] = [cast("_CommandRunner", ...)]
-    quorum_handler: list[contracts.QuorumHandlerLike[PeerLink]] = [cast("WriteHandler", ...)]
-    quorum_node: list[contracts.QuorumNodeLike] = [cast("QuorumStores", ...)]
-    lease: list[contracts.LeaseLike] = [cast("QuorumStores", ...).lease]
-    handover_pause: list[contracts.HandoverPauseLike] = [cast("QuorumStores", ...).pause]
-    quorum_primary: list[contracts.QuorumPrimaryLike] = [cast("QuorumPrimary", ...)]
-    pending_writes: list[contracts.PendingWritesLike] = [cast("QuorumPrimary", ...).pending]
-    group_writer: list[contracts.GroupWriterLike] = [cast("QuorumPrimary", ...).groups]
-    write_group: list[contracts.WriteGroupLike] = [cast("QuorumPrimary", ...).groups.track(())]
-    quorum_feed: list[contracts.QuorumFeedLike] = [cast("QuorumFeed", ...)]
-    quorum_window: list[contracts.QuorumWindowLike] = [cast("QuorumFeed", ...).window]
-    outbox: list[contracts.OutboxLike] = [cast("QuorumFeed", ...).outbox]
     replicate_handler: list[contracts.ReplicateHandlerLike[Store, PeerLink]] = [cast("ReplicateHandler", ...)]
     change: list[contracts.ChangeLike] = [cast("Change", ...)]
     changes: list[contracts.ChangesLike] = [cast("Changes", ...)]

@@ -29,7 +29,7 @@ _TITLES: Final = {
     "Replication": {"replication": metrics.REPLICATION},
     "External replicas": {"external_replicas": metrics.EXTERNAL_REPLICAS},
     "Standby clusters": {"remotes": metrics.REMOTES},
-    "Raft, and stores of level quorum": {"raft": metrics.RAFT, "quorum": metrics.QUORUM},
+    "Raft": {"raft": metrics.RAFT},
     "Storage nodes": {"storage": metrics.STORAGE},
     "Workers of a proxy": {"workers": metrics.WORKERS},
     "The node": {

@@ -118,12 +118,6 @@ def _cluster_reasons(cluster: dict[str, Any]) -> Iterator[Reason]:
     unserved = min((report["slots"]["unserved"] for report in reports if "slots" in report), default=0)
     if unserved:
         yield CRITICAL, f"{unserved:,} slots have no primary", "start the nodes that are down"
-    if lost := sum(report.get("quorum", {}).get("quorum_lost", 0) for report in reports):
-        yield (
-            CRITICAL,
-            f"{lost:,} slots of quorum stores are not served: most of their replicas have restarted and may have lost writes",
-            "run HYPERCACHE.STORE RECOVER name ACCEPT-LOSS for the store that the error replies name",
-        )
     for link in cluster.get("dead_links", ()):
         one, other, relay = (names.get(each, each) for each in (*link["between"], link["relay"]))
         yield WARNING, f"the link between {one} and {other} is dead; {relay} relays it", "repair the network between the two"

@@ -364,29 +364,6 @@ STORAGE: Final = Section(
         MetricSpec("found", "hypercache_storage_keys_found", _COUNTER, "Requested keys that were found."),
     )
 )
-QUORUM: Final = Section(
-    (
-        MetricSpec("quorum_slots", "hypercache_quorum_slots", _GAUGE, "Slots of quorum stores whose primary this node is."),
-        MetricSpec("quorum_serving", "hypercache_quorum_slots_served", _GAUGE, "Primary quorum slots that this node is serving."),
-        MetricSpec(
-            "quorum_lost", "hypercache_quorum_slots_lost", _GAUGE, "Primary quorum slots that need HYPERCACHE.STORE RECOVER."
-        ),
-        MetricSpec(
-            "quorum_pending",
-            "hypercache_quorum_pending_keys",
-            _GAUGE,
-            "Keys whose latest change is not yet on a majority of replicas.",
-        ),
-        MetricSpec("quorum_waiting", "hypercache_quorum_waiting_answers", _GAUGE, "Replies that wait for a majority."),
-        MetricSpec("quorum_takeovers", "hypercache_quorum_takeovers", _COUNTER, "Quorum slots that this node has taken over."),
-        MetricSpec(
-            "quorum_lease_ms",
-            "hypercache_quorum_lease_milliseconds",
-            _GAUGE,
-            "Remaining time of the node's lease, in milliseconds.",
-        ),
-    )
-)
 CLUSTER: Final = Section(
     (
         MetricSpec("ready", "hypercache_ready", _GAUGE, "1 while /health/ready returns 200."),
@@ -431,7 +408,7 @@ LAG: Final = Section(
             "seconds",
             "hypercache_replication_lag_seconds",
             _GAUGE,
-            "How long a replica has lacked changes that this node made to async stores, sampled every 100 ms.",
+            "How long a replica has lacked changes that this node made as a primary, sampled every 100 ms.",
         ),
     ),
     "member_id",
@@ -551,7 +528,6 @@ SECTIONS: Final = {
     "replication": REPLICATION,
     "raft": RAFT,
     "storage": STORAGE,
-    "quorum": QUORUM,
     "workers": WORKERS,
     "external_replicas": EXTERNAL_REPLICAS,
     "remotes": REMOTES,

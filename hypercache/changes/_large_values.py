@@ -5,11 +5,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
-from hypercache.changes.record_codec import TYPED
 from hypercache.core import _compiled
 from hypercache.values._decoded_ahead import DecodedAhead, is_slow_to_decode
 from hypercache.wire import Operation
-from hypercache.wire.messages import QuorumRecords, QuorumWrite, ReplicateData
+from hypercache.wire.messages import ReplicateData
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -46,7 +45,4 @@ def prepare(keyspace: Keyspace, message: Message) -> tuple[Message, Iterator[Non
     values = LargeValues(keyspace.free_later)
     if isinstance(message, ReplicateData) and message.operation in _SETS_TYPED:
         message = replace(message, value=values.add(message.value))
-    elif isinstance(message, QuorumWrite | QuorumRecords):
-        records = (replace(each, value=values.add(each.value)) if each.kind == TYPED else each for each in message.records)
-        message = replace(message, records=tuple(records))
     return message, values.steps()

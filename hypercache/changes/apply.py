@@ -9,7 +9,6 @@ from hypercache.changes.record_codec import EVICTED, SETS, stamp_in, value_in, v
 from hypercache.changes.stamps import deadline_of, is_too_far_ahead
 from hypercache.changes.version_vectors import Version
 from hypercache.errors import MalformedMessageError
-from hypercache.levels import QUORUM
 from hypercache.limits import CLOCK_SKEW_MAX_SECONDS
 from hypercache.values import Encoded
 from hypercache.values._decoded_ahead import DecodedAhead
@@ -117,7 +116,6 @@ class Applier:
             unset, peers must send full values.
         free_memory: called when memory is full. It returns True if the primary must retry without evicting.
         skewed: number of stamps that were too far in the future.
-        refuses_quorum: if True, changes to quorum stores are refused. Their primaries replicate with messages that carry the view.
     """
 
     def __init__(
@@ -126,14 +124,12 @@ class Applier:
         skew_max_ms: int = int(CLOCK_SKEW_MAX_SECONDS * 1000),
         *,
         replay: Replay | None = None,
-        refuses_quorum: bool = False,
     ) -> None:
         self.keyspace = keyspace
         self._skew_max_ms = skew_max_ms
         self.skewed = 0
         self.free_memory: Callable[[], bool] = bool
         self.replay = replay
-        self.refuses_quorum = refuses_quorum
 
     def apply(self, message: ReplicateData, extension: Extension, now_ms: int, *, reserved: bool = False) -> ReplicateResponse:
         """Apply one change of a member and return the response.
@@ -156,8 +152,6 @@ class Applier:
         store = keyspace.by_name(message.store or _DEFAULT_STORE, create=True)
         if store is None:
             return NO_STORE
-        if self.refuses_quorum and store.level == QUORUM:
-            return NOT_A_MEMBER
         limited = (keyspace.maxmemory or store.maxmemory) and not reserved
         grows = limited and (message.operation in SETS or (message.operation == _APPLY and message.key))
         if grows and not keyspace.evict_for_replica(store):
@@ -218,8 +212,6 @@ class Applier:
         store = keyspace.by_name(name or _DEFAULT_STORE, create=True)
         if store is None:
             return NO_STORE
-        if self.refuses_quorum and store.level == QUORUM:
-            return NOT_A_MEMBER
         # Stores with a conflict resolver take no batches. The sender has not received the store's definition yet.
         return store if store.conflict_resolver is None else RETRY_LATER
 

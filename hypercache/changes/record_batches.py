@@ -13,14 +13,12 @@ from hypercache.core import _compiled
 from hypercache.errors import MalformedMessageError
 from hypercache.limits import DELTA_VALUE_MIN_BYTES, REPLICATION_RUN_BYTES
 from hypercache.slots import slot_of
-from hypercache.wire.messages import SlotRecords
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Sequence
 
     from hypercache.changes.message_builder import SourceStore
     from hypercache.changes.outbox import Change
-    from hypercache.wire.messages import QuorumRecord
 
     Keys = list[tuple[bytes, Change]]
 
@@ -103,11 +101,3 @@ def apply_records(store: Any, data: bytes, latest_ms: int, has_room: Callable[[A
         The number of records handled, or -1 if all were.
     """
     return _compiled.apply_records(store, data, latest_ms, has_room)
-
-
-def apply_newer_records(store: Any, records: tuple[QuorumRecord, ...], latest_ms: int) -> int:
-    """Apply the leading records while each is simply newer than the local one. Returns how many were applied."""
-    if max([len(each.value) for each in records], default=0) >= DELTA_VALUE_MIN_BYTES:
-        return 0
-    applied = _compiled.apply_records(store, SlotRecords("", records).encode_payload(), latest_ms, None, True)
-    return len(records) if applied < 0 else applied

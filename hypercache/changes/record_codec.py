@@ -1,32 +1,27 @@
 """Wire and disk encoding of a record or deletion, with its deadline and stamp.
 
-A ReplicateData carries one record, on links and in store files. QuorumRecords are batched, many per message. In both, a string is
+A ReplicateData carries one record, on links and in store files. BatchedRecords are sent, many per message. In both, a string is
 stored as its bytes. Values of other types (`hypercache.values.Encoded`) are marked, so that a release without those types never
-mistakes them for strings: ReplicateData uses a separate operation, which such a release refuses, and QuorumRecord uses a separate
+mistakes them for strings: ReplicateData uses a separate operation, which such a release refuses, and BatchedRecord uses a separate
 kind with a clock far in the future, which it answers with RETRY_LATER.
 """
 
-from collections.abc import Iterable
 from typing import Any, Final
 
 from hypercache.changes.stamps import halves, joined
 from hypercache.values import Encoded
 from hypercache.values._decoded_ahead import DecodedAhead
 from hypercache.wire import Operation
-from hypercache.wire.messages import QuorumRecord, ReplicateData
+from hypercache.wire.messages import BatchedRecord, ReplicateData
 
 RECORD: Final = 0
 TOMBSTONE: Final = 1
-NOTHING: Final = 2
 EVICTED: Final = 3
-DELTA: Final = 4
-"""A delta. Its value field holds the stamp of the base record and the commands."""
-
 TYPED: Final = 5
 """A record whose value is not a string."""
 
 RECORD_BYTES: Final = 40
-"""Maximum size of a QuorumRecord, excluding its key and value."""
+"""Maximum size of a BatchedRecord, excluding its key and value."""
 
 _TYPED_CLOCK: Final = 1 << 63
 _CLOCK_MASK: Final = _TYPED_CLOCK - 1
@@ -50,7 +45,7 @@ def value_set(message: ReplicateData) -> bytes:
     return message.value if message.operation == _SET else _typed(message.value)
 
 
-def entry(kind: int, key: bytes, stamp: int, deadline: int = 0, value: bytes = b"") -> QuorumRecord:
+def entry(kind: int, key: bytes, stamp: int, deadline: int = 0, value: bytes = b"") -> BatchedRecord:
     """Return the batch entry for a record or deletion.
 
     Args:
@@ -63,20 +58,15 @@ def entry(kind: int, key: bytes, stamp: int, deadline: int = 0, value: bytes = b
     hlc, origin = halves(stamp)
     if type(value) is not bytes:
         kind, hlc = TYPED, hlc | _TYPED_CLOCK
-    return QuorumRecord(kind, hlc, origin, deadline, key, value)
+    return BatchedRecord(kind, hlc, origin, deadline, key, value)
 
 
-def stamp_in(record: QuorumRecord) -> int:
+def stamp_in(record: BatchedRecord) -> int:
     """Return an entry's stamp."""
     return joined(record.hlc & _CLOCK_MASK, record.origin)
 
 
-def latest_stamp_in(records: Iterable[QuorumRecord]) -> int:
-    """Return a stamp with the latest clock among the entries, or 0 if there are none."""
-    return joined(max([each.hlc & _CLOCK_MASK for each in records], default=0), 0)
-
-
-def value_in(record: QuorumRecord) -> bytes | None:
+def value_in(record: BatchedRecord) -> bytes | None:
     """Return an entry's value, or None if it carries none."""
     if record.kind == RECORD:
         return record.value

@@ -4,10 +4,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.changes._forecast import Forecast, move_in, swap_in
 from hypercache.changes._relocation_codec import MOVE, SWAP
-from hypercache.changes.apply import NO_STORE, NOT_A_MEMBER, REFUSED, RETRY_LATER
+from hypercache.changes.apply import NO_STORE, REFUSED, RETRY_LATER
 from hypercache.changes.record_codec import SETS, value_in
 from hypercache.errors import MalformedMessageError
-from hypercache.levels import QUORUM
 from hypercache.wire import Operation
 from hypercache.wire.messages import DONE, ReplicateResponse, SlotRecords
 
@@ -46,8 +45,6 @@ def check_unit(applier: Applier, parts: Sequence[Part], latest_ms: int, now_ms: 
         store = stores[name] = keyspace.by_name(name, create=True)
         if store is None:
             return NO_STORE
-        if applier.refuses_quorum and store.level == QUORUM:
-            return NOT_A_MEMBER
         by_store.setdefault(store, []).append(part)
     try:
         if not _reserve(keyspace, by_store):

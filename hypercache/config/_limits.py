@@ -49,6 +49,8 @@ RAFT_HEARTBEAT_SECONDS: Final = 0.1
 RAFT_ELECTION_SECONDS: Final = 1.0
 # The lease that follows from the default of `cluster.failover_after`.
 DEFAULT_LEASE_SECONDS: Final = 0.3
+# The longest lease that `cluster.failover_after` gives.
+DERIVED_LEASE_MAX_SECONDS: Final = 2.0
 RAFT_SNAPSHOT_AFTER_BYTES: Final = 64 * MIB
 RAFT_KEEP_ENTRIES_COUNT: Final = 5_000
 

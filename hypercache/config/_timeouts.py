@@ -2,9 +2,14 @@
 
 from typing import Any, Final
 
-from hypercache.config._limits import DEFAULT_LEASE_SECONDS, RAFT_ELECTION_SECONDS, RAFT_HEARTBEAT_SECONDS
+from hypercache.config._limits import (
+    DEFAULT_LEASE_SECONDS,
+    DERIVED_LEASE_MAX_SECONDS,
+    RAFT_ELECTION_SECONDS,
+    RAFT_HEARTBEAT_SECONDS,
+)
 from hypercache.errors import ConfigurationError
-from hypercache.limits import FAILOVER_AFTER_SECONDS, HEARTBEAT_INTERVAL_SECONDS, LEASE_SECONDS
+from hypercache.limits import FAILOVER_AFTER_SECONDS, HEARTBEAT_INTERVAL_SECONDS
 
 _HEARTBEATS: Final = FAILOVER_AFTER_SECONDS / HEARTBEAT_INTERVAL_SECONDS
 """The fewest heartbeat intervals in ``cluster.failover_after``. A healthy link can be silent for almost two."""
@@ -36,7 +41,7 @@ def derive_timeouts(sections: dict[str, dict[str, Any]]) -> None:
         return min(longest, round(default * seconds / FAILOVER_AFTER_SECONDS, 3))
 
     cluster.setdefault("heartbeat", scaled(HEARTBEAT_INTERVAL_SECONDS, HEARTBEAT_INTERVAL_SECONDS))
-    replication.setdefault("lease", scaled(DEFAULT_LEASE_SECONDS, LEASE_SECONDS))
+    replication.setdefault("lease", scaled(DEFAULT_LEASE_SECONDS, DERIVED_LEASE_MAX_SECONDS))
     # With `raft.lease`, all members need the same election timeout.
     if not (raft.get("lease") or raft.keys() & {"heartbeat", "election"}):
         raft["heartbeat"] = scaled(RAFT_HEARTBEAT_SECONDS, RAFT_HEARTBEAT_SECONDS)

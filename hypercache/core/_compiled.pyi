@@ -137,7 +137,6 @@ class Table:
     change_sender: ChangeSender | None
     commits: Commits | None
     awaits_commit: bool
-    quorum_plan: QuorumPlan | None
     alone: bool
     direct: bool
     guarded: bool
@@ -697,13 +696,7 @@ def keys_with_hashes(table: Table, slot: int, hashes: Container[int]) -> list[by
 def unmatched_records(
     table: Table, slots: Iterable[int], listed: bytes
 ) -> tuple[list[tuple[int, int, bytes]], list[tuple[int, int]]]: ...
-def apply_records[StoreT](
-    store: StoreT, data: bytes, latest_ms: int, has_room: Callable[[StoreT], bool] | None, only_later: bool = False
-) -> int: ...
-def pack_changes[StoreT](
-    store: StoreT, keys: list[bytes], max_bytes: int, longest: int, deletion_of: _DeletionOf[StoreT, None]
-) -> bytes | None: ...
-def latest_time_in(data: bytes, longest: int) -> int: ...
+def apply_records[StoreT](store: StoreT, data: bytes, latest_ms: int, has_room: Callable[[StoreT], bool] | None) -> int: ...
 def run_simple_sets(table: Table, requests: list[list[bytes]], pos: int) -> int: ...
 
 class Durations:
@@ -810,32 +803,6 @@ class ChangeSender:
         requests_acks: bool = False,
         writes: bool = True,
     ) -> bool: ...
-
-class QuorumSender:
-    def __init__(self, feed: contracts.QuorumFeedLike, conn: PeerConnection) -> None: ...
-
-class ReplicaSet:
-    def __init__(self, senders: list[QuorumSender], needed: int) -> None: ...
-
-class GroupRequest:
-    @property
-    def size(self) -> int: ...
-    def __call__(self, number: int, response: contracts.MessageLike | Exception) -> None: ...
-
-class QuorumPlan:
-    def __init__(
-        self,
-        node: contracts.QuorumNodeLike,
-        primary: contracts.QuorumPrimaryLike,
-        changes: contracts.ChangesLike,
-        replica_sets: dict[_T, ReplicaSet],
-        deletion_of: _DeletionOf[_StoreT, None],
-        success: contracts.MessageLike,
-        seconds: Callable[[], float],
-        timeout: float,
-    ) -> None: ...
-    def covers(self, keys: Iterable[bytes]) -> bool: ...
-    def send(self, keys: list[bytes], group: contracts.WriteGroupLike | None) -> bool: ...
 
 class Promise:
     def callback(self, response: contracts.MessageLike | None) -> None: ...

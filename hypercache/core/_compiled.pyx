@@ -33,7 +33,6 @@ from hypercache.core.handlers import (
     CommandFastPath,
     ImmediateFastPath,
     PublishFastPath,
-    QuorumFastPath,
     RaftFastPath,
     ReplicationFastPath,
 )
@@ -167,8 +166,6 @@ include "peers/change_sender.pxi"
 include "peers/commits.pxi"
 include "peers/raft.pxi"
 include "peers/pending_response.pxi"
-include "peers/quorum.pxi"
-include "peers/quorum_sender.pxi"
 include "peers/codec.pxi"
 include "peers/subscriptions.pxi"
 include "peers/busy_sender.pxi"

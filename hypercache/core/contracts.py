@@ -14,7 +14,7 @@ because the core imports them.
 from typing import TYPE_CHECKING, Any, Protocol, Self, TypeVar
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence, Sized
+    from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence, Sized
     from random import Random
 
     from hypercache.core._compiled import (
@@ -22,7 +22,6 @@ if TYPE_CHECKING:
         Engine,
         ForwardedBatch,
         ForwardQueue,
-        GroupRequest,
         Layout,
         NodeBatch,
         PeerConnection,
@@ -744,7 +743,7 @@ class CopiesLike(Protocol):
     def is_settled(self) -> bool: ...
 
 
-class RouterLike(Protocol[StoreT_contra, SessionT_contra, CommandT]):
+class RouterLike(Protocol[StoreT_contra, SessionT_contra]):
     """Routes commands to the nodes that own their keys."""
 
     @property
@@ -759,11 +758,7 @@ class RouterLike(Protocol[StoreT_contra, SessionT_contra, CommandT]):
     def replica_slots(self, store: StoreT_contra) -> bytes | None: ...
     def is_unsharded(self, store: StoreT_contra) -> bool: ...
     def fast_path_primaries(self, session: SessionT_contra) -> tuple[int, ...]: ...
-    def is_settled(self, store: StoreT_contra) -> bool: ...
     def guarded_fast_path_primaries(self, session: SessionT_contra) -> tuple[int, ...]: ...
-    def bounded(
-        self, session: SessionT_contra, call: Callable[[CommandT, list[bytes]], bytes]
-    ) -> Callable[[CommandT, list[bytes]], bytes]: ...
 
 
 class NodeRouterLike(Protocol):
@@ -1214,111 +1209,6 @@ class CommandRunnerLike(Protocol[LinkT_contra]):
     def answer(self, replies: bytes, sent_count: int) -> MessageLike | Awaitable[MessageLike]: ...
 
 
-class QuorumHandlerLike(Protocol[LinkT_contra]):
-    """The handler of a quorum store's writes."""
-
-    @property
-    def success(self) -> MessageLike: ...
-    def store_for(self, name: str, view: int, size: int, now_ms: int) -> object | None: ...
-    def write_packed(self, link: LinkT_contra, payload: bytes, now_ms: int) -> MessageLike | Awaitable[MessageLike] | None: ...
-
-
-class LeaseLike(Protocol):
-    """A node's lease for its quorum stores."""
-
-    @property
-    def until(self) -> float: ...
-
-
-class HandoverPauseLike(Protocol):
-    """The pause before a planned change of primaries."""
-
-    @property
-    def requests(self) -> dict[int, Any]: ...
-
-
-class QuorumNodeLike(Protocol):
-    """The quorum stores of a node."""
-
-    @property
-    def version(self) -> int: ...
-    @property
-    def lease(self) -> LeaseLike: ...
-    @property
-    def pause(self) -> HandoverPauseLike: ...
-
-
-class WriteGroupLike(Protocol):
-    """Changed keys that are acknowledged together."""
-
-    @property
-    def keys(self) -> set[bytes]: ...
-
-
-class PendingWritesLike(Protocol):
-    """The changes of a quorum store that have not reached a majority."""
-
-    @property
-    def count(self) -> int: ...
-    @property
-    def is_full(self) -> bool: ...
-    @property
-    def groups(self) -> Collection[WriteGroupLike]: ...
-    def hold(
-        self, keys: Iterable[tuple[int, bytes]], token: object, deadline: float, names: Collection[bytes], *, wrote: bool
-    ) -> bool: ...
-
-
-class GroupWriterLike(Protocol):
-    """Tracks the groups of a quorum store's primary."""
-
-    def track(self, keys: Iterable[bytes]) -> WriteGroupLike: ...
-    def on_majority(self, group: Any) -> None: ...
-    def on_failure(self, group: Any, feed: Any, keys: Iterable[bytes], response: object) -> None: ...
-
-
-class QuorumPrimaryLike(Protocol):
-    """A node's primary role in a quorum store."""
-
-    @property
-    def store(self) -> Any: ...
-    @property
-    def epochs(self) -> dict[int, Any]: ...
-    @property
-    def pending(self) -> PendingWritesLike: ...
-    @property
-    def groups(self) -> GroupWriterLike: ...
-
-
-class OutboxLike(Protocol):
-    """The keys that are queued for a replica."""
-
-    @property
-    def count(self) -> int: ...
-
-
-class QuorumWindowLike(Protocol):
-    """The messages in flight to one replica of a quorum store."""
-
-    @property
-    def requests(self) -> Sized: ...
-    def add(self, number: int, request: GroupRequest) -> None: ...
-    def pop(self, number: int) -> object: ...
-
-
-class QuorumFeedLike(Protocol):
-    """Sends a quorum store's changes to one replica."""
-
-    @property
-    def outbox(self) -> OutboxLike: ...
-    @property
-    def refused(self) -> bool: ...
-    @property
-    def large(self) -> Sized: ...
-    @property
-    def window(self) -> QuorumWindowLike: ...
-
-
 class ReplicateHandlerLike(Protocol[StoreT, LinkT_contra]):
     """The handler of replicated records."""
 
@@ -1376,7 +1266,6 @@ class ChangesLike(Protocol):
 
     @property
     def plans(self) -> dict[Any, Any]: ...
-    def is_sole_reader(self, sink: Any, store: Any) -> bool: ...
     def report_directly(self, store: Any, sinks: Any) -> None: ...
     def script_suspended(self) -> bool: ...
 

@@ -50,20 +50,6 @@ class ReplicationFastPath(ABC):
         """Make sure that the acknowledgements that the core has batched on a connection are sent in time."""
 
 
-class QuorumFastPath(ABC):
-    """Handler of QuorumWrite messages that takes them undecoded."""
-
-    success: Any  # the response if all records were stored
-
-    def store_for(self, name: str, view: int, size: int, now_ms: int) -> Any:
-        """Return the store if the core may apply ``size`` bytes of records and respond; None to get them in `write_packed`."""
-        return None
-
-    @abstractmethod
-    def write_packed(self, link: Any, payload: bytes, now_ms: int) -> Any:
-        """Return the response to a message's payload, or None, with nothing done, if the message must go to ``handle``."""
-
-
 class ImmediateFastPath(ABC):
     """Handler of Publish, Interests or Barrier messages that the core may decode and deliver, if they are from a member."""
 

@@ -36,7 +36,7 @@ class AsyncSession(CommandSession):
         self.outer, self.entry, self.request, self.may_wait = outer, entry, request, may_wait
         self.target = outer.store
         refusal = f"ERR plug-in command '{entry.name}' is asynchronous, so it can write only through call"
-        view: Any = RestrictedStore(self.target, (), refusal, outer.server)
+        view: Any = RestrictedStore(self.target, refusal, outer.server)
         self.store, self.owned, self.has_written = view, None, False
         script = outer.server.scripting.running if outer.scripted else None
         client = outer if script is None else script.caller

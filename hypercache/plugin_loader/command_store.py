@@ -22,7 +22,7 @@ from hypercache.values.overlays import Overlay
 from hypercache.values.registry import is_plugin_value
 
 if TYPE_CHECKING:
-    from collections.abc import Container, Sequence
+    from collections.abc import Sequence
 
     from hypercache.resp.context import ServerContext
 
@@ -35,10 +35,9 @@ class CommandStore(RestrictedStore):
 
     __slots__ = ("_blobs", "_collections", "_has_ended", "_opened", "_owned")
 
-    def __init__(self, store: Any, writable: Container[bytes] | None, refusal: str, server: ServerContext) -> None:
+    def __init__(self, store: Any, refusal: str, server: ServerContext) -> None:
         # This runs for each command, so it does not call the base class, and shares the empty mappings.
         self._store = store
-        self._writable = writable
         self._refusal = refusal
         self._server = server
         self._has_ended = False
@@ -129,8 +128,8 @@ class BlockingCommandStore(CommandStore):
 
     __slots__ = ("has_written",)
 
-    def __init__(self, store: Any, writable: Container[bytes] | None, refusal: str, server: ServerContext) -> None:
-        super().__init__(store, writable, refusal, server)
+    def __init__(self, store: Any, refusal: str, server: ServerContext) -> None:
+        super().__init__(store, refusal, server)
         self.has_written = False
 
     def replace(self, key: bytes, value: Any, by: Sequence[bytes] | None = None) -> None:

@@ -7,7 +7,7 @@ import msgspec
 
 from hypercache._hook_results import FAILURES, finished
 from hypercache.errors import CommandError
-from hypercache.levels import ASYNC, QUORUM, level_of
+from hypercache.levels import RAFT, level_of
 from hypercache.plugin_loader.async_commands import AsyncCommand
 from hypercache.plugin_loader.command_store import BlockingCommandStore, CommandStore
 from hypercache.plugin_loader.generators import contained_walk, internal_error
@@ -20,7 +20,7 @@ from hypercache.resp.replies import Pieces, error
 from hypercache.resp.table import ANY_CHANGE, Shares
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Container, Hashable, Mapping, Sequence
+    from collections.abc import Callable, Hashable, Mapping, Sequence
     from typing import Any
 
     from hypercache.resp.session import Session
@@ -145,19 +145,14 @@ def _first_shares(command: Command, function: Callable[..., Any], session: Sessi
     raise CommandError(f"ERR the shares of plug-in command '{command.name}' returned a reply instead of a query")
 
 
-def _restriction(command: Command, store: Any, args: list[bytes]) -> tuple[Container[bytes] | None, str]:
-    """Return the keys that a command may write (None for all), and the error for others: the reply would not wait for them."""
-    if store.level == ASYNC and store.log is None and store.guard is None:
-        return None, ""
-    level = level_of(store)
-    if "write" not in command.flags:
-        return (), f"ERR plug-in command '{command.name}' cannot write here: it lacks the flag write"
-    if level == ASYNC or isinstance(store, EffectRecorder):
-        return None, ""
-    if level == QUORUM:
-        refusal = f"ERR plug-in command '{command.name}' cannot write an undeclared key in a store of level quorum"
-        return {args[i] for i in key_positions(command, args) if i < len(args)}, refusal
-    return (), f"ERR plug-in command '{command.name}' cannot write to a store of level raft"
+def _write_refusal(command: Command, store: Any) -> str:
+    """Return the error for a command's writes if the reply would not wait for them; otherwise an empty string."""
+    is_raft = level_of(store) == RAFT
+    if "write" not in command.flags and (is_raft or store.guard is not None):
+        return f"ERR plug-in command '{command.name}' cannot write here: it lacks the flag write"
+    if is_raft and not isinstance(store, EffectRecorder):
+        return f"ERR plug-in command '{command.name}' cannot write to a store of level raft"
+    return ""
 
 
 def _refuse_endless_retries(name: str, blocks: Blocks, view: BlockingCommandStore, args: list[bytes], reply: object) -> None:
@@ -178,8 +173,7 @@ def _checked(command: Command, inspectors: Sequence[Callable[[Sequence[bytes]], 
         try:
             for inspect_request in inspectors:
                 inspect_request(args)
-            writable, refusal = _restriction(command, store, args)
-            view = view_class(store, writable, refusal, session.server)
+            view = view_class(store, _write_refusal(command, store), session.server)
             session.store = view
             reply = function(session, args)
             has_only_read = not writes
@@ -220,8 +214,8 @@ def _checked_steps(command: Command, steps: Callable[[Session, list[bytes]], Wal
         store = session.store
         # The reply to a write without keys waits for all keys.
         is_free = "write" in command.flags and not command.has_keys
-        writable, refusal = (None, "") if is_free else _restriction(command, store, args)
-        view: Any = RestrictedStore(store, writable, refusal, session.server)
+        refusal = "" if is_free else _write_refusal(command, store)
+        view: Any = RestrictedStore(store, refusal, session.server)
 
         def step(resume: Callable[[], Any]) -> Any:
             session.store = view

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.cluster_state.definitions import is_store_name
 from hypercache.errors import CommandError
-from hypercache.levels import ASYNC, level_of
+from hypercache.levels import RAFT, level_of
 from hypercache.limits import DELTA_VALUE_MIN_BYTES, RAFT_BLOB_MAX_BYTES, VALUE_MAX_BYTES
 from hypercache.plugin_loader._collections import lent_overlay
 from hypercache.plugin_loader.arguments import check_size, checked_collection, checked_deadline, checked_key, invalid
@@ -20,7 +20,7 @@ from hypercache.values.registry import is_built_in, stored_form
 from hypercache.values.tags import Tagged
 
 if TYPE_CHECKING:
-    from collections.abc import Container, Sequence
+    from collections.abc import Sequence
 
     from hypercache.resp.context import ServerContext
 
@@ -35,15 +35,14 @@ class RestrictedStore:
 
     Args:
         store: the store.
-        writable: the keys that can be written; None for all.
-        refusal: the text of the CommandError that any other write raises.
+        refusal: the text of the CommandError that any write raises; empty if the view is writable.
         server: has the size limit and the cluster's features; None in a message handler.
     """
 
-    __slots__ = ("_refusal", "_server", "_store", "_writable")
+    __slots__ = ("_refusal", "_server", "_store")
 
-    def __init__(self, store: Any, writable: Container[bytes] | None, refusal: str, server: ServerContext | None = None) -> None:
-        self._store, self._writable, self._refusal, self._server = store, writable, refusal, server
+    def __init__(self, store: Any, refusal: str, server: ServerContext | None = None) -> None:
+        self._store, self._refusal, self._server = store, refusal, server
 
     @property  # type: ignore[misc]
     def __class__(self) -> type:
@@ -136,7 +135,7 @@ class RestrictedStore:
 
     def replace(self, key: bytes, value: Any, by: Sequence[bytes] | None = None) -> None:
         """Like `Store.replace`. A plug-in's ``by`` is ignored: if it were wrong, the replicas would get another value."""
-        if self._writable is not None or self._store.write_refusal or type(key) is not bytes or len(key) > VALUE_MAX_BYTES:
+        if self._refusal or self._store.write_refusal or type(key) is not bytes or len(key) > VALUE_MAX_BYTES:
             key = self._writable_key(key)
         if type(value) is Blob:
             self._store.replace(key, self._blob_to_store(key, value), by if type(by) is tuple and by and by[0] is PATCH else None)
@@ -158,7 +157,7 @@ class RestrictedStore:
         key = checked_key(key)
         self._check_size("a key", len(key))
         require_writable(self._store)
-        if self._writable is not None and key not in self._writable:
+        if self._refusal:
             raise CommandError(self._refusal)
         return key
 
@@ -199,7 +198,7 @@ def _forwarded(name: str) -> property:
 
     def store_write(view: Any) -> Any:
         require_writable(view._store)
-        if view._writable is not None:
+        if view._refusal:
             raise CommandError(view._refusal)
         return getattr(view._store, name)
 
@@ -212,7 +211,7 @@ for _name in set(dir(Store)) - set(dir(RestrictedStore)):
 
 
 class RestrictedKeyspace:
-    """The keyspace of a plug-in's message handlers. Only commands can write to stores of level quorum or raft."""
+    """The keyspace of a plug-in's message handlers. Only commands can write to stores of level raft."""
 
     def __init__(self, keyspace: Any, plugin: str) -> None:
         self._keyspace = keyspace
@@ -238,5 +237,5 @@ class RestrictedKeyspace:
     def _restricted(self, store: Any) -> Any:
         if store is None:
             return None
-        refusal = f"ERR a handler of the plug-in '{self._plugin}' cannot write to a store of level {level_of(store)}"
-        return RestrictedStore(store, None if level_of(store) == ASYNC else (), refusal)
+        refusal = f"ERR a handler of the plug-in '{self._plugin}' cannot write to a store of level raft"
+        return RestrictedStore(store, refusal if level_of(store) == RAFT else "")

@@ -11,7 +11,7 @@ import msgspec
 from twisted.logger import Logger
 
 from hypercache.errors import MalformedMessageError
-from hypercache.levels import ASYNC
+from hypercache.levels import RAFT
 from hypercache.limits import FORWARDS_MAX_COUNT
 from hypercache.proxy.filtering.view import FilterView
 from hypercache.proxy.near_cache.cache import NearCache, NearReply
@@ -113,7 +113,7 @@ class _Lane:
 
 
 class ProxyReads:
-    """Serves the GETs of a proxy's clients on async stores.
+    """Serves the GETs of a proxy's clients on quorum and async stores.
 
     A GET may join an in-flight GET of the same key only if that one started after everything its client has seen (monotonic reads),
     and after the reply to this proxy's latest write of the key.
@@ -265,7 +265,7 @@ class ProxyReads:
 
     def lane_for(self, store: Any, resp: int) -> dict[bytes, Any] | None:
         """Return the compiled core's index of in-flight GETs by key, or None if coalescing does not apply."""
-        if not self.options.coalesce or store.level != ASYNC:
+        if not self.options.coalesce or store.level == RAFT:
             return None
         return self._core_lanes.setdefault((store.name, resp), {})
 

@@ -28,7 +28,7 @@ _EXPLORED_SHARE: Final = 64
 
 
 class ReadPolicies:
-    """Read policy per async store: ``store=policy`` entries and a default. Raises ConfigurationError for a bad entry."""
+    """Read policy per store: ``store=policy`` entries and a default. Raises ConfigurationError for a bad entry."""
 
     def __init__(self, default: str, named: Iterable[str] = ()) -> None:
         self._default = default

@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.errors import CommandError
-from hypercache.levels import ASYNC, RAFT
+from hypercache.levels import RAFT
 from hypercache.limits import FORWARD_TIMEOUT_SECONDS
 from hypercache.proxy.forwarding import ProxyForwarding, written_keys
 from hypercache.proxy.reads import InFlightRead, ProxyReads, ReadOptions
@@ -39,7 +39,7 @@ _JOINABLE_MAX_COUNT: Final = 8
 class ProxyRouter(Router):
     """Routes commands to the nodes that own their keys.
 
-    ``replicas`` is the default number of replicas per slot. ``options`` configures reads of async stores. ``any_node`` forwards
+    ``replicas`` is the default number of replicas per slot. ``options`` configures reads. ``any_node`` forwards
     commands on Raft stores.
     """
 
@@ -121,7 +121,7 @@ class ProxyRouter(Router):
 
     @property
     def ownership_inputs(self) -> tuple[Ring, Any]:
-        """The objects that determine the primaries of async stores (`Router.ownership_inputs`)."""
+        """The objects that determine the primaries (`Router.ownership_inputs`)."""
         return self._ring, self._token
 
     def fast_path_primaries(self, session: Session) -> tuple[int, ...]:
@@ -154,9 +154,8 @@ class ProxyRouter(Router):
             self._retry_later(session, list(tasks))
             return
         view, count = self.view.of(store.name), self.count_of(store)
-        is_async = store.level == ASYNC
         # Tracking clients must read from the primary, which sends the invalidations. Importers see other keys than the rest.
-        served = is_async and session.tracking is None and not session.import_source
+        served = session.tracking is None and not session.import_source
         if view.unsharded:
             if not primaries[0]:
                 refuse(tasks, NO_PRIMARY)
@@ -208,7 +207,7 @@ class ProxyRouter(Router):
     def _on_written(self, session: Session, written: Iterable[bytes]) -> None:
         """Invalidate written keys after a node has answered, or the outcome has become unknown."""
         store: Any = session.store
-        if store.level == ASYNC:
+        if store.level != RAFT:
             self.reads.writes(store.name, written)
             if self.reads.options.filters is not None:
                 self.reads.options.filters.wrote(store.name, written)

@@ -28,7 +28,7 @@ from hypercache.raft_driver.applier import EntryApplier, Loaded
 from hypercache.raft_driver.proposals import Proposals
 from hypercache.raft_driver.reads import Reads
 from hypercache.raft_driver.snapshots import Snapshots
-from hypercache.wire.messages import AppendEntries, InstallSnapshot, Propose, ReadIndex
+from hypercache.wire.messages import Propose, ReadIndex
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -122,10 +122,6 @@ class Consensus:
         # While True, ticks accumulate, and must be delivered before any other input to the core.
         self._sleeps = False
         self._seen = self._view()
-        # The latest term from whose leader this node has received a message, and the clock times of the last messages from that
-        # leader and from an earlier one. It may have received one just before its start.
-        self._contact_term = 0
-        self._contact_at = self._earlier_contact_at = clock.seconds()
 
     # Life cycle
 
@@ -212,10 +208,6 @@ class Consensus:
                 message = Propose(message.client_id, message.sequence, message.lowest_unanswered, data)
             elif isinstance(message, ReadIndex):
                 self._deliver_ticks()
-        if isinstance(message, (AppendEntries, InstallSnapshot)) and message.term >= self.raft.term:
-            if message.term > self._contact_term:
-                self._contact_term, self._earlier_contact_at = message.term, self._contact_at
-            self._contact_at = self._clock.seconds()
         try:
             self.raft.step(sender, message, exchange)
         except MalformedMessageError:
@@ -303,15 +295,6 @@ class Consensus:
         """Return the boot number of another process with this node's id, if the node's session is still that one's; else 0."""
         return self._proposals.foreign_boot(self.applying.sessions.lowest_of(self.raft.node_id))
 
-    def quiet_seconds(self) -> float:
-        """Return for how long this node has not helped a leader of an earlier term to confirm a read, not even as that leader."""
-        term, leader, _ = self._seen
-        if leader == self.raft.node_id and term != self.raft.term:
-            return 0.0
-        return float(
-            self._clock.seconds() - (self._earlier_contact_at if self._contact_term == self.raft.term else self._contact_at)
-        )
-
     @property
     def leads(self) -> bool:
         """Whether this node considers itself the leader."""
@@ -369,8 +352,6 @@ class Consensus:
         if view != self._seen:
             leader_changed = self._seen[:2] != view[:2]
             self.leaderships += leader_changed and self.leads
-            if leader_changed and self._seen[1] == raft.node_id:
-                self._contact_at = self._earlier_contact_at = self._clock.seconds()
             self._seen = view
             if leader_changed:
                 self._proposals.leader_changed()

@@ -1,1 +1,1 @@
-"""Replication between nodes: the live change stream, anti-entropy and quorum writes."""
+"""Replication between nodes: the live change stream, commits and anti-entropy."""

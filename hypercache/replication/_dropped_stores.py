@@ -24,7 +24,7 @@ _BARRIER_SECONDS: Final = 2.5
 
 
 class DroppedStores:
-    """Knows which members have applied the drops of ``async`` stores."""
+    """Knows which members have applied the drops of ``quorum`` and ``async`` stores."""
 
     def __init__(self, replicator: RingReplicator, inbound: InboundStreams, state: Callable[[], ControlState]) -> None:
         self._replicator = replicator
@@ -42,7 +42,7 @@ class DroppedStores:
             return
         for name, old in before.stores.items():
             new = after.stores.get(name)
-            if old.level is Level.ASYNC and (new is None or new.created_index != old.created_index):
+            if old.level is not Level.RAFT and (new is None or new.created_index != old.created_index):
                 self._dropped[name] = self._latest = after.version
         for peer in self._replicator.peers.values():
             if peer.link is not None:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 from twisted.logger import Logger
 
 from hypercache.changes.stamps import make_stamp, milliseconds_of
-from hypercache.levels import ASYNC, level_of
+from hypercache.levels import RAFT, level_of
 from hypercache.replication.write_history import failed_between
 from hypercache.serving.reasons import CLOCK_AHEAD
 
@@ -145,5 +145,5 @@ class ClockSkewMonitor:
 
 
 def _is_corrected(store: Any) -> bool:
-    """Return True if clock correction applies to the store. Stamps in Raft and quorum stores are shared with a majority."""
-    return level_of(store) == ASYNC
+    """Return True if clock correction applies to the store. Stamps in Raft stores are shared with a majority."""
+    return level_of(store) != RAFT

@@ -116,8 +116,7 @@ class Committer:
         placements: set[tuple[View, int]] = set()
         for store in stores:
             view, count = self._placement_of(store)
-            has_replicas = bool(view.other_nodes()) and (count > 1 or view.pending is not None)
-            is_replicated = has_replicas and self._replicator.wants_changes(store)
+            is_replicated = bool(view.other_nodes()) and (count > 1 or view.pending is not None)
             store.table.commits = self.commits if is_replicated else None
             store.table.awaits_commit = is_replicated and store.level == QUORUM
             if is_replicated:

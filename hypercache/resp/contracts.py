@@ -64,7 +64,7 @@ class StoreLog(Protocol):
 
 
 class Guard(Protocol):
-    """A barrier that delays a store's replies until a majority of replicas, or the disk, has the writes."""
+    """A barrier that delays a store's replies until the disk has the writes."""
 
     def hold(self, entries: Sequence[Command], requests: Sequence[list[bytes]], done: Callable[[str | None], None]) -> bool:
         """Delay the replies to commands that have just run.
@@ -149,11 +149,8 @@ class Router(Protocol):
     def is_unsharded(self, store: Any) -> bool:
         """Return whether all slots of a store have the same primary by design."""
 
-    def unserved(self, store: Any) -> Sequence[int] | None:
+    def waiting_of(self, store: Any) -> Sequence[int] | None:
         """Return a per-slot mask of slots that the ring assigns to this node but that it cannot serve yet, or None."""
-
-    def refusal(self, store: Any, slot: int) -> str:
-        """Return the error text for a slot that will not recover by itself, or "" if it may be served soon."""
 
     def owned(self, store: Any) -> Sequence[int] | None:
         """Return a per-slot mask with 1 for slots whose commands run locally, or None if all do."""
@@ -176,7 +173,7 @@ class Router(Protocol):
 
     @property
     def is_cut_off(self) -> bool:
-        """Whether this node is cut off from the majority, and so refuses the stores of level ``async``."""
+        """Whether this node is cut off from the majority, and so refuses the ``quorum`` and ``async`` stores."""
 
     @property
     def holds_all(self) -> bool:

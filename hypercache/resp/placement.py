@@ -4,7 +4,7 @@ import re
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from hypercache.levels import ASYNC
+from hypercache.levels import RAFT
 from hypercache.resp.replies import OK, array, integer
 from hypercache.resp.reply_scanner import elements
 from hypercache.resp.table import Command, Part
@@ -20,7 +20,7 @@ _WILDCARD: Final = re.compile(rb"[*?[\\]")
 
 def spread_error(store: StoreLike, what: str) -> str:
     """Return the error, without a code, for something that needs all keys of a store at one node. It names the way out."""
-    way_out = f"run HYPERCACHE.STORE SET {store.name} SHARDING off" if store.level == ASYNC else "use a store of level raft"
+    way_out = f"run HYPERCACHE.STORE SET {store.name} SHARDING off" if store.level != RAFT else "use a store of level raft"
     return f"{what} needs all keys of the store at one node; to allow that, {way_out}"
 
 
@@ -37,7 +37,7 @@ def pattern_slot(pattern: bytes) -> int:
 def cross_slot_error(session: Session) -> str:
     """Return the CROSSSLOT error. It names the way out if the client could use an unsharded store."""
     store = session.store
-    if session.clustered or store.level != ASYNC:
+    if session.clustered or store.level == RAFT:
         return CROSS_SLOT
     return f"{CROSS_SLOT}; to allow that, run HYPERCACHE.STORE SET {store.name} SHARDING off"
 

@@ -109,7 +109,7 @@ class View:
     # Stores
 
     def of(self, store: str) -> View:
-        """Return the view that places the slots of a store of level ``async``."""
+        """Return the view that places the slots of a ``quorum`` or ``async`` store."""
         return self.stores.get(store, self)
 
     def has_same_primaries(self, other: View) -> bool:

@@ -195,7 +195,6 @@ def _services(
     yield Step("membership", lambda: port.join(ports.host_of("cluster"), *ports.advertised_addresses()), port.leave)
     yield Step("consensus", consensus.start, consensus.stop)
     yield Step("view monitor", stop=cluster.routing.stop)
-    yield Step("quorum stores", stop=data.sharding.quorum.stop)
     if env.settings.plugins.strict:
         yield Step("check of store plug-ins", server.store_plugins.require_attached)
     yield Step("store plug-ins", stop=server.store_plugins.stop)
@@ -225,7 +224,6 @@ def _build_data(
         reactor=env.reactor,
         tracer=env.tracer,
         alone=not (settings.cluster.join or identity.clustered or founding_wait(settings, identity)),
-        epochs=persistence.levels,
         report_failure=env.command_failed,
         wall=env.wall,
         links=links,
@@ -296,7 +294,6 @@ def _build_server(env: NodeEnvironment, data: DataParts, cluster: ClusterParts) 
         consensus.control,
         persistence=data.persistence.stats,
         sections={
-            "quorum": data.sharding.quorum.stats,
             "plugins": env.stopwatch.stats,
             "paths": paths.stats,
             "losses": data.sharding.losses.stats,

@@ -25,7 +25,6 @@ if TYPE_CHECKING:
     from hypercache.plugin_loader import Plugins
     from hypercache.plugin_loader.stopwatch import Stopwatch
     from hypercache.raft_stores.machine import ClusterMachine
-    from hypercache.replication.quorum.contracts import QuorumPersistence
     from hypercache.roles.wiring.cluster_port import ClusterPort
     from hypercache.roles.wiring.ports import Ports
     from hypercache.storage_tier.write_behind.queue import QueueFile
@@ -66,10 +65,6 @@ class Environment(Protocol):
 
 class StorePersistence(Persistence, LocalLog, CopyFiles, Protocol):
     """What keeps a node's stores across restarts."""
-
-    @property
-    def levels(self) -> QuorumPersistence:
-        """Keeps the synced epochs of the quorum stores."""
 
     @property
     def discards_at_stop(self) -> bool:

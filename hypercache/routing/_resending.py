@@ -8,7 +8,7 @@ such a command.
 import re
 from typing import TYPE_CHECKING, Final
 
-from hypercache.levels import ASYNC
+from hypercache.levels import RAFT
 from hypercache.resp.execution.batch import parse_batch
 from hypercache.resp.execution.run_as import unwrap_request
 from hypercache.resp.metadata.traits import ASKS_REMOTE, IS_BATCH
@@ -31,7 +31,7 @@ _NAME_MAX_BYTES: Final = max(map(len, _COMMAND_NAMES))
 def is_resendable(session: Session, entry: Command) -> bool:
     """Return whether the node or proxy that has forwarded a write leaves the decision to the next primary."""
     store = session.store
-    return store.level == ASYNC and not store.has_vectors and entry.has_keys and not entry.is_async
+    return store.level != RAFT and not store.has_vectors and entry.has_keys and not entry.is_async
 
 
 def are_repeatable(server: ServerContext, store: StoreLike, requests: Iterable[list[bytes]]) -> bool:

@@ -8,7 +8,6 @@ from zope.interface import implementer
 
 from hypercache.core.handlers import CommandFastPath
 from hypercache.interfaces import IMessageHandler
-from hypercache.levels import ASYNC
 from hypercache.limits import FORWARD_REPLIES_BYTES, FORWARD_TIMEOUT_SECONDS, LARGE_REPLY_BYTES, MIB, REPLY_DELAY_MS
 from hypercache.raft_stores.gateway import NO_LEADER
 from hypercache.resp import RequestParser, Session, engine_for
@@ -73,7 +72,7 @@ class CommandHandler(CommandFastPath):
     """Runs data commands on behalf of other nodes.
 
     ``serving`` decides on the commands of raft stores, which a proxy can send to another node. ``timeout`` is that of the senders.
-    ``begun`` records the requests, for the replicas. ``router`` decides on resent and delayed commands of async stores.
+    ``begun`` records the requests, for the replicas. ``router`` decides on resent and delayed commands.
     """
 
     message_type = Command.TYPE
@@ -199,7 +198,7 @@ class CommandHandler(CommandFastPath):
         return interruption
 
     def watch_failovers(self, link: PeerLink | None, may_run: Callable[[], bool | None] | None = None) -> Callable[[], str]:
-        """Return the `Session.interruption` for commands on an async store that begin to wait now.
+        """Return the `Session.interruption` for commands without a Raft log that begin to wait now.
 
         If this node is replaced, their sender may resend them to the next primary, so they must not run when the slots return.
         This node may not learn of that in time, so they do not run either once the sender's ``link`` has been silent.
@@ -343,7 +342,7 @@ class _CommandRunner:
         self._size = 0
         if self.session.store.log is not None:
             self.session.interruption = self.handler.watch_interruptions()
-        elif self.session.store.level == ASYNC and self.session.interruption is str:
+        elif self.session.interruption is str:
             self.session.interruption = self.handler.watch_failovers(link, self.may_run)
         self._run(replies)
         if self._is_done:

@@ -59,12 +59,12 @@ class OwnSlotsFlush:
         for store in stores:
             store.leases.clear()
             keys: list[bytes] = []
-            unserved = self._router.unserved(store)
+            unserved = self._router.waiting_of(store)
             for slot in range(SLOTS):
                 while unserved is not None and unserved[slot]:
                     # The slot is this node's, but is held, for example after a stall. No keys means "wait".
                     yield store, []
-                    unserved = self._router.unserved(store)
+                    unserved = self._router.waiting_of(store)
                 # Checked for each slot, because the ring may have changed.
                 owned = self._router.owned(store)
                 if owned is None or owned[slot]:
@@ -72,7 +72,7 @@ class OwnSlotsFlush:
                 while len(keys) >= EMPTYING_SLICE_COUNT:
                     yield store, keys[:EMPTYING_SLICE_COUNT]
                     keys = keys[EMPTYING_SLICE_COUNT:]
-                    unserved = self._router.unserved(store)
+                    unserved = self._router.waiting_of(store)
             if keys:
                 yield store, keys
 

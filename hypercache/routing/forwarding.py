@@ -19,7 +19,7 @@ from hypercache.errors import (
     RefusedError,
     RequestError,
 )
-from hypercache.levels import ASYNC
+from hypercache.levels import RAFT
 from hypercache.limits import (
     FORWARD_BATCH_BYTES,
     FORWARD_MAX_BYTES,
@@ -310,7 +310,7 @@ class Forwarding:
 
     def retains_values(self, session: Session, count: int, size: int) -> bool:
         """Return whether writes are large enough to retain for value references (`hypercache.net.peers.value_references`)."""
-        return size >= count * KEPT_VALUE_MIN_BYTES and self._is_replica and session.store.level == ASYNC
+        return size >= count * KEPT_VALUE_MIN_BYTES and self._is_replica and session.store.level != RAFT
 
     def usable_link(self, node: int) -> PeerLink | None:
         """Return the link for sending commands to a member, or None."""

@@ -12,9 +12,7 @@ from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.errors import LinkLostError
-from hypercache.levels import ASYNC, QUORUM
 from hypercache.limits import FORWARD_TIMEOUT_SECONDS, FORWARD_WAIT_SHARE
-from hypercache.replication.quorum.guard import bounded
 from hypercache.resp.execution.failover import DISCONNECTED, NO_PRIMARY, must_reroute
 from hypercache.resp.execution.local_run import run_here
 from hypercache.resp.execution.refusing_log import RefusingLog
@@ -67,8 +65,6 @@ if TYPE_CHECKING:
     from hypercache.core.contracts import CopiesLike, InboundStreamsLike
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.net.tracing import Tracer
-    from hypercache.replication.quorum.manager import QuorumStores
-    from hypercache.replication.quorum.store import QuorumStore
     from hypercache.replication.sync.groups import SyncGroups
     from hypercache.resp.session import Session
     from hypercache.resp.table import Command, Shares
@@ -93,7 +89,6 @@ _VERSION_BITS: Final = 31
 _NOWHERE: Final = (NO_NODE,) * SLOTS
 _NONE_OWNED: Final = bytes(SLOTS)
 DOWN: Final = "CLUSTERDOWN Hash slot {slot} is not served: none of its replicas is alive"
-TOO_MANY_PENDING: Final = "TRYAGAIN too many writes are waiting for a majority of their replicas"
 _UNREACHABLE: Final = "CLUSTERDOWN the node that serves this key cannot be reached, or is not known yet; try again"
 
 
@@ -108,7 +103,6 @@ class Router:
         client_address: returns a node's client host and port; None if unknown.
         timeout: the timeout of a forwarded command, in seconds.
         handover: tracks this node's slots that still await handover from their previous primary; None if there are never any.
-        quorum: this node's manager of quorum stores; None if there are never any.
         grace_period: returns for how many seconds beyond their deadline commands are retried, because a node has been busy.
         consistency_inputs: the state that ``is_consistent_with`` reads besides the ring; None if it reads nothing else.
         may_run_again: as `hypercache.replication.sync._lost_writes.LostWrites.may_run_again`.
@@ -136,7 +130,6 @@ class Router:
         timeout: float = FORWARD_TIMEOUT_SECONDS,
         tracer: Tracer | None = None,
         handover: SyncGroups | None = None,
-        quorum: QuorumStores | None = None,
         flush: FlushOptions | None = None,
         may_be_outdated: Callable[[], bool] = bool,
         is_consistent_with: Callable[[int], bool] = lambda _: True,
@@ -155,7 +148,6 @@ class Router:
         # Returns whether the local copy of a primary's slots has only complete transactions.
         self._is_consistent_with = is_consistent_with
         self.consistency_inputs = consistency_inputs
-        self._quorum = quorum
         self._handover = handover
         self._seen_waiting: object = None
         self._replicas = replicas
@@ -204,7 +196,7 @@ class Router:
     def assignment_fingerprint(self, store: Store) -> int:
         """Return a fingerprint of a store's slot assignment. It is equal on nodes with the same ring."""
         view, count = self._ring.view.of(store.name), self.count_of(store)
-        if not self._ring.is_provisional or self._quorum_of(store) is not None:
+        if not self._ring.is_provisional:
             return view.version
         return view.version + (crc32(repr(view.acting(count)).encode()) << _VERSION_BITS)
 
@@ -233,26 +225,8 @@ class Router:
             self._short[key] = view.short_of_replicas(count) & view.served_by((ring.own_id,), count)
         return self._short[key]
 
-    def unserved(self, store: Store) -> bytearray | None:
-        """Return a slot map with 1 for the store's slots that are assigned here but not served now; None if there are none."""
-        quorum = self._quorum_of(store)
-        if quorum is None or self._quorum is None:
-            return self.waiting_of(store)
-        unserved = self._quorum.unserved(quorum)
-        return unserved if 1 in unserved else None
-
-    def refusal(self, store: Store, slot: int) -> str:
-        """Return the error for an unserved slot that will not recover by itself; empty if it may be served soon."""
-        quorum = self._quorum_of(store)
-        return quorum.primary.refusal(slot) if quorum is not None else ""
-
     def owned(self, store: Store) -> bytearray | None:
         """Return a slot map with 1 for the store's slots whose commands run locally; None if all do."""
-        # Called once per client read. `_quorum_of` is inlined, because the call would be a large part of its cost.
-        if self._quorum is not None and store.level != ASYNC:
-            quorum = self._quorum.of(store)
-            if quorum is not None:
-                return quorum.primary.owned
         handover = self._handover
         view, token = self._ring.view, handover.waiting if handover is not None else None
         if view is not self._seen or token is not self._seen_waiting:
@@ -270,7 +244,7 @@ class Router:
 
     @property
     def ownership_inputs(self) -> tuple[Ring, SyncGroups | None]:
-        """The inputs of `owned` for `async` stores. Its result is unchanged while their ``view`` and ``waiting`` are."""
+        """The inputs of `owned`. Its result is unchanged while their ``view`` and ``waiting`` are."""
         return self._ring, self._handover
 
     def replica_slots(self, store: Store) -> bytes | None:
@@ -278,7 +252,7 @@ class Router:
 
         It is unchanged while the ring, `halted` and `consistency_inputs` are.
         """
-        is_serving = store.level == ASYNC and not self.relays and not self.halted and self._ring.view.live
+        is_serving = not self.relays and not self.halted and self._ring.view.live
         return self._consistent_slots(store) if is_serving else None
 
     def _consistent_slots(self, store: Store) -> bytes | None:
@@ -296,10 +270,6 @@ class Router:
             slots = view.has(self.count_of(store)) & view.served_by(primaries)
             self._replica_slots[key] = slots.to_bytes(SLOTS) if slots else None
         return self._replica_slots[key]
-
-    def _quorum_of(self, store: Store) -> QuorumStore | None:
-        """Return the quorum state of a store; None if it has another consistency level."""
-        return self._quorum.of(store) if self._quorum is not None and store.level != ASYNC else None
 
     def run(
         self, session: Session, entries: Sequence[Command], requests: Sequence[list[bytes]], call: Call, done: Done
@@ -356,7 +326,7 @@ class Router:
 
     @property
     def is_cut_off(self) -> bool:
-        """Whether this node is cut off from the majority. It then knows no primary of an ``async`` store."""
+        """Whether this node is cut off from the majority. It then knows no primary."""
         return bool(self._ring.suspects)
 
     @property
@@ -372,7 +342,7 @@ class Router:
     def fast_path_primaries(self, session: Session) -> tuple[int, ...]:
         """Return the primary of each slot if the compiled core may forward the client's commands; otherwise ``()``."""
         store: Any = session.store
-        if store.level != ASYNC or store.guard is not None:
+        if store.guard is not None:
             return ()
         if self._redirects(session) or session.import_source or self.waiting_of(store) is not None:
             return ()
@@ -387,27 +357,9 @@ class Router:
             return ()
         if store.pressure is not None and not store.pressure.admits(store, session.server.table.commands["set"]):
             return ()
-        # Commands of several clients share one response, so a slot without a majority would delay the other clients.
-        may_bundle = not (session.forwarded or self._redirects(session))
-        if store.level == ASYNC:
-            if self.waiting_of(store) is not None:
-                return ()
-        elif self._quorum is None or not self._quorum.serves_all(store):
+        if self.waiting_of(store) is not None:
             return ()
-        else:
-            may_bundle = may_bundle and self._quorum.has_majorities
-        return self.primaries(store) if may_bundle else _NOWHERE
-
-    def is_settled(self, store: Any) -> bool:
-        """Return True if what was just read from a quorum store may be revealed at once (`QuorumStores.is_settled`)."""
-        return self._quorum is not None and self._quorum.is_settled(store)
-
-    def bounded(self, session: Session, call: Call) -> Call:
-        """Wrap ``call`` so that it rejects commands that would create a value too large to replicate."""
-        store: Any = session.store
-        if self._quorum is None or self._quorum_of(store) is None:
-            return call
-        return bounded(session.server, call, self._quorum.value_max)
+        return _NOWHERE if session.forwarded or self._redirects(session) else self.primaries(store)
 
     def _until(self, session: Session) -> float:
         """Return until when commands may wait here for memory; 0 for no limit. A forwarding node needs its response in time."""
@@ -427,7 +379,7 @@ class Router:
         passed: set[int] = set()
 
         def checked(entry: Command, request: list[bytes]) -> bytes:
-            is_given_up = session.forwarded and store.level == ASYNC and session.interruption()
+            is_given_up = session.forwarded and session.interruption()
             owned = _NONE_OWNED if is_given_up else self.owned(store)
             if owned is not None or passed:
                 slots = [slot_of(request[pos]) for pos in key_positions(entry, request)]
@@ -447,20 +399,16 @@ class Router:
 
     def primaries(self, store: Store) -> tuple[int, ...]:
         """Return the primary of each slot of a store; 0 for a slot without one."""
-        quorum = self._quorum_of(store)
-        if quorum is not None and self._quorum is not None:
-            return self._quorum.primaries(quorum)
         if self._ring.suspects:
             return _NOWHERE
         return self._ring.view.of(store.name).primaries_by(store.replicas or self._replicas)
 
     def primary_nodes(self, store: Store) -> set[int]:
         """Return the distinct `primaries`, without a pass over all slots."""
-        quorum = self._quorum_of(store)
-        if quorum is None and self.is_cut_off:
+        if self.is_cut_off:
             return {NO_NODE}
-        view = self._ring.view.of(store.name) if quorum is None else self._ring.view
-        return set(compress(view.acting(self.count_of(store) if quorum is None else quorum.replicas), view.table.sizes))
+        view = self._ring.view.of(store.name)
+        return set(compress(view.acting(self.count_of(store)), view.table.sizes))
 
     def run_on_any(self, session: Session, entry: Command, request: list[bytes], done: Callable[[bytes], None]) -> None:
         """Raise AssertionError. Only a proxy delegates such commands; a node runs them itself."""
@@ -491,15 +439,7 @@ class Router:
         here: list[CommandTask] = []
         remote: dict[int, list[CommandTask]] = {}
         own = self._ring.view.own_id
-        quorum = self._quorum_of(store)
-        waiting: bytearray | None
-        if quorum is not None and self._quorum is not None:
-            waiting = self._quorum.unserved(quorum)
-            if quorum.primary.pending.is_full:
-                refuse(tasks, TOO_MANY_PENDING)
-                return
-        else:
-            waiting = self.waiting_of(store)
+        waiting = self.waiting_of(store)
         deferred: list[CommandTask] = []
         returned = ""  # the error that has returned a forwarded command. The later ones must not overtake it
         redirects = self._redirects(session)
@@ -513,11 +453,7 @@ class Router:
                 deferred.append(task)
                 continue
             unserved_slot = -1 if waiting is None else _first_marked_slot(waiting, entry, request)
-            if unserved_slot >= 0 and (quorum is not None or not (session.readonly and "readonly" in entry.flags)):
-                refusal = self.refusal(store, unserved_slot)
-                if refusal:
-                    task.refuse(refusal)
-                    continue
+            if unserved_slot >= 0 and not (session.readonly and "readonly" in entry.flags):
                 if slot < 0:
                     # Later commands on its other keys must wait for it.
                     waiting = _mark_slots(waiting, entry, request)
@@ -539,7 +475,7 @@ class Router:
                     remote.setdefault(node, []).append(task)
             elif not key_positions(entry, request) or (not redirects and self.owned(store) is None):
                 here.append(task)
-            elif session.forwarded and not may_split(entry, request) and store.level == ASYNC:
+            elif session.forwarded and not may_split(entry, request):
                 # The sender already, or still, sees the store as unsharded. It retries until both nodes agree.
                 task.refuse(returned := self._moved(0, primaries[0]))
             elif redirects or not may_split(entry, request):
@@ -652,7 +588,7 @@ class Router:
 
     def _may_read_here(self, store: Store, entry: Command, slot: int) -> bool:
         """Return whether a READONLY client may run this command on the local replica."""
-        if "readonly" not in entry.flags or NEEDS_PRIMARY in entry.traits or store.level == QUORUM:
+        if "readonly" not in entry.flags or NEEDS_PRIMARY in entry.traits:
             return False
         slots = self._consistent_slots(store)
         return slots is not None and bool(slots[slot])
@@ -704,7 +640,7 @@ class Router:
         store: Any = session.store
         entries = [task.entry for task in tasks]
         requests = [task.request for task in tasks]
-        call = self.bounded(session, tasks[0].sink.call)
+        call = tasks[0].sink.call
         may_run: Callable[[], bool | None] = bool
         if (lost := lost_request_of(tasks)) is not None:
             if are_repeatable(session.server, store, requests):

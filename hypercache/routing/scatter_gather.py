@@ -13,7 +13,6 @@ import msgspec
 from hypercache._tasks import WorkQueue, scheduler_of
 from hypercache.changes.stamps import milliseconds_of
 from hypercache.errors import CommandError
-from hypercache.levels import QUORUM
 from hypercache.limits import CLOCK_SKEW_MAX_SECONDS, FORWARD_RETRY_MAX_SECONDS
 from hypercache.resp.commands.cluster import shard_queries
 from hypercache.resp.commands.keys.keyspace import check_flush
@@ -45,10 +44,6 @@ _FLUSH_UNCONFIRMED: Final = "UNKNOWN a node has not confirmed the flush, which m
 _RETRIED: Final = (b"-CLUSTERDOWN", b"-TRYAGAIN")
 
 
-def _cannot_flush(name: str, done: Callable[[bytes], None]) -> None:
-    done(error(f"ERR store '{name}' cannot be emptied from here"))
-
-
 def _fail_flush(task: CommandTask, reply: bytes) -> None:
     """Pass on an error after some node may have flushed. A refusal would claim that nothing has changed."""
     if reply.startswith(b"-READONLY"):
@@ -61,8 +56,6 @@ def _fail_flush(task: CommandTask, reply: bytes) -> None:
 class FlushOptions(NamedTuple):
     """The collaborators and the limit of flushes and other writes to a whole store."""
 
-    # Flushes a quorum store through Raft. Takes the store's name and a callback for the reply.
-    flush_quorum_store: Callable[[str, Callable[[bytes], None]], None] = _cannot_flush
     is_backlogged: Callable[[], bool] = bool  # returns whether replication of this node's changes is lagging
     skew_max_ms: int = int(CLOCK_SKEW_MAX_SECONDS * 1000)  # the maximum clock skew between nodes
     changed: Callable[[], object] = bool  # called after this node has run its own part, to replicate the changes
@@ -118,8 +111,6 @@ class ScatterGather:
                 # Keys that exist only in the storage tier are in no local slot, so a backed store is always flushed as a whole.
                 if session.clustered and store.backing is None:
                     self._flush_own_slots(session, task, entry.flushes.encode())
-                elif store.level == QUORUM:
-                    self._flush_quorum_store(session, task)
                 else:
                     self._flush(session, task, entry.flushes.encode())
                 return
@@ -244,19 +235,6 @@ class ScatterGather:
             )
 
         self._query_primaries(session, task, shard_queries.share_count, [], served)
-
-    def _flush_quorum_store(self, session: Session, task: CommandTask) -> None:
-        """Flush a quorum store through a Raft entry. The reply is sent only after every primary has applied it."""
-
-        def on_committed(reply: bytes) -> None:
-            if reply == OK:
-                sink = collect_replies(1, lambda errors: _fail_flush(task, errors[0]), task.sink.deadline, task.sink.call)
-                confirmation = CommandTask(task.entry, task.request, sink, 0)
-                self._query_primaries(session, confirmation, shard_queries.share_count, [], lambda _: task.reply(OK))
-            else:
-                task.reply(reply)
-
-        self._options.flush_quorum_store(session.store.name, on_committed)
 
     # All nodes
 

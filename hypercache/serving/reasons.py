@@ -49,10 +49,9 @@ class Event(Enum):
 class StoreKind(Enum):
     """The rules by which a store is served."""
 
-    ASYNC = "async"
-    QUORUM = "quorum"
+    RING = "quorum or async"  # the ring gives each slot a primary
     RAFT = "raft"
-    NONE = "no store"  # for requests that concern the whole node
+    NONE = "no store"  # for requests that concern the whole node; a refused READ or WRITE is refused at admission
 
 
 class Request(Enum):
@@ -96,12 +95,12 @@ _HOLD: Final = Verdict.HOLD
 _REFUSE: Final = Verdict.REFUSE
 _WRITES: Final = (Request.WRITE,)
 _COMMANDS: Final = (Request.READ, Request.WRITE)
-_ASYNC: Final = (StoreKind.ASYNC,)
-_STORES: Final = (StoreKind.ASYNC, StoreKind.QUORUM, StoreKind.RAFT)
+_RING: Final = (StoreKind.RING,)
+_STORES: Final = (StoreKind.RING, StoreKind.RAFT, StoreKind.NONE)
 _NOT_READY: Final = Rule(_REFUSE, (Request.PROBE,), (StoreKind.NONE,))
-_ASYNC_HELD: Final = Rule(_HOLD, (*_COMMANDS, Request.CONFIRMATION), _ASYNC)
+_RING_HELD: Final = Rule(_HOLD, (*_COMMANDS, Request.CONFIRMATION), _RING)
 _MINORITY_TEXT: Final = "it does not reach a majority of the voters (if they are lost for good, see hypercache recover)"
-_MINORITY_RULES: Final = (_ASYNC_HELD, Rule(_REFUSE, (Request.FORWARDED,), (StoreKind.RAFT,)), _NOT_READY)
+_MINORITY_RULES: Final = (_RING_HELD, Rule(_REFUSE, (Request.FORWARDED,), (StoreKind.RAFT,)), _NOT_READY)
 
 FORKED: Final = Reason(
     "forked",
@@ -138,7 +137,7 @@ CLOCK_AHEAD: Final = Reason(
     "the clock of this node is {} seconds ahead of most others, which would reject its writes; correct the clock",
     set_by=(Event.CLOCK_AHEAD,),
     cleared_by=(Event.CLOCK_AGREES,),
-    rules=(Rule(_REFUSE, _WRITES, (*_ASYNC, StoreKind.QUORUM)),),
+    rules=(Rule(_REFUSE, _WRITES, (*_RING, StoreKind.NONE)),),
     code="CLOCKAHEAD",
 )
 STOPPING: Final = Reason(
@@ -181,7 +180,7 @@ CUT_OFF: Final = Reason(
     _MINORITY_TEXT,
     set_by=(Event.CUT_OFF,),
     cleared_by=(Event.RECONNECTED,),
-    rules=(Rule(_REFUSE, _COMMANDS, _ASYNC), *_MINORITY_RULES),
+    rules=(Rule(_REFUSE, _COMMANDS, _RING), *_MINORITY_RULES),
 )
 NO_MAJORITY: Final = Reason(
     "no majority",
@@ -202,21 +201,21 @@ ELECTION_OVERDUE: Final = Reason(
     "it has had no leader for more than {} s",
     set_by=(Event.ELECTION_OVERDUE,),
     cleared_by=(Event.LEADER_FOUND,),
-    rules=(Rule(_REFUSE, (Request.PROBE,), (StoreKind.QUORUM, StoreKind.RAFT)),),
+    rules=(Rule(_REFUSE, (Request.PROBE,), (StoreKind.RAFT,)),),
 )
 VIEW_UNCONFIRMED: Final = Reason(
     "view unconfirmed",
     "it is checking whether other nodes have taken over its slots",
     set_by=(Event.STALLED, Event.VIEW_DOUBTED, Event.MAJORITY_LATE),
     cleared_by=(Event.VIEW_CONFIRMED, Event.CONFIRMATION_FAILED),
-    rules=(_ASYNC_HELD,),
+    rules=(_RING_HELD,),
 )
 REJOINING: Final = Reason(
     "rejoining",
     "it has stalled, and does not know yet whether it is still a member in good standing",
     set_by=(Event.STALLED,),
     cleared_by=(Event.REJOINED, Event.CONFIRMATION_FAILED),
-    rules=(Rule(_HOLD, (Request.CONFIRMATION,), (*_ASYNC, StoreKind.NONE)), _NOT_READY),
+    rules=(Rule(_HOLD, (Request.CONFIRMATION,), (*_RING, StoreKind.NONE)), _NOT_READY),
 )
 
 REASONS: Final = (

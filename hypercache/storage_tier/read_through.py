@@ -8,7 +8,6 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from hypercache.errors import BackendError, BackendUnavailableError, DeadlineError, RequestError
-from hypercache.levels import QUORUM
 from hypercache.net.outage_log import Outage
 from hypercache.resp.execution.local_run import MUST_WAIT
 from hypercache.resp.table import Command, Needs
@@ -117,9 +116,7 @@ class ReadThrough:
         self.fetched = self.found = 0  # keys requested, and keys found
 
     def prepare(self, store: Any, entries: Sequence[Command], requests: Sequence[list[bytes]], done: Done) -> bool:
-        """Fetch the missing keys that the commands will read. Quorum stores hold all their keys in memory."""
-        if store.level == QUORUM:
-            return False
+        """Fetch the missing keys that the commands will read."""
         return self._fetch_missing(store, missing_keys(store, entries, requests, self.needs), done)
 
     def load(self, store: Store, keys: Sequence[bytes], done: Callable[[bool], None]) -> None:
@@ -406,8 +403,6 @@ class ReadThrough:
 
     def _put(self, store: Store, record: StoredRecord) -> bool:
         """Apply a fetched record. It never overrides a local record, tombstone or floor (rule 11)."""
-        if store.level == QUORUM and not _reconcile_quorum_record(store, record):
-            return False
         if record.value is None:
             return store.apply_delete(record.key, record.stamp)
         if self._keyspace.maxmemory or store.maxmemory:
@@ -424,26 +419,6 @@ class ReadThrough:
 
 def _is_timeout(response: Any) -> bool:
     return isinstance(response, Failure) and bool(response.check(DeadlineError))
-
-
-def _reconcile_quorum_record(store: Store, record: StoredRecord) -> bool:
-    """Return whether a quorum store has no version of the key and this node may write it.
-
-    The majority's version wins even over a later one in the storage tier: a former primary may have written that one there and died
-    before replicating it. The local version is then rewritten with a higher stamp.
-    """
-    key, stamp = record.key, record.stamp
-    if store.owned is not None and not store.owned[slot_of(key)]:
-        return False
-    existing = store.record(key)
-    local_stamp = existing.stamp if existing is not None else store.tombstone(key)
-    if local_stamp and stamp > local_stamp:
-        store.observe(stamp)
-        if existing is not None:
-            store.apply_put(key, existing.value, existing.deadline, store.next_stamp(), relay=True)
-        else:
-            store.apply_delete(key, store.next_stamp(), relay=True)
-    return not local_stamp
 
 
 def _latest(versions: Sequence[StoredRecord | None]) -> StoredRecord | None:

@@ -8,7 +8,6 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger, LogLevel
 
 from hypercache.errors import BackendError, RequestError
-from hypercache.levels import QUORUM
 from hypercache.limits import STORAGE_RETRY_SECONDS, STORAGE_SCANS_COUNT
 from hypercache.net.outage_log import Outage
 from hypercache.replication.sync.pulls import Pulls
@@ -35,8 +34,7 @@ _PAUSE_BYTES: Final = 256 * 1024
 class WarmUp:
     """Loads the slots that this node serves, in the background.
 
-    Clients never wait for it: misses are read through as usual. A `quorum` store reads no misses through, so its primary
-    refills a slot before it serves (`hypercache.replication.quorum._refill`).
+    Clients never wait for it: misses are read through as usual.
     """
 
     def __init__(self, reading: ReadThrough, keyspace: Keyspace, *, rate: int, clock: IReactorTime) -> None:
@@ -80,7 +78,7 @@ class WarmUp:
             name, slot_batch = self._queue.begin(STORAGE_SCANS_COUNT)
             store = self._keyspace.stores.get(name)
             try:
-                if store is not None and store.level != QUORUM:
+                if store is not None:
                     await self._fill_slots(store, [slot for slot in slot_batch if store.owned is None or store.owned[slot]])
             finally:
                 self._queue.end()

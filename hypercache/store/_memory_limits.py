@@ -305,7 +305,6 @@ class MemoryLimits:
         # A cache leaves room for the tombstones that other replicas have kept, because they would displace keys.
         limit = self.maxmemory - self.maxmemory // _SLACK_SHARE if self._policy.evicts else self.maxmemory
         while limit and self.used_bytes() > limit:
-            # The level of a named store is not known yet, and a quorum store needs all its tombstones.
             tombstones = max((store._tombstones for store in self.stores.values()), key=attrgetter("count"))
             lost = tombstones.lost
             if tombstones.count <= _LOADED_TOMBSTONES_MIN_COUNT or not tombstones.drop_some():

@@ -6,7 +6,7 @@ docs/internals/replication.md describes the fallbacks.
 
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
-from hypercache.levels import ASYNC, QUORUM
+from hypercache.levels import RAFT, level_of
 from hypercache.limits import CLOCK_SKEW_MAX_SECONDS
 from hypercache.slots import slot_of
 from hypercache.store.rdb_snapshot import follow_exchange
@@ -142,7 +142,7 @@ def received_swap(store: Store, other: Store, floor: int, outdated: tuple[Collec
 
 def note_move(store: Store, key: bytes, target: Store, new_key: bytes) -> None:
     """Record that a command has put a key's value under another key, and is about to delete the first."""
-    if not (_reports_moves(store, target) and store.is_large(key)):
+    if not (_relocates(store, target) and store.is_large(key)):
         return
     table, retimed_from = store.table, (store.dirty or {}).get(key, 0)
     follows = table.stamp_of(key)
@@ -182,23 +182,16 @@ def rewrite_above(store: Store, floor: int) -> None:
 
 
 def _are_relocatable(*stores: Store) -> bool:
-    """Return whether records may be relocated. Version vectors, a majority and a storage tier need each record."""
-    return all(each.level == ASYNC and each.log is each.conflict_resolver is each.backing is None for each in stores)
+    """Return whether records may be relocated. Version vectors, a Raft log and a storage tier need each record."""
+    return all(level_of(each) != RAFT and each.conflict_resolver is each.backing is None for each in stores)
 
 
 def _relocates(store: Store, other: Store) -> bool:
     return store.relocations is not None and _are_relocatable(store, other)
 
 
-def _reports_moves(store: Store, target: Store) -> bool:
-    """Return whether the listener gets moves. Within a `quorum` store only the log repeats them."""
-    if store is not target or store.level != QUORUM:
-        return _relocates(store, target)
-    return store.relocations is not None and store.conflict_resolver is None
-
-
 def _announce(move: Move) -> None:
-    if _reports_moves(move.source, move.target):
+    if _relocates(move.source, move.target):
         assert move.source.relocations is not None
         move.source.relocations.value_moving(move)
         move.target.operation_log.begin_at(move.new_key, move.stamp)

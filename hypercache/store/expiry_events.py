@@ -38,7 +38,7 @@ class ExpiryEvents:
 
     def is_shared(self, store: Store) -> bool:
         """Return True if the events of a store are handed over between its replicas."""
-        has_replicas = store.dirty is not None and not store.alone and store._log is None and store._expires_alone
+        has_replicas = store.dirty is not None and not store.alone and store._log is None
         if not (has_replicas and self.is_enabled and store._histories is None):
             return False
         # A plug-in's listener may have only `Events.happened`.

@@ -178,14 +178,13 @@ def _revise(store: Store, key: bytes, value: Any, by: Sequence[bytes]) -> None:
     """Store a value after some of its fields expired.
 
     Expiry is not a write and must not win over a concurrent write on another node, so it is replicated with the record's stamp
-    plus one (`hypercache.store.replica.REVISIONS_COUNT`). In stores whose keys expire only by a write of the primary, fields do
-    too.
+    plus one (`hypercache.store.replica.REVISIONS_COUNT`).
     """
     table, dirty = store.table, store.dirty
     follows = table.stamp_of(key)
     if store._histories is not None:
         store._advance_vector(key)
-    is_revision = store._expires_alone and store._histories is None and dirty is not None
+    is_revision = store._histories is None and dirty is not None
     stamp = follows + 1 if is_revision else table.next_stamp()
     if value:
         value = store._stored_form(key, value)

@@ -2,7 +2,7 @@
 
 A key has at most one lease, which prevents a cache stampede. Any write to the key ends the lease, so a value that was computed
 before an invalidation is never stored (R. Nishtala et al., "Scaling Memcache at Facebook", NSDI 2013). Expiry and eviction do not
-end it. Leases exist only in the memory of the key's primary. They are unrelated to the quorum leases of `hypercache.replication`.
+end it. Leases exist only in the memory of the key's primary. They are unrelated to the lease of `hypercache.replication`.
 
 Only a missing key or a string with a TTL can be leased. The table updates neither in place, so its in-place updates do not check
 for leases.

@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.levels import ASYNC, QUORUM
+from hypercache.levels import ASYNC
 from hypercache.limits import DATABASES_COUNT, EVICTION_SAMPLES_COUNT, STORES_MAX_COUNT, TOMBSTONES_MAX_COUNT
 from hypercache.listeners import Listeners
 from hypercache.store._limits import EVICTION_STEPS_PER_MS_COUNT, OPERATION_LOGS_MAX_BYTES
 from hypercache.store._memory_limits import MemoryLimits
 from hypercache.store.defragmenter import Defragmenter
 from hypercache.store.eviction import NO_EVICTION, EvictionPolicy
-from hypercache.store.guards import guarded_by
 from hypercache.store.store import Events, Store
 from hypercache.values.encoding_limits import Packing
 
@@ -84,7 +82,7 @@ class Keyspace(MemoryLimits):
         # The `Store.log` that replies to clients while the stores are loading from disk; None otherwise.
         self._loading: Any = None
         self._events: Events | None = None
-        self._guards_of: list[Callable[[Store], Any]] = []
+        self._guard_of: Callable[[Store], Any] = lambda store: None
         self._refusal_of: Callable[[str], str] | None = None
         self.has_read_only = False  # whether any store may be read-only
         self.by_name(DEFAULT_STORE, create=True)
@@ -116,7 +114,7 @@ class Keyspace(MemoryLimits):
         if self._loading is None:
             store.advance(self.now_ms)
         self._start_journal(store)
-        self._guard(store)
+        store.guard = self._guard_of(store)
         self._set_refusal(store)
         self.created(store)
         return store
@@ -149,33 +147,28 @@ class Keyspace(MemoryLimits):
 
         Data loaded from disk becomes its content, unless it belongs to another store of the same name. 0 means only the node's
         limit for ``maxmemory``, no expiry for ``ttl_ms``, and the node's setting for ``replicas``. Records at or below the stamp
-        ``floor`` belong to an earlier store of this name (consistency.md, rule 11). At level `quorum` only the primary expires
-        keys, by a write (rule 9). ``conflict_resolver`` resolves concurrent writes; with None the later stamp wins. ``created`` is
-        the index of the control plane entry that created the store.
+        ``floor`` belong to an earlier store of this name (consistency.md, rule 11). ``conflict_resolver`` resolves concurrent
+        writes; with None the later stamp wins. ``created`` is the index of the control plane entry that created the store.
         """
         found = self.undefined.get(name)
         if found is not None and found.created <= created:
             del self.undefined[name]
             if found.created not in (0, created):
                 found.discard_all()
-            elif level != QUORUM:
+            else:
                 floor = max(floor, self._undefined_floor)
             self.stores[name] = found
         store = self.by_name(name, create=True)
         if store is None:
             return False
-        if level == QUORUM and store.created not in (0, created) and store is not found:
-            # Members may have sent changes of the earlier store since its drop.
-            store.discard_all()
         store.log = self._loading
         store.created, store.creation_floor = created, floor
         self._own_policy.add(name)
         store.maxmemory, store.ttl_ms = maxmemory, ttl_ms
         is_redefined = (store.level, store.replicas) != (level, replicas)
-        store.level, store.replicas, store.expires_alone = level, replicas, level != QUORUM
+        store.level, store.replicas = level, replicas
         if is_redefined:
             self.defined()
-        store.protect_tombstones(0 if level == QUORUM else inf)
         store.apply_flush(floor)
         store.conflict_resolver = conflict_resolver
         self._set_refusal(store)
@@ -276,7 +269,7 @@ class Keyspace(MemoryLimits):
         return [table for store in stores for table in (store.table, store._due) if table is not None]
 
     def flush_undefined(self, stamp: int = 0) -> None:
-        """Flush the undefined stores up to ``stamp`` (0 for everything) once they are defined, unless their level is `quorum`."""
+        """Flush the undefined stores up to ``stamp`` (0 for everything) once they are defined."""
         for store in self.undefined.values():
             self._undefined_floor = max(self._undefined_floor, stamp or store.next_stamp())
 
@@ -317,20 +310,16 @@ class Keyspace(MemoryLimits):
 
     def guard_stores(self, guard_of: Callable[[Store], Any]) -> None:
         """Make replies of all current and future stores wait for the guard that ``guard_of`` returns, if any (`Store.guard`)."""
-        self._guards_of.append(guard_of)
+        self._guard_of = guard_of
         self.refresh_guards()
 
     def refresh_guards(self) -> None:
         """Recompute the guards of all stores after a change that affects them."""
         for store in self.kept():
-            self._guard(store)
-
-    def _guard(self, store: Store) -> None:
-        guards = [guard_of(store) for guard_of in self._guards_of]
-        store.guard = guarded_by([guard for guard in guards if guard is not None])
+            store.guard = self._guard_of(store)
 
     def refuse_writes(self, refusal_of: Callable[[str], str] | None) -> list[Store]:
-        """Set `Store.write_refusal` of all current and future `async` stores by name. Return those that have become read-only."""
+        """Set `Store.write_refusal` of all current and future local stores by name. Return those that have become read-only."""
         self._refusal_of, self.has_read_only = refusal_of, refusal_of is not None
         writable = [store for store in self.kept() if not store.write_refusal]
         for store in self.kept():
@@ -338,7 +327,7 @@ class Keyspace(MemoryLimits):
         return [store for store in writable if store.write_refusal]
 
     def _set_refusal(self, store: Store) -> None:
-        store.refuse_writes(self._refusal_of(store.name) if self._refusal_of is not None and store.level == ASYNC else "")
+        store.refuse_writes("" if self._refusal_of is None else self._refusal_of(store.name))
 
     def flush_refusal(self) -> str:
         """Return the error for a flush of all stores if one of them is read-only, otherwise "". Dropped stores do not count."""
@@ -401,7 +390,7 @@ class Keyspace(MemoryLimits):
     def keep_expired(self, *, kept: bool) -> None:
         """Pause or resume the removal of keys that expire by this node's clock. They remain invisible either way."""
         for store in self.stores.values():
-            store.keeps_expired = kept and store.expires_alone
+            store.keeps_expired = kept
 
     def maintain(self, out_of_time: Callable[[], bool]) -> None:
         """Do a time-limited slice of background work, starting with a different store each time, and evict down to the limits."""

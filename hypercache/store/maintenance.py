@@ -161,21 +161,6 @@ def expire_before_leaving(store: Store, slots: Sequence[int]) -> None:
             drop_expired(store, key)
 
 
-def due_keys(store: Store, limit: int) -> list[bytes]:
-    """Return up to ``limit`` expired keys of this node's primary slots.
-
-    For stores whose keys expire only by a write (see `expires_alone`). The primary calls `delete_expired` with each key.
-    """
-    # Records that survive a lazy flush are checked once they are restored.
-    return [] if store.table.settles or store.importing else store.table.due(limit, store.owned)
-
-
-def delete_expired(store: Store, key: bytes) -> bool:
-    """Delete an expired key as a write. Returns False if it has not expired or this node is not its primary."""
-    deadline = store.table.deadline(key)
-    return bool(deadline) and deadline <= store.now_ms and drop_expired(store, key)
-
-
 def release_one(store: Store) -> bool:
     """Free some memory of flushed or dropped records. Returns False if there is none left."""
     return store.table.release(_RELEASE_STEP_COUNT) or (store._due is not None and store._due.release(field_expiry.STEP_COUNT))
@@ -201,26 +186,21 @@ def maintain(store: Store, out_of_time: Callable[[], bool], *, expires: bool = T
         # The floor of a flush replaces the tombstones below it, also for a member that is offline.
         aged = (store.now_ms - store._tombstones.ttl_ms) << MS_SHIFT if store.forgets else 0
         store._tombstones.collect(max(store.floor, aged), out_of_time)
-    if expires and store.soonest <= store.now_ms and store._expires_alone and not store.keeps_expired:
+    if expires and store.soonest <= store.now_ms and not store.keeps_expired:
         _expire_cycle(store, out_of_time)
     if store._histories is not None:
         store._histories.sweep(store._stamp_of, store.now_ms)
 
 
 def drop_expired(store: Store, key: bytes) -> bool:
-    """Remove an expired key. Returns False if it counts as live: only its primary may remove it, or an importer asks."""
+    """Remove an expired key. Returns False if it counts as live, because an importer asks."""
     if store.table.importing:
         return not store.shows_expired
     if store.keeps_expired:
         return True
     stamp = store.table.stamp_of(key)
-    if not store._expires_alone:
-        if store.owned is not None and not store.owned[slot_of(key)]:
-            return False
-        store._delete(key)
-    else:
-        store.table.delete(key)
-        _remember_expired(store, key, stamp)
+    store.table.delete(key)
+    _remember_expired(store, key, stamp)
     store.expired += 1
     notify_expired(store, key, stamp)
     return True

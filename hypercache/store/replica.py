@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 import msgspec
 
 from hypercache.core._compiled import replay_commands
-from hypercache.levels import QUORUM
 from hypercache.slots import slot_of
 from hypercache.store import field_expiry
 from hypercache.store._limits import PATCHED_STRING_MIN_BYTES
@@ -254,9 +253,9 @@ def apply_flush(store: Store, stamp: int) -> None:
     """Drop all records at or below ``stamp``, and refuse such records from now on.
 
     The flush is lazy and takes constant time. Newer records are restored on access or by `maintain`; until then `len`
-    omits them. Only the log flushes a quorum store, so a floor with a node's id belongs to an earlier store of its name.
+    omits them.
     """
-    if stamp <= store.floor or (store.level == QUORUM and stamp & ORIGIN_MASK):
+    if stamp <= store.floor:
         return
     store.observe(stamp)
     store.floor = stamp

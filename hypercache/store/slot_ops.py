@@ -206,9 +206,4 @@ def slot_keys(store: Store, slot: int) -> list[bytes]:
 
 def live_keys(store: Store, slot: int) -> list[bytes]:
     """Return the live keys of a slot."""
-    return store.table.keys(slot, listing_ms(store))
-
-
-def listing_ms(store: Store) -> int:
-    """Return the latest deadline that lists of keys omit. A key that its primary is about to delete is listed until then."""
-    return store.expiry_ms if store._expires_alone or store.importing else 0
+    return store.table.keys(slot, store.expiry_ms)

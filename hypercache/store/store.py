@@ -172,9 +172,6 @@ class Store:
         log: if set, commands are submitted to it instead of running immediately.
         owned: 1 for each slot whose primary is this node; None for all slots. Only keys of these slots are evicted.
         alone: no other node holds this data, so no tombstones are kept.
-        expires_alone: whether each node expires keys by its own clock. If False (level `quorum`), an expired key can be read and
-            compared like any other until its primary deletes it by a write: on access there, or through `due_keys` and
-            `delete_expired`.
         forgets: whether old tombstones are collected. False while a node that may lack them is offline.
         keeps_expired: set while clients are paused. Expired keys are then reported as missing, but not removed.
         shows_expired: set while a command of an importer runs. Expired keys and fields then count as live.
@@ -212,7 +209,6 @@ class Store:
         "_digests",
         "_due",
         "_events",
-        "_expires_alone",
         "_frozen_records",
         "_guard",
         "_histories",
@@ -292,7 +288,6 @@ class Store:
         self.table: Table = Table(origin, rng, memory)
         self.table.tombstones = self._tombstones = Tombstones(tombstones_max, tombstone_ttl_ms)
         self._rng = rng
-        self._expires_alone = True
         self._backing: Backing | None = None
         self._events: Any = None
         self._histories: Histories | None = None  # version vectors; None in a last-writer-wins store
@@ -345,7 +340,7 @@ class Store:
         is_observed = self._events is not None and not table.event_classes
         simple_reads = not is_observed and not table.logged and (source is None or table.source_needs > 0)
         simple_writes = self._conflict_resolver is None and not self.write_refusal
-        is_immediate = self._expires_alone and self._guard is None and self._pressure is None and not table.backed
+        is_immediate = self._guard is None and self._pressure is None and not table.backed
         table.direct = simple_reads and simple_writes and is_immediate
         table.readable = simple_reads and not simple_writes and is_immediate
         # Python runs the commands for such a listener, but the core still forwards those for other nodes.
@@ -368,18 +363,6 @@ class Store:
     def is_silent(self, families: str) -> bool:
         """Return True if no keyspace event of these classes can reach anybody."""
         return self._events is None or (self.table.event_classes != 0 and not self._events.may_publish(families))
-
-    @property
-    def expires_alone(self) -> bool:
-        """Whether each node expires keys by its own clock."""
-        return self._expires_alone
-
-    @expires_alone.setter
-    def expires_alone(self, expires_alone: bool) -> None:
-        self._expires_alone = expires_alone
-        self._digests.clear()
-        self._joint_digests.clear()
-        self.update_fast_path()
 
     @property
     def importing(self) -> bool:
@@ -533,7 +516,7 @@ class Store:
     @property
     def removal_ms(self) -> int:
         """The latest deadline of the records that replicas drop on their own, in Unix milliseconds; 0 if they wait for a write."""
-        return self.table.now_ms if self._expires_alone and not self.table.importing else 0
+        return 0 if self.table.importing else self.table.now_ms
 
     @property
     def soonest(self) -> int:
@@ -581,10 +564,10 @@ class Store:
     def record(self, key: bytes, *, packed: bool = False) -> Record | None:
         """Return the live record of a key, or None.
 
-        If keys expire only by a write (see `expires_alone` and `importing`), an expired record is returned until that write.
+        While the store is `importing`, an expired record is returned until a write removes it.
         With ``packed``, `Record.held` may be serialized already, which saves time if only `Record.value` is needed.
         """
-        if self._expires_alone and self._expires_now(key) and not self.importing:
+        if self._expires_now(key) and not self.importing:
             return None
         found = self.table.packed_record(key) if packed else self.table.record(key)
         if found is None:
@@ -606,10 +589,6 @@ class Store:
         if not stamp and slot in tombstones.floors and self.table.deadline(key) is None:
             stamp = tombstones.floors[slot]
         return stamp if stamp > self.floor else 0
-
-    def protect_tombstones(self, after: float) -> None:
-        """Keep the tombstones with a stamp later than ``after`` even beyond their limit and in a full memory."""
-        self._tombstones.protected_after = after
 
     def follow_queue(self, is_queued: Callable[[bytes], bool]) -> None:
         """Define `is_queued`. No limit drops such a key's tombstone, without which a new primary could not discard the deletion."""
@@ -741,8 +720,7 @@ class Store:
             return 0, found
         table = self.table
         if not table.settles and (pattern is None or len(pattern.text) <= _PATTERN_MAX_BYTES):
-            now_ms = slot_ops.listing_ms(self)
-            cursor, found = table.scan(cursor, count, now_ms, b"*" if pattern is None else pattern.text)
+            cursor, found = table.scan(cursor, count, self.expiry_ms, b"*" if pattern is None else pattern.text)
             return cursor, found
         seen = 0
         for slot in compress(range(cursor, SLOTS), self.table.slots(False)[cursor:]):
@@ -1044,8 +1022,6 @@ class Store:
     typical_victim = maintenance.typical_victim
     expire_due = maintenance.expire_due
     expire_before_leaving = maintenance.expire_before_leaving
-    due_keys = maintenance.due_keys
-    delete_expired = maintenance.delete_expired
     release_one = maintenance.release_one
     release_all = maintenance.release_all
     maintain = maintenance.maintain

@@ -6,7 +6,7 @@ A tombstone is removed when all replicas of its slot have it (`settle`), or by a
   if its key is missing here and it is not newer than the floor. This is safe only up to the timestamp at which all replicas of the
   slot were in sync (`slot_in_sync`), so newer tombstones stay.
 - At the limit, the oldest tombstone is dropped. Unless a floor covers it, it is counted as lost, because a replica that missed the
-  deletion may resurrect the key. A ``quorum`` store exceeds the limit instead, for the deletions that a replica may lack.
+  deletion may resurrect the key.
 
 A full cache removes a key for each one that it adds, so its evictable keys leave no tombstones. It keeps only its *recent
 removals*, which give a deletion its stamp in the log and in a unit, and stop an older record that is still in transit. They are
@@ -15,7 +15,6 @@ not listed, saved or counted as used memory.
 
 from collections import OrderedDict
 from itertools import count, islice
-from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.core import _compiled
@@ -77,7 +76,6 @@ class Tombstones:
         "latest_lost",
         "limit",
         "lost",
-        "protected_after",
         "raises_floors",
         "removals",
         "ttl_ms",
@@ -98,7 +96,6 @@ class Tombstones:
         # Whether a slot's oldest tombstones become its floor near the limit, or are just dropped. False with a storage tier, where
         # a key that is missing from memory may still exist.
         self.raises_floors = True
-        self.protected_after: float = inf  # no limit drops the tombstones with a later stamp
         self.is_needed: Callable[[bytes], bool] | None = None  # returns whether a tombstone stays even beyond the limits
         self.evicted: set[bytes] = set()  # keys that were evicted rather than deleted; the storage tier has them
         # Expired keys whose event the primary may not have published (`hypercache.store.expiry_events`): the record's stamp, and
@@ -204,7 +201,7 @@ class Tombstones:
         self.used_bytes += stamps.__sizeof__() - before + len(key) + _ORDER_BYTES
         # Limit the steps: many stale entries may precede the oldest live one.
         for _ in range(_STEP_COUNT):
-            if self.count <= self.limit or self._is_oldest_protected():
+            if self.count <= self.limit:
                 break
             self._drop_oldest()
         if self.count > self._near:
@@ -358,16 +355,12 @@ class Tombstones:
         entries = len(self._aged) + len(self._recent)
         for _ in range(_STEP_COUNT):
             order = self._aged or self._recent
-            if not order or self._is_oldest_protected():
+            if not order:
                 break
             if order[0][0] in unreplicated if order[0][0] in self.evicted else evicted:
                 break
             self._drop_oldest()
         return len(self._aged) + len(self._recent) < entries
-
-    def _is_oldest_protected(self) -> bool:
-        order = self._aged or self._recent
-        return bool(order) and order[0][1] > self.protected_after
 
     def _drop_oldest(self, until: int = 0) -> None:
         """Drop the oldest entry. It does not count as lost if its stamp is at or below ``until``."""

@@ -9,7 +9,6 @@ from typing import Any, Final
 
 from hypercache.testing._swarm.simulation import SWARM_SECONDS, SwarmOutcome, simulate_swarm
 from hypercache.testing.cluster._copies.simulation import COPIES_SECONDS, CopiesOutcome, simulate_copies
-from hypercache.testing.cluster.quorum_scenarios import DATAPLANE_SECONDS, simulate_data
 from hypercache.testing.cluster.simulation import CLUSTER_SECONDS, simulate_cluster
 from hypercache.testing.cluster.standby.simulation import STANDBY_SECONDS, simulate_standby
 from hypercache.testing.raft.simulation import simulate
@@ -18,7 +17,6 @@ from hypercache.testing.sim.seeds import run_seeds
 
 _KINDS: Final[dict[str, tuple[Callable[..., Any], float]]] = {
     "group": (simulate, 60.0),
-    "dataplane": (simulate_data, DATAPLANE_SECONDS),
     "cluster": (simulate_cluster, CLUSTER_SECONDS),
     "standby": (simulate_standby, STANDBY_SECONDS),
     "copies": (simulate_copies, COPIES_SECONDS),
@@ -66,9 +64,6 @@ def main(arguments: list[str] | None = None) -> int:
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m hypercache.testing", description="Run deterministic simulations with faults.")
     kind = parser.add_mutually_exclusive_group()
-    kind.add_argument(
-        "--dataplane", dest="kind", action="store_const", const="dataplane", help="simulate whole nodes with a quorum store"
-    )
     kind.add_argument(
         "--cluster", dest="kind", action="store_const", const="cluster", help="simulate whole nodes with async stores"
     )

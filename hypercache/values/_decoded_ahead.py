@@ -1,7 +1,7 @@
 """Decodes a large value from another node in steps, before it is applied. The inverse of `hypercache.values._pieces`.
 
-That applies to a collection or stream above 256 KiB, and to a blob or a tagged string above 4 MiB. In a ``quorum`` store the
-value must also have 1 MiB. Values of plug-in types are decoded in one step.
+That applies to a collection or stream above 256 KiB, and to a blob or a tagged string above 4 MiB.
+Values of plug-in types are decoded in one step.
 """
 
 from functools import cache

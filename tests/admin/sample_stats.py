@@ -107,15 +107,6 @@ SAMPLE_STATS: dict[str, Any] = {
             ("active", "granted", "filled", "rejected", "released", "timed_out", "refused", "stale_hits"), 901
         )
     },
-    "quorum": {
-        "quorum_slots": 71,
-        "quorum_serving": 72,
-        "quorum_lost": 7201,
-        "quorum_pending": 73,
-        "quorum_waiting": 74,
-        "quorum_takeovers": 75,
-        "quorum_lease_ms": 76,
-    },
     "cluster": {"ready": 1, "has_majority": 1, "members_down": 0, "rebalancing": 0, "import_mode": 0},
     "slots": {"primary": 5461, "unserved": 0},
     "losses": {"default": {"lost_slots": 611, "outdated_slots": 612, "lost_at": 613, "awaiting_slots": 614}},

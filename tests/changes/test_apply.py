@@ -7,7 +7,7 @@ from hypercache.limits import STORES_MAX_COUNT
 from hypercache.replication.stream.feed import FLUSH_COMMAND
 from hypercache.store import Keyspace, Store
 from hypercache.wire import ErrorCode, Extension, More, Operation, Status
-from hypercache.wire.messages import QuorumRecord, ReplicateData, ReplicateResponse, SlotRecords
+from hypercache.wire.messages import BatchedRecord, ReplicateData, ReplicateResponse, SlotRecords
 from tests.changes.pipes import replay
 
 NOW_MS = 1_800_000_000_000
@@ -148,7 +148,7 @@ def test_changes_to_an_undefined_store_are_deferred_until_it_is_defined() -> Non
     assert kept is not None
     kept.apply_put(b"kept", b"v", 0, stamp(-9))
     keyspace.end_loading()
-    records = SlotRecords("books", (QuorumRecord(0, stamp() >> 64, OTHER, 0, b"k", b"v"),))
+    records = SlotRecords("books", (BatchedRecord(0, stamp() >> 64, OTHER, 0, b"k", b"v"),))
     for _ in range(2):
         assert target.apply(Operation.SET, value=b"v", stamp=stamp(), store="books") == RETRY_LATER
         assert target.applier.apply_records(records, NOW_MS) == RETRY_LATER
@@ -164,7 +164,7 @@ def test_full_node_with_noeviction_defers_writes_and_accepts_deletions() -> None
     # The error code makes the primary evict.
     full = ReplicateResponse(Status.RETRY_LATER, ErrorCode.CLUSTER_FULL)
     assert target.apply(Operation.SET, b"l", b"v", stamp=stamp(1)) == full
-    record = QuorumRecord(0, stamp(1) >> 64, OTHER, 0, b"l", b"v")
+    record = BatchedRecord(0, stamp(1) >> 64, OTHER, 0, b"l", b"v")
     assert target.applier.apply_records(SlotRecords("", (record,)), NOW_MS) == full
     assert target.apply(Operation.DELETE, stamp=stamp(2)) == DONE
 
@@ -218,8 +218,8 @@ def test_delta_that_produces_no_value_is_not_applied(value: bytes) -> None:
 def test_record_batch_requires_a_valid_payload() -> None:
     target = Target()
     target.store.put(b"mine", b"later")
-    records = [QuorumRecord(0, stamp(number) >> 64, OTHER, 0, b"%d" % number, b"v") for number in range(9)]
-    value = SlotRecords("default", (*records, QuorumRecord(0, 0, OTHER, 0, b"mine", b"old"))).encode_payload()
+    records = [BatchedRecord(0, stamp(number) >> 64, OTHER, 0, b"%d" % number, b"v") for number in range(9)]
+    value = SlotRecords("default", (*records, BatchedRecord(0, 0, OTHER, 0, b"mine", b"old"))).encode_payload()
     assert target.apply(Operation.RECORDS, b"", value[:-1]).status == Status.ERROR
     assert target.apply(Operation.RECORDS, b"", value) == DONE
     assert len(target.store) == 10

@@ -12,13 +12,12 @@ from hypercache.changes.outbox import COPIED
 from hypercache.changes.record_codec import RECORD, TOMBSTONE, TYPED, entry, set_message, stamp_in, value_in, value_set
 from hypercache.changes.stamps import is_too_far_ahead
 from hypercache.errors import MalformedMessageError
-from hypercache.replication.quorum.records import apply_if_newer, current_record
 from hypercache.storage_tier.records import StoredRecord, pack, unpack
 from hypercache.store import Keyspace, Store
 from hypercache.values import Encoded, decoded, encoded
 from hypercache.wire import Extension, Operation
 from hypercache.wire.extension import decode_extended
-from hypercache.wire.messages import QuorumRecord, ReplicateData, SlotRecords
+from hypercache.wire.messages import BatchedRecord, ReplicateData, SlotRecords
 from tests.store.counters import Counter
 
 NOW_MS = 1_800_000_000_000
@@ -29,7 +28,7 @@ COUNTER = Counter(7, 5)
 @given(st.binary(), st.binary(), st.integers(0, 1 << 63), STAMPS)
 def test_string_encoding_matches_the_first_release(key: bytes, value: bytes, deadline: int, stamp: int) -> None:
     assert set_message("s", key, value, 9) == ReplicateData(Operation.SET, 9, "s", key, value)
-    assert entry(RECORD, key, stamp, deadline, value) == QuorumRecord(0, stamp >> 64, stamp & (1 << 64) - 1, deadline, key, value)
+    assert entry(RECORD, key, stamp, deadline, value) == BatchedRecord(0, stamp >> 64, stamp & (1 << 64) - 1, deadline, key, value)
     record = StoredRecord("s", key, value, deadline, stamp)
     assert pack(record) == stamp.to_bytes(16) + deadline.to_bytes(8) + b"\0" + value
 
@@ -97,10 +96,3 @@ def test_a_value_of_any_type_reaches_a_replica(alone: bool) -> None:
     assert replica.record(b"k") == record
     assert replica.peek(b"k") == COUNTER
     assert replica.peek(b"k") is not store.peek(b"k")
-
-
-def test_a_value_of_any_type_reaches_a_replica_of_a_quorum() -> None:
-    here, there = source(), Store("default", origin=2, rng=random.Random(2))
-    apply_if_newer(there, current_record(here, b"k"))
-    assert there.peek(b"k") == COUNTER
-    assert there.last_stamp(b"k") == here.last_stamp(b"k")

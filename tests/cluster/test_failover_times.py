@@ -11,7 +11,6 @@ import pytest
 from hypercache.cluster.control.reconciler import Reconciler
 from hypercache.slots import slot_of
 from hypercache.testing.cluster.connection import Connection
-from tests.cluster import loaded
 from tests.cluster.test_consensus import cluster, settle
 
 if TYPE_CHECKING:
@@ -123,27 +122,6 @@ def test_a_port_that_is_closed_at_a_seed_address_counts(net: Network) -> None:
         net.reset(other, SimpleNamespace(address="10.0.1.1:7379"))
     first.kill()
     net.until(lambda: not others[0].cluster_state.members[first.identity.node_id].is_alive, 0.5)
-
-
-@pytest.mark.medium
-@pytest.mark.parametrize("have_others", [False, True])
-def test_a_leader_with_a_raft_lease_grants_no_lease_that_outlasts_the_failover(
-    net: Network, monkeypatch: pytest.MonkeyPatch, have_others: bool
-) -> None:
-    def mixed(net: Network, size: int, **_: object) -> list[Any]:
-        first = net.node(1, overrides=("raft.lease=true",))
-        net.until(lambda: first.leads)
-        nodes = [first, *(net.node(each, join=(first,), overrides=("raft.lease=true",) * have_others) for each in (2, 3))]
-        settle(net, nodes)
-        return nodes
-
-    monkeypatch.setattr(loaded, "cluster", mixed)
-    (old, *others), keys = loaded.start(net, 3, levels=("quorum",))
-    net.run(2.65)
-    for other in others:
-        net.cut(old, other)
-    net.until(lambda: any(each.parts.data.sharding.quorum.stores["quorum"].primary.owned[slot_of(keys[0])] for each in others))
-    assert not old.parts.data.sharding.quorum.holds_lease()
 
 
 def serve_again(net: Network, nodes: list[Node], seconds: float) -> None:

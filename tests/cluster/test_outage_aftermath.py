@@ -21,42 +21,6 @@ def with_quorum_store(*settings):
     return cluster
 
 
-def test_a_node_gets_in_sync_if_the_last_quorum_store_was_dropped_while_it_was_cut_off():
-    cluster = with_quorum_store()
-    cut_off(cluster, 3)
-    cluster.wait(lambda: not cluster.node(3).sharding.is_fit())
-    assert cluster.ask(1, "HYPERCACHE.STORE", "DROP", "safe") == b"OK"
-    # It applies the drop before it checks its links again.
-    with patch.object(cluster.node(3).sharding.quorum, "_reach", lambda: (False, True)):
-        settle(cluster)
-    assert cluster.is_ready(3)
-
-
-@pytest.mark.parametrize("outbox", [1, 100_000])
-@pytest.mark.parametrize("command", [("DEL",), ("SET", "new")], ids=["lost tombstone", "lost acknowledgement"])
-def test_a_pending_quorum_write_ends_when_the_replicas_respond_again(outbox, command):
-    cluster = with_quorum_store(f"replication.outbox={outbox}")
-    primary = cluster.node(1).sharding.quorum.stores["safe"].primary
-    keys, request = [b"{%b}%d" % (cluster.key_of(1), each) for each in range(3)], primary.request
-    for key in keys:
-        assert cluster.client(1, "safe").ask("SET", key, "old") == b"OK"
-
-    def fail(node_id, message, sink):
-        return command[0] == "SET" and request(node_id, message, lambda _: sink(None))
-
-    for number in (2, 3):
-        primary.feed_to(number).refused = True
-    with patch.object(primary, "request", fail):
-        for key in keys:
-            cluster.client(1, "safe").send(command[0], key, *command[1:])
-            cluster.run(0.3)
-        while primary.store._tombstones.drop_some():
-            pass
-        assert primary.pending.count
-    cluster.run(1.0)
-    assert cluster.client(1, "safe").ask("MGET", *keys) == [b"new" if command[1:] else None] * 3
-
-
 @pytest.mark.parametrize("fault", ["none", "restart", "closed ports", "silence"])
 def test_a_node_does_not_step_down_for_members_whose_failure_is_not_recorded(fault):
     cluster = SimulatedCluster(3)

@@ -6,7 +6,7 @@ from hypercache.config import Settings, load_settings
 from hypercache.config.sections import ClusterSettings
 from hypercache.errors import ConfigurationError
 from hypercache.raft_driver.settings import raft_options
-from hypercache.replication.quorum.model.leases import MARGIN
+from hypercache.replication.sync._limits import LEASE_MARGIN
 
 
 def test_derived_values_equal_the_declared_defaults() -> None:
@@ -33,9 +33,9 @@ def test_only_the_settings_that_are_not_given_are_derived(given: str, expected: 
 def test_a_node_stops_before_a_member_of_any_release_replaces_it(seconds: float) -> None:
     found = load_settings(overrides=[f"cluster.failover_after={seconds}"])
     cluster, replaced_after = found.cluster, min(seconds, 2.0)
-    assert cluster.suspicion_seconds * MARGIN <= replaced_after
+    assert cluster.suspicion_seconds * LEASE_MARGIN <= replaced_after
     assert cluster.stall_seconds + cluster.heartbeat <= replaced_after
-    assert found.replication.lease * MARGIN <= min(seconds, 2.2)
+    assert found.replication.lease * LEASE_MARGIN <= min(seconds, 2.2)
     assert raft_options(found).election_ticks == 10
 
 

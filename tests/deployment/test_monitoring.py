@@ -115,6 +115,4 @@ def test_metrics_rules_and_every_dashboard_query_work_in_prometheus(tmp_path):
                 assert [name for name in names if not has_data(name)] == []
             finally:
                 prometheus.terminate()
-        # This name is in earlier releases, so it stays.
-        remark = 'hypercache_quorum_lease_milliseconds use base unit "seconds" instead of "milliseconds"\n'
-        assert promtool("check", "metrics", given=get(targets[0], "/metrics"))[1] == remark
+        assert promtool("check", "metrics", given=get(targets[0], "/metrics"))[1] == ""

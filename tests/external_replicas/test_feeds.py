@@ -136,8 +136,6 @@ def test_quorum_store_moves_without_a_full_copy_while_keys_expire():
     assert cluster.ask(1, "HYPERCACHE.STORE", "CREATE", "safe", "LEVEL", "quorum") == b"OK"
     assert cluster.ask(1, "HYPERCACHE.STORE", "MAP", 1, "safe") == b"OK"
     cluster.run(1)
-    # A node that has joined later does not know when the store was created.
-    cluster.node(3).keyspace.stores["safe"].floor = 0
     replica, tag = following(cluster), cluster.key_of(2).decode()
     replies = cluster.client(2, 1).send_all(*(("SET", f"{{{tag}}}{ms}", 1, "PX", ms) for ms in range(200, 1500, 10)))
     cluster.wait(lambda: len(replies) == 130)

@@ -382,7 +382,7 @@ def test_stores_of_every_level_follow_through_a_restart_and_a_flush(level):
     assert (replica.full_copies, len(replica.contents(1))) == (1, 24)
 
 
-def test_quorum_write_is_sent_only_once_a_majority_has_it():
+def test_quorum_write_is_sent_only_once_it_is_committed():
     cluster = mapped("quorum")
     replica, key, client = following(cluster), cluster.key_of(1), cluster.client(1, 1)
     cluster.slow_down(0.4)

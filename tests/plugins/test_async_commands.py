@@ -325,20 +325,6 @@ def test_share_query_is_hidden_from_clients() -> None:
     assert "can use call only in a generator command" in error_of(client.ask("T.KEYS", "k", "call"))
 
 
-def test_refused_transaction_on_a_quorum_store_suggests_no_level_that_refuses_it_too() -> None:
-    line = error_of(in_transaction(shared_cluster(3).client(1, "quorum"), ("T.KEYS", "key:")))
-    assert line.startswith("EXECABORT") and "raft" not in line
-
-
-@pytest.mark.medium
-def test_share_query_of_a_quorum_store_needs_its_lease_until_it_ends(monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster = make_cluster(1, levels=("quorum",))
-    replies = cluster.client(1, "quorum").send("T.KEYS", "key:", "gate")
-    cluster.wait(lambda: GATES)
-    monkeypatch.setattr(cluster.node(1).sharding.quorum, "holds_lease", lambda: False)
-    assert error_of(open_gates(cluster, replies)).startswith(("TRYAGAIN", "CLUSTERDOWN"))
-
-
 @pytest.mark.medium
 def test_own_tryagain_reaches_the_client_without_a_retry() -> None:
     three = shared_cluster(3)

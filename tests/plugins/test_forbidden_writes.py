@@ -5,23 +5,20 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from hypercache.errors import CommandError
-from hypercache.plugin_loader import Plugins
 from hypercache.plugin_loader.commands import checked_command
 from hypercache.plugin_loader.stores import RestrictedKeyspace
 from hypercache.resp import built_in_commands
 from hypercache.resp.pubsub.keyspace_events import notify
-from hypercache.resp.replies import NIL2, OK, bulk
+from hypercache.resp.replies import OK, bulk
 from hypercache.resp.table import command
 from hypercache.resp.typed import changed, own
 from hypercache.values.hashes import Hash
 from tests.persistence.stores.durable_node import DurableClient, DurableNode
 from tests.raft_stores.raft_log import RaftNode
-from tests.replication.quorum import quorums
 from tests.resp.exchange import EngineClient, request
 
 if TYPE_CHECKING:
     from hypercache.resp.session import Session
-    from tests.cluster.network import Network
 
 
 def _write(session: Session, args: list[bytes]) -> bytes:
@@ -48,22 +45,6 @@ COMMANDS = tuple(
 )
 TABLE = built_in_commands().extended(COMMANDS)
 ACTIONS = ("put", "expire", "flush", "modify")
-
-
-@pytest.mark.medium
-def test_quorum_store_accepts_only_the_declared_keys_of_write_commands(net: Network) -> None:
-    net.plugins = Plugins(commands=COMMANDS)
-    cluster = quorums.QuorumGroup(net)
-    cluster.make()
-    client = cluster.nodes[0].client()
-    client.run("HSET", "{a}h", "f", "v")
-    for action in ACTIONS:
-        assert b"'plug.write' cannot write an undeclared key" in client.run("plug.write", "{a}k", action, "{a}h")
-        assert b"'plug.readonly' cannot write" in client.run("plug.readonly", "{a}h", action, "{a}h")
-    assert b"'plug.unflagged' cannot write" in client.run("plug.unflagged", "k", "put", "k")
-    assert b"undeclared key" in client.run("EVAL", "return redis.call('plug.write', KEYS[1], 'put', 'k')", 1, "{a}k")
-    assert (client.run("HGET", "{a}h", "f"), client.run("GET", "k")) == (bulk(b"v"), NIL2)
-    assert (client.run("plug.write", "k", "put", "k"), client.run("GET", "k")) == (OK, bulk(b"new"))
 
 
 @pytest.fixture

@@ -51,10 +51,9 @@ def test_recently_written_key_is_read_from_its_primary() -> None:
     assert client.run("GET", key) in (bulk(b"1"), bulk(b"3"))
 
 
-@pytest.mark.parametrize("level", ["quorum", "raft"])
-def test_quorum_and_raft_stores_are_never_read_from_replicas(level: str) -> None:
+def test_raft_stores_are_never_read_from_replicas() -> None:
     _, proxy, key = filled(policy="replica", percentile=50.0)
-    proxy.keyspace.stores["default"].level = level
+    proxy.keyspace.stores["default"].level = "raft"
     client = proxy.client()
     for _ in range(40):
         client.run("GET", key)
@@ -173,15 +172,6 @@ def test_key_excluded_by_the_filter_is_not_requested() -> None:
     # In a pipeline, the write is recorded before the read checks the filter.
     excluded.absent.add(b"{a}1")
     assert client.raw(request("SET", "{a}1", "y") + request("GET", "{a}1")) == OK + bulk(b"y")
-
-
-def test_filters_are_not_used_for_quorum_stores() -> None:
-    net = RouterNet(2)
-    proxy = Proxy(net, filters=Filter({b"k"}))
-    proxy.keyspace.stores["default"].level = "quorum"
-    net.nodes[net.view(1).primaries[0] or 1].store.put(b"unrelated", b"x")
-    proxy.client().run("GET", "k")
-    assert proxy.sent() == 1
 
 
 # Unit tests of the components

@@ -204,22 +204,6 @@ def test_reads_that_the_core_does_not_forward_are_coalesced_and_retried() -> Non
     assert (proxy.sent(), proxy.router.reads.waiting) == (1, 0)
 
 
-def test_reads_of_quorum_stores_are_not_coalesced() -> None:
-    net = RouterNet(2)
-    proxy = Proxy(net, near=1 << 20)
-    for keyspace in (proxy.keyspace, *(node.keyspace for node in net.nodes.values())):
-        keyspace.stores["default"].level = "quorum"
-    key = net.key_of(2)
-    clients = [proxy.client() for _ in range(3)]
-    for client in clients:
-        client.send(request("GET", key))
-    assert proxy.sent() == 3
-    assert [client.raw(b"") for client in clients] == [NIL2] * 3
-    assert clients[0].run("GET", key) == NIL2
-    assert proxy.sent() == 1
-    assert len(proxy.near._stores) == 0
-
-
 @both
 def test_failure_of_a_coalesced_read_reaches_all_waiters(options: dict[str, Any]) -> None:
     net = RouterNet(2)

@@ -409,18 +409,3 @@ def test_a_stall_of_all_members_causes_no_election(seconds: float) -> None:
         assert [member.driver.raft.leader for member in group.members.values()] == [1, 1, 1]
         group.run(0.02)
     assert leader.driver.raft.term == term
-
-
-def test_quiet_time_counts_from_the_last_contact_with_an_earlier_leader() -> None:
-    group = Group(3)
-    group.elect(1)
-    group.run(2.0)
-    group[1].driver.transfer(2)
-    group.until(lambda: group[2].driver.leads)
-    group.run(0.5)
-    assert all(0.45 < each.driver.quiet_seconds() < 0.7 for each in group.members.values())
-    group[2].kill()
-    killed_at = group.clock.seconds()
-    group.until(lambda: group[1].driver.leads or group[3].driver.leads)
-    group.run(0.5)
-    assert all(-0.02 <= group[each].driver.quiet_seconds() - (group.clock.seconds() - killed_at) < 0.2 for each in (1, 3))

@@ -11,7 +11,7 @@ from tests.routing.test_compiled_commands import with_loader
 from tests.store.stores import NOW, POLICIES, make_keyspace, stamp_at, stamp_of, store_of
 
 
-def test_later_stores_are_read_only_unless_their_level_is_quorum():
+def test_later_stores_are_read_only_too():
     keyspace = make_keyspace()
     keyspace.refuse_writes(lambda name: REFUSAL)
     keyspace.begin_loading(object())
@@ -20,7 +20,7 @@ def test_later_stores_are_read_only_unless_their_level_is_quorum():
     for level in ("async", "quorum"):
         keyspace.define(level, maxmemory=0, policy=NO_EVICTION, ttl_ms=0, level=level)
     stores = loaded, store_of(keyspace, 3), keyspace.named("async"), keyspace.named("quorum")
-    assert [store.write_refusal for store in stores] == [REFUSAL, REFUSAL, REFUSAL, ""]
+    assert [store.write_refusal for store in stores] == [REFUSAL] * 4
 
 
 def test_dropped_store_does_not_prevent_a_flush():

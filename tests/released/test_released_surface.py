@@ -263,7 +263,10 @@ def test_a_cluster_with_plugins_serves_and_its_tools_and_names_are_those_of_the_
         then["commands"]["save"][1] = ["admin", "no_multi", "noscript"]
         then["commands"]["wait"][1] = []
         del then["settings"]["cluster"]["on_partition"]
-        assert not gone_from(then, surface_of(one, client))
+        # The separate protocol of `quorum` stores is gone, and the entries of SlotRecords have a new name.
+        then["messages"]["SlotRecords"][1][-1]["entry"]["name"] = "BatchedRecord"
+        gone = gone_from(then, surface_of(one, client))
+        assert [each for each in gone if not re.match(r"(?i)\w+: (hypercache_)?(quorum|lease(request|response))", each)] == []
         start(proxy)
         with proxy.client() as through:
             assert answer(through, "SET", "by proxy", 1) == b"OK"

@@ -158,35 +158,6 @@ def quorum_cluster() -> tuple[SimulatedCluster, int]:
 
 
 @pytest.mark.medium
-def test_a_slot_of_a_quorum_store_stays_atomic_and_its_value_is_encoded_once(encodings: Encodings) -> None:
-    cluster, primary = quorum_cluster()
-    clients = [cluster.client(primary, "safe") for _ in range(30)]
-    peeks = [store_of(cluster, number, "safe").peek for number in (1, 2, 3)]
-    replies = [cluster.client(primary, "safe").send("RENAME", OLD, NEW)]
-    for serial, client in enumerate(clients):
-        cluster.run(STEP_SECONDS)
-        # The last command would fit into a group of its own.
-        replies.append(client.send_all(*transaction(serial)) if serial % 2 else client.send("SET", "{k}after", serial))
-        for peek in peeks:
-            (value,) = (each for each in map(peek, (OLD, NEW)) if each is not None)
-            assert len(value) - COUNT == int(peek(COUNTER) or 0)
-            assert peek(b"{k}after") is None or peek(OLD) is None
-    cluster.wait(lambda: all(replies) and are_equal(cluster, "safe"))
-    assert (replies[0], encodings.at_once, encodings.begun) == ([b"OK"], [], 2)
-
-
-@pytest.mark.medium
-def test_other_slots_of_a_quorum_store_do_not_wait_for_a_large_value(encodings: Encodings) -> None:
-    cluster, primary = quorum_cluster()
-    owned = store_of(cluster, primary, "safe").owned
-    key = next(each for each in PAIRS if owned[slot_of(each)] and slot_of(each) != slot_of(OLD))
-    first, second = (cluster.client(primary, "safe") for _ in range(2))
-    renamed = first.send("RENAME", OLD, NEW)
-    wait_for_steps(cluster, encodings)
-    assert (second.ask("SET", key, 1), renamed) == (b"OK", [])
-
-
-@pytest.mark.medium
 @pytest.mark.parametrize("name", ["default", "safe"])
 def test_a_value_whose_encoding_has_failed_is_sent_again(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
     failures, buffer, step = [MemoryError()], _frozen_record.BytesIO, WorkQueue._run_slice
@@ -208,15 +179,6 @@ def test_a_value_whose_encoding_has_failed_is_sent_again(monkeypatch: pytest.Mon
     assert name == "default" or holders() >= 2
     cluster.wait(lambda: holders() == 3, 3.0)
     assert not failures
-
-
-@pytest.mark.medium
-def test_a_replica_of_a_quorum_store_pulls_a_large_value(encodings: Encodings) -> None:
-    cluster, primary = quorum_cluster()
-    cluster.kill(other := primary % 3 + 1)
-    cluster.start(other)
-    cluster.wait(lambda: cluster.counts("safe") == [1, 1, 1] and are_equal(cluster, "safe"))
-    assert encodings.at_once == []
 
 
 @pytest.mark.slow

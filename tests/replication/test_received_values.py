@@ -79,19 +79,6 @@ def test_a_restarted_member_decodes_a_large_value_in_steps(slow_work):
     assert (bool(wait_until_equal(cluster)), slow_work) == (True, [])
 
 
-def test_the_replicas_of_a_quorum_store_decode_a_large_value_in_steps(slow_work):
-    cluster = SimulatedCluster(3)
-    assert cluster.ask_and_run(1, "HYPERCACHE.STORE", "CREATE", "q", "LEVEL", "quorum") == b"OK"
-    cluster.run(3.0)
-    client = cluster.client(1, "q")
-    client.send_all(("RPUSH", "k", *ITEMS, *ITEMS), ("RPUSH", "k", "late"))
-    cluster.wait(lambda: copies(cluster, "q")[0] and len(set(copies(cluster, "q"))) == 1, step=0.1)
-    cluster.kill(3)
-    cluster.start(3)
-    cluster.wait(lambda: cluster.is_ready(3) and len(set(copies(cluster, "q"))) == 1, step=0.1)
-    assert (client.ask("LLEN", "k"), slow_work) == (2 * len(ITEMS) + 1, [])
-
-
 def test_a_transaction_stays_whole_while_its_value_is_decoded(monkeypatch):
     cluster, seen = SimulatedCluster(2, "cluster.sharding=off"), []
     primary = cluster.primary()

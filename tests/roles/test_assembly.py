@@ -53,7 +53,6 @@ def test_components_apply_a_change_in_the_order_of_their_dependencies(tmp_path, 
         "raft_stores.users:ClusterUsers.changed",
         "replication.ring_view:RingView.applied",
         "cluster.control.control_plane:ControlPlane.state_changed",
-        "replication.quorum.manager:QuorumStores.applied",
         "raft_stores.named_stores:StateWaiters.applied",
     ]
     calls = record(expected)
@@ -80,7 +79,6 @@ async def test_a_node_loads_before_it_joins_and_drains_before_it_leaves(tmp_path
         "net.resp_server.factory:ClientFactory.drain",
         "replication.stream.replicator:RingReplicator.flush",
         "cluster.control.control_plane:ControlPlane.resign",
-        "replication.quorum.manager:QuorumStores.stop",
         "cluster.serving.view_monitor:ViewMonitor.stop",
         "cluster.fences.reply_fence:ReplyFence.stop",
         "cluster.control.control_plane:ControlPlane.stop",

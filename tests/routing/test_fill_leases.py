@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import hiredis
 import pytest
 
-from hypercache.levels import QUORUM
+from hypercache.levels import RAFT
 from hypercache.resp.execution import fill_lease_issuer
 from hypercache.resp.execution.blocking import WaitQueues
 from hypercache.resp.execution.fill_lease_issuer import FillLeaseIssuer
@@ -279,17 +279,17 @@ def test_invalid_fetch_is_refused(net: RouterNet, client: Client, arguments: str
 
 
 @pytest.mark.parametrize("command", [f"{FETCH} k 1000", f"{RELEASE} k token", "SET k v IFLEASE token"])
-def test_leases_need_level_async(net: RouterNet, command: str) -> None:
+def test_a_raft_store_has_no_leases(net: RouterNet, command: str) -> None:
     client = EngineClient()
     client.server.local.fill_leases = FillLeaseIssuer(net.clock, random.Random(1))
-    client.session.store.level = QUORUM
-    assert client.run(*command.split()) == b"-ERR fill leases require a store of level async\r\n"
+    client.session.store.level = RAFT
+    assert client.run(*command.split()) == b"-ERR fill leases require a store of level quorum or async\r\n"
 
 
 def test_the_draft_of_a_script_in_a_raft_store_grants_no_lease(client: Client) -> None:
     client.session.store.log = RecordingLog()
     client.session.store = client.session.store.blank(0)
-    assert run(client, FETCH, "k", 1000) == "ERR fill leases require a store of level async"
+    assert run(client, FETCH, "k", 1000) == "ERR fill leases require a store of level quorum or async"
 
 
 def test_other_keys_of_the_slot_stay_in_the_compiled_core(net: RouterNet, client: Client) -> None:

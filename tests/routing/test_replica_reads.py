@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from hypercache.levels import QUORUM
+from hypercache.levels import ASYNC, QUORUM
 from hypercache.replication.stream.inbound import InboundStream, InboundStreams
 from hypercache.resp import RequestParser, Session
 from hypercache.resp.execution.engine import Engine
@@ -199,11 +199,11 @@ def test_keys_of_several_slots_are_read_locally_only_in_an_unsharded_store(route
     assert bulk(b"2") in Replica(RouterNet(3, replicas=3)).client().run("MGET", *(f"{tag}a" for tag in TAGS))
 
 
-def test_quorum_store_has_no_slots_to_read_at_a_replica():
+@pytest.mark.parametrize("level", [ASYNC, QUORUM])
+def test_both_levels_have_slots_to_read_at_a_replica(level):
     node = Replica(RouterNet(3, replicas=3, primary=2)).node
+    node.store.level = level
     assert node.router.replica_slots(node.store) == b"\1" * SLOTS
-    node.store.level = QUORUM
-    assert node.router.replica_slots(node.store) is None
 
 
 def test_event_loop_notices_each_change_between_two_reads(routed):

@@ -90,21 +90,6 @@ def test_replies_not_held_by_the_barrier_keep_their_order(served: ServedNode) ->
     assert served.node.client().raw(sent) == expected
 
 
-def test_reads_skip_the_barrier_only_while_the_store_is_settled(served: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    guard, caller, reads = Guard(served.node.store), served.call(), request("GET", served.net.key_of(1, 0)) * 300
-    monkeypatch.setattr(served.node.router, "is_settled", lambda _: True)
-    caller.send(reads)
-    served.turn()
-    assert (caller.received(), guard.asked) == (b"$-1\r\n" * 300, [])
-    settled = [True]
-    monkeypatch.setattr(served.node.router, "is_settled", lambda _: settled and settled.pop())
-    caller.send(reads)
-    served.turn()
-    assert 0 < len(guard.asked[0][0]) < 300
-    guard.held.pop()("ERR so")
-    assert caller.received() == error("ERR so") * 300
-
-
 def test_barrier_error_affects_only_local_commands(three: ServedNode) -> None:
     guard, caller = Guard(three.node.store), three.call()
     caller.send(b"".join(request("SET", three.net.key_of(node, 0), 1) for node in (2, 1, 3)))
@@ -174,16 +159,6 @@ def test_large_strings_keep_their_position_and_are_not_copied(three: ServedNode)
     assert sum(piece is value for piece in pieces) == 2
     sent = request("GET", own) + request("INCR", other) + request("GETRANGE", own, 0, -1) + request("INCR", other)
     assert three.node.client().raw(sent) == bulk(value) + integer(1) + bulk(value) + integer(2)
-
-
-def test_expired_key_is_deleted_as_a_write_if_expiry_must_be_replicated(served: ServedNode) -> None:
-    store, key = served.node.store, served.net.key_of(1, 0)
-    Guard(store).holds = False
-    store.expires_alone, store.alone = False, True
-    store.put(key, b"old", 1)
-    store.dirty = {}
-    assert served.node.client().run("GET", key) == b"$-1\r\n"
-    assert list(store.dirty) == [key]
 
 
 def test_all_writes_of_a_read_go_to_the_log_together_and_none_runs_locally(served: ServedNode) -> None:

@@ -198,8 +198,8 @@ def test_replica_copies_are_not_counted() -> None:
 
 
 @pytest.mark.parametrize("nodes", [1, 2])
-@pytest.mark.parametrize(("level", "left"), [("async", set()), ("quorum", {b"k"})])
-def test_flushall_also_empties_async_stores_that_are_not_yet_defined(level: str, left: set[bytes], nodes: int) -> None:
+@pytest.mark.parametrize("level", ["async", "quorum"])
+def test_flushall_also_empties_stores_that_are_not_yet_defined(level: str, nodes: int) -> None:
     node = RouterNet(nodes).nodes[1]
     node.keyspace.begin_loading(None)
     undefined = node.keyspace.fill("books")
@@ -208,9 +208,9 @@ def test_flushall_also_empties_async_stores_that_are_not_yet_defined(level: str,
     node.keyspace.end_loading()
     assert node.client().run("FLUSHALL") == OK
     node.keyspace.define("books", maxmemory=0, policy=node.keyspace.policy, ttl_ms=0, level=level)
-    assert set(undefined.keys()) == left
+    assert not set(undefined.keys())
     undefined.put(b"new", b"v")
-    assert set(undefined.keys()) == {*left, b"new"}
+    assert set(undefined.keys()) == {b"new"}
 
 
 def test_scan_returns_every_key_once_across_ring_changes() -> None:

@@ -64,8 +64,8 @@ def test_every_event_but_two_sets_or_clears_a_reason():
 
 def test_a_refusal_precedes_a_hold_which_still_applies():
     serving = after(Event.CONFIRMATION_FAILED, Event.CUT_OFF)
-    assert serving.decide(StoreKind.ASYNC, Request.READ).verdict is Verdict.REFUSE
-    assert serving.holds(StoreKind.ASYNC, Request.READ)
+    assert serving.decide(StoreKind.RING, Request.READ).verdict is Verdict.REFUSE
+    assert serving.holds(StoreKind.RING, Request.READ)
 
 
 def test_an_election_alone_refuses_nothing():
@@ -78,7 +78,7 @@ def test_listeners_hear_only_of_changes():
     for now, (event, detail) in enumerate([(Event.CLOCK_AHEAD, "70")] * 2 + [(Event.CLOCK_AHEAD, "80"), (Event.REPLACED, "")]):
         serving.record(event, now, detail)
     assert heard == [Event.CLOCK_AHEAD] * 2
-    assert serving.decide(StoreKind.QUORUM, Request.WRITE).error.startswith("CLOCKAHEAD the clock of this node is 80 seconds")
+    assert serving.decide(StoreKind.NONE, Request.WRITE).error.startswith("CLOCKAHEAD the clock of this node is 80 seconds")
 
 
 @pytest.mark.parametrize(

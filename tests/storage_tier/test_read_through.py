@@ -6,7 +6,7 @@ import pytest
 from twisted.logger import capturedLogs, formatEvent
 
 from hypercache.errors import BackendRefusedError, BackendUnavailableError
-from hypercache.slots import SLOTS, slot_of
+from hypercache.slots import slot_of
 from hypercache.storage_tier import StoredRecord
 from hypercache.storage_tier.read_through import UNREADABLE
 from hypercache.storage_tier.server.reads import UNAVAILABLE, ReadHandler
@@ -285,33 +285,6 @@ def test_backend_read_error_says_whether_to_retry(one: StorageNode) -> None:
     assert serve(one, fetch).replies == b"-" + UNAVAILABLE.encode() + b"\r\n"
     one.backend.fault = BackendRefusedError("no rights")
     assert serve(one, fetch).replies.startswith(b"-ERR")
-
-
-def test_quorum_store_accepts_only_keys_it_has_no_state_for(node: Node, one: StorageNode, other: StorageNode) -> None:
-    store = node.store
-    held = [node.put(b"held", b"acknowledged"), node.put(b"gone", b"v")]
-    node.until(lambda: all(held))
-    node.delete(b"gone")
-    node.level()
-    # A primary with a fast clock wrote only to the storage tier and then died.
-    late = store.next_stamp() + 1000 * MS
-    store.level, store.owned = "quorum", bytearray(b"\1" * SLOTS)
-    store.owned[slot_of(b"theirs")] = 0
-    for storage in (one, other):
-        for key in (b"held", b"gone", b"lost", b"theirs"):
-            keep(storage, key, b"from the tier", late)
-    # No reader waits for the storage tier.
-    assert node.get(b"lost") == [None]
-    assert one.backend.reads == other.backend.reads == []
-    fetched: list[Any] = []
-    node.reading.fetch(store, [b"held", b"gone", b"lost", b"theirs"]).addCallback(fetched.append)
-    node.until(lambda: fetched)
-    assert [store.get(key) for key in (b"held", b"gone", b"lost", b"theirs")] == [b"acknowledged", None, b"from the tier", None]
-    # The storage tier is updated with the authoritative versions.
-    node.changes.drain()
-    node.level()
-    for storage in (one, other):
-        assert [storage.backend.records["default", key].value for key in (b"held", b"gone")] == [b"acknowledged", None]
 
 
 @pytest.mark.parametrize("fault", [BackendUnavailableError("away"), BackendRefusedError("no rights")])

@@ -16,10 +16,10 @@ REPLICA = bytearray(SLOTS)
 PAIRS = [(b"a", b"1"), (b"b", b"2"), (b"c", b"3")]
 
 
-def holding(owned: bytearray = PRIMARY, *, level: str = "async", lasts: bool = True) -> Store:
+def holding(owned: bytearray = PRIMARY, *, lasts: bool = True) -> Store:
     """Return a store with an empty journal and a hash with two expiring fields, plus a persistent one if ``lasts``."""
     store = make(replicating=True)
-    store.owned, store.expires_alone = owned, level == "async"
+    store.owned = owned
     pairs = PAIRS if lasts else PAIRS[:2]
     store.put(b"k", ExpiringHash(pairs, {b"a": NOW + 10, b"b": NOW + 20}))
     assert store.dirty is not None
@@ -45,20 +45,8 @@ def test_primary_replicates_field_expiry_as_a_revision() -> None:
     assert store.apply_put(b"k", encoded(Hash(PAIRS)), 0, stamp + STAMP_STEP)
 
 
-def test_quorum_store_expires_fields_with_a_write() -> None:
-    store = holding(level="quorum")
-    stamp = stamp_of(store, b"k")
-    store.advance(NOW + 10)
-    store.maintain(never)
-    assert store.dirty == {}
-    assert store.expire_fields() == 1
-    assert stamp_of(store, b"k") >= stamp + STAMP_STEP
-    assert store.dirty == {b"k": 0}
-
-
-@pytest.mark.parametrize("level", ["async", "quorum"])
-def test_replica_hides_expired_fields_without_removing_them(level: str) -> None:
-    store = holding(REPLICA, level=level, lasts=False)
+def test_replica_hides_expired_fields_without_removing_them() -> None:
+    store = holding(REPLICA, lasts=False)
     stamp = stamp_of(store, b"k")
     store.advance(NOW + 10)
     assert seen(store) == {b"b": b"2"}

@@ -350,10 +350,9 @@ def test_alone_flag_applies_to_every_store() -> None:
 
 def test_store_definition_sets_level_and_replica_count() -> None:
     keyspace = make_keyspace()
-    assert (store_of(keyspace, 0).level, store_of(keyspace, 0).replicas, store_of(keyspace, 0).expires_alone) == ("async", 0, True)
     keyspace.define("q", maxmemory=0, policy=POLICIES["none"], ttl_ms=0, level="quorum", replicas=5)
     store = keyspace.by_name("q")
     assert store is not None
-    assert (store.level, store.replicas, store.expires_alone) == ("quorum", 5, False)
-    keyspace.define("q", maxmemory=0, policy=POLICIES["none"], ttl_ms=0)
-    assert (store.level, store.replicas, store.expires_alone) == ("async", 0, True)
+    assert (store.level, store.replicas) == ("quorum", 5)
+    keyspace.define("q", maxmemory=0, policy=POLICIES["none"], ttl_ms=0, level="async")
+    assert (store.level, store.replicas) == ("async", 0)

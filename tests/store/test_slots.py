@@ -156,14 +156,13 @@ def take(store: Store, step: Step) -> None:
 
 @pytest.mark.medium
 @settings(max_examples=100, deadline=None)
-@given(STEPS, st.booleans())
-def test_cached_digest_equals_the_recomputed_one(steps: list[Step], alone: bool) -> None:
+@given(STEPS)
+def test_cached_digest_equals_the_recomputed_one(steps: list[Step]) -> None:
     store = make(replicating=True)
-    store.expires_alone = alone
     for step in steps:
         take(store, step)
         digest = store.slot_digest(SLOT)
-        fresh, _, _ = store.table.digest(SLOT, store.now_ms if alone else 0)
+        fresh, _, _ = store.table.digest(SLOT, store.now_ms)
         assert digest == fresh
     assert store.slot_digest(SLOT) == by_definition(store, SLOT)
 
@@ -240,17 +239,6 @@ def test_digest_excludes_expired_keys_even_before_removal() -> None:
     # A node with a lagging clock still includes the key.
     other.advance(NOW + 9)
     assert other.slot_digest(SLOT) == before
-
-
-def test_passing_deadline_does_not_change_a_quorum_store_digest() -> None:
-    store = make(replicating=True)
-    store.expires_alone = False
-    store.put(b"{t}k", b"v", NOW + 10)
-    before = store.slot_digest(SLOT)
-    store.advance(NOW + 1000)
-    assert store.slot_digest(SLOT) == before
-    assert store.delete_expired(b"{t}k")
-    assert store.slot_digest(SLOT) == 0
 
 
 @pytest.mark.trial

@@ -20,7 +20,7 @@ from hypercache.transfer.rdb_file import parse_entries
 from hypercache.values import Encoded, decoded, encoded
 from hypercache.values.hashes import Hash
 from hypercache.values.tags import Tagged, pack_tags
-from hypercache.wire.messages import QuorumRecord, SlotRecords
+from hypercache.wire.messages import BatchedRecord, SlotRecords
 from tests.store.stores import NOW, make, stamp_at
 
 TAGS = pack_tags([b"b", b"", b"a"])
@@ -58,7 +58,7 @@ def test_a_replica_gets_the_tags(value: Any) -> None:
 )
 def test_damaged_tags_are_rejected(data: bytes) -> None:
     store = make()
-    batch = SlotRecords("s", (QuorumRecord(5, NOW << 16 | 1 << 63, 3, 0, b"k", data),)).encode_payload()
+    batch = SlotRecords("s", (BatchedRecord(5, NOW << 16 | 1 << 63, 3, 0, b"k", data),)).encode_payload()
     assert apply_records(store, batch, NOW, None) == 0
     with pytest.raises(MalformedMessageError):
         store.apply_put(b"k", Encoded(data), 0, stamp_at(1))

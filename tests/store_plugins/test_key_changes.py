@@ -159,7 +159,7 @@ def test_expired_keys_and_fields_disappear_on_a_replica_that_still_holds_them(no
     node.run("HPEXPIRE", "a:2", 10, "FIELDS", 1, "f")
     node.run("HPEXPIRE", "a:2", 20, "FIELDS", 1, "g")
     store, mirror = node.session.store, node.state()
-    store.expires_alone, store.owned = False, bytes(SLOTS)
+    store.keeps_expired, store.owned = True, bytes(SLOTS)
     assert len(mirror.current()) == 2
     node.wait(10)
     assert mirror.current() == {b"a:2": {b"g": b"2", b"h": b"3"}}

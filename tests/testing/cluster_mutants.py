@@ -19,8 +19,6 @@ from hypercache.proxy.any_node import AnyNode
 from hypercache.proxy.stall_monitor import StallMonitor
 from hypercache.raft_stores.read_barrier import ReadBarrier
 from hypercache.replication._copies import starting_data
-from hypercache.replication.quorum.model.leases import Durations, Ledger
-from hypercache.replication.quorum.replica import QuorumReplica
 from hypercache.replication.stream._ring_member import RingMember
 from hypercache.replication.stream.feed import Feed
 from hypercache.replication.stream.inbound import InboundStreams
@@ -253,11 +251,6 @@ def a_proxy_does_not_notice_its_freeze() -> list[Any]:
 
 
 @mutant
-def quorum_replicas_check_stamps_against_the_wall_clock() -> list[Any]:
-    return [patch.object(QuorumReplica, "_latest_ms", lambda self: self._store.now_ms)]
-
-
-@mutant
 def a_stopping_node_accepts_the_commands_of_proxies() -> list[Any]:
     return [patch.object(CommandHandler, "_refusal", lambda self, store: "")]
 
@@ -273,20 +266,3 @@ def only_the_periodic_check_expires_the_keys_of_raft_stores() -> list[Any]:
 @mutant
 def a_successor_ignores_the_lease() -> list[Any]:
     return [patch.object(Failover, "_lease_end", lambda self, node_id: 0.0)]
-
-
-@mutant
-def the_leader_forgets_its_grants() -> list[Any]:
-    return [patch.object(Ledger, "granted", lambda self, holder, seconds, now: None)]
-
-
-@mutant
-def a_new_leader_ignores_earlier_leases() -> list[Any]:
-    real = Ledger.end_of_leases
-    return [patch.object(Ledger, "end_of_leases", lambda self, view, durations: real(self, view, {}))]
-
-
-@mutant
-def all_leases_count_as_the_shortest() -> list[Any]:
-    real = Durations.update
-    return [patch.object(Durations, "update", lambda self, recorded, now: real(self, dict.fromkeys(recorded, 0.4), now))]

@@ -8,7 +8,7 @@ from typing import Final
 from msgspec.structs import replace
 
 import hypercache.testing.few_slots  # noqa: F401 - must precede any import that uses the slot count
-from hypercache.testing.cluster import quorum_scenarios, scenarios
+from hypercache.testing.cluster import scenarios
 from hypercache.testing.cluster.scenarios import only
 from hypercache.testing.cluster.simulation import simulate_cluster
 from hypercache.testing.sim.seeds import discard_logs
@@ -35,11 +35,6 @@ REJECTIONS: Final = only(every=0.2, isolate=1.0, rejects=1.0, longest=2.5, singl
 SCENARIOS: Final = {
     variant(scenarios.firewalls, "cluster.relay=false", "replication.lease=1", weights=(128,) * 3, faults=REJECTIONS, clients=1): (
         "a_successor_ignores_the_lease",
-    ),
-    variant(quorum_scenarios.leases, "replication.lease=4", faults=replace(REJECTIONS, longest=4.0), keys=8, think=0.05): (
-        "the_leader_forgets_its_grants",
-        "a_new_leader_ignores_earlier_leases",
-        "all_leases_count_as_the_shortest",
     ),
     scenarios.moves: ("clock_ignores_received_stamps", "deletions_are_not_remembered", "dropped_slots_keep_their_records"),
     variant(scenarios.deaths, faults=only(crash=1.0, singly=True, durable=1.0), flushes=0.05): ("offline_members_miss_flushes",),
@@ -78,7 +73,6 @@ SCENARIOS: Final = {
     incident("writes_before_script"): ("earlier_changes_wait_behind_a_script",),
     incident("script_in_unsharding"): ("an_unsharded_store_is_served_slot_by_slot",),
     incident("subscribe_after_freeze"): ("subscribe_is_confirmed_right_after_a_freeze", "a_proxy_does_not_notice_its_freeze"),
-    incident("clock_step"): ("quorum_replicas_check_stamps_against_the_wall_clock",),
     incident("stop_of_leader"): ("a_stopping_node_accepts_the_commands_of_proxies",),
     incident("expiry_in_restart"): ("only_the_periodic_check_expires_the_keys_of_raft_stores",),
 }

@@ -12,7 +12,6 @@ SIMULATORS = {
     "copies": (["--copies"], 8, 25),
     "cluster": (["--cluster"], 14, 1),
     "standby": (["--standby"], 8, 1),
-    "dataplane": (["--dataplane"], 2, 4),
     "raft": ([], 2, 25),
 }
 FIRST_SEED = 1_000_000

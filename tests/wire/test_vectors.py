@@ -15,7 +15,7 @@ from hypercache.wire.document import BEGIN, END, message_table
 from hypercache.wire.inspector import Inspection
 from hypercache.wire.jsonform import fields_of, message_of
 from hypercache.wire.kinds import length, text, u64
-from hypercache.wire.messages import GenericError, HashRingQuery, Heartbeat
+from hypercache.wire.messages import RETIRED_TYPES, GenericError, HashRingQuery, Heartbeat
 from hypercache.wire.schema import Message
 
 VECTORS = [json.loads(line) for line in (Path(__file__).parent / "vectors.jsonl").read_text().splitlines()]
@@ -157,3 +157,7 @@ def test_inspection_buffers_at_most_one_frame_and_one_chunk() -> None:
     held = [len(inspection.held()) for _ in inspection.rows()]
     assert len(held) == 400
     assert max(held) <= 22 * len(frame)
+
+
+def test_no_message_has_a_retired_type() -> None:
+    assert RETIRED_TYPES.isdisjoint(each.TYPE for each in SCHEMA)

@@ -1,6 +1,5 @@
 """Proposes the reconciler's commands, and logs their outcomes."""
 
-from functools import partial
 from typing import TYPE_CHECKING
 
 from twisted.logger import Logger
@@ -28,7 +27,7 @@ from hypercache.cluster_state.commands import (
     decode_outcome,
     proposal,
 )
-from hypercache.cluster_state.state import MemberState, format_node
+from hypercache.cluster_state.state import format_node
 from hypercache.errors import HyperCacheError
 
 if TYPE_CHECKING:
@@ -77,12 +76,11 @@ class Proposer:
     def propose(self, command: Command) -> None:
         """Propose a command, unless the log is blocked."""
         if self._data.is_log_blocked():
-            # The leader grants no lease while its log has a command that is not committed, so quorum stores would serve no reads.
+            # It could not be committed now, and would be outdated by the time the disks work again.
             return
-        propose = partial(self._group.propose, proposal(command))
         self.pending = command
         self.has_proposed_sync |= isinstance(command, FoundCluster) or (isinstance(command, MemberLevel) and command.level)
-        result = self._data.hand_over(propose) if _may_move_primaries(command) else propose()
+        result = self._group.propose(proposal(command))
         result.addBoth(self._end)
         result.addCallback(self._on_result, command)
         result.addErrback(self._failed, command)
@@ -121,13 +119,6 @@ def was_overtaken(command: Command, outcome: Outcome) -> bool:
 
 def _is_routine(command: Command) -> bool:
     return isinstance(command, ReportUnsaved | ReportPlugins | ReportKeys | ReportTimeouts | ForgetRings)
-
-
-def _may_move_primaries(command: Command) -> bool:
-    """Return True if a command can take slots from a working primary."""
-    if isinstance(command, SetMemberState):
-        return command.was is MemberState.DOWN and command.state is MemberState.UP
-    return isinstance(command, MemberLevel) or (isinstance(command, EndPlan) and command.done)
 
 
 def _describe(command: Command, state: ControlState) -> str:

@@ -46,7 +46,6 @@ from hypercache.raft_driver.driver import Consensus, ConsensusLimits
 from hypercache.raft_driver.links import SENDERS, Links, RaftHandler
 from hypercache.raft_driver.settings import raft_options
 from hypercache.releases import LOWEST_LEVEL
-from hypercache.replication.quorum.lease_service import last_control_index
 from hypercache.slots import Placement
 from hypercache.wire import Message, NodeType
 from hypercache.wire.messages import ClosedPorts, ClusterState, PlanReport, Suspicion
@@ -393,26 +392,6 @@ class ControlPlane:
     def control_index(self) -> int:
         """The index of the last applied control plane entry."""
         return self.machine.control_index
-
-    @property
-    def last_control_index(self) -> int:
-        """The index of the last control plane entry in this node's log, committed or not."""
-        if self.consensus is None:
-            return 0
-        return last_control_index(self.consensus.raft.log, self.applied, self.machine.control_index)
-
-    @property
-    def electorate(self) -> tuple[int, ...]:
-        """The voters that have elected the current leader; empty if their reports cannot limit the leases of earlier leaders."""
-        if self.consensus is None:
-            return ()
-        raft = self.consensus.raft
-        is_same = not raft.configuration.joint and raft.log.term_of(raft.log.configuration_index) < raft.term
-        return raft.configuration.voters if is_same else ()
-
-    def quiet_seconds(self) -> float:
-        """Return for how long this node has not supported a leader of an earlier term (`Consensus.quiet_seconds`)."""
-        return 0.0 if self.consensus is None else self.consensus.quiet_seconds()
 
     def transfer(self, target: int) -> None:
         """Transfer leadership to another voter (`Consensus.transfer`).

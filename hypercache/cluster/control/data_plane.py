@@ -3,9 +3,7 @@
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable, Mapping
-
-    from twisted.internet.defer import Deferred
+    from collections.abc import Collection, Iterable, Mapping
 
     from hypercache.cluster.control.plan_reports import PlanStats
     from hypercache.cluster_state.commands import MemberLevel, ReportKeys
@@ -61,10 +59,6 @@ class DataPlane:
     def keys_report(self) -> ReportKeys | None:
         """Return the command that records the stores with their first keys, if there are any."""
         return None
-
-    def hand_over(self, propose: Callable[[], Deferred[bytes]]) -> Deferred[bytes]:
-        """Call ``propose``, which proposes a planned change of primaries, at a suitable moment, and return its result."""
-        return propose()
 
     def slot_counts(self) -> Mapping[int, int]:
         """Return the number of slots of each node in the active ring."""

@@ -11,9 +11,7 @@ from twisted.logger import Logger
 
 from hypercache.cluster._limits import RECOVERY_POLL_SECONDS, RECOVERY_WATCH_SECONDS
 from hypercache.cluster.control.recovery import Survivor
-from hypercache.cluster_state.commands import AcceptLoss, proposal
 from hypercache.cluster_state.report import GroupStatus
-from hypercache.cluster_state.state import Level
 from hypercache.errors import ConfigurationError
 from hypercache.persistence.raft.log import Recovered
 from hypercache.persistence.raft.snapshot_writer import chunked
@@ -69,7 +67,6 @@ class LiveRecovery:
             report = survivor.report()
             if not is_dry_run:
                 await self._install(survivor)
-                await self._accept_quorum_losses()
             return report
         finally:
             self._is_running = False
@@ -135,13 +132,6 @@ class LiveRecovery:
                 link.lose("this node has been recovered")
         consensus.campaign()
         await self._until(lambda: consensus.applying.applied > meta.index)
-
-    async def _accept_quorum_losses(self) -> None:
-        """Let the quorum stores serve what is left. A node that has installed a snapshot cannot prove that it is in sync."""
-        identity = self._membership.identity
-        for name in [name for name, each in self._state().stores.items() if each.level is Level.QUORUM]:
-            await self._until(lambda: self._state().members[identity.node_id].boot == identity.boot)
-            await self._consensus.propose(proposal(AcceptLoss(name)))
 
     async def _until(self, condition: Callable[[], bool]) -> None:
         """Wait for the log. A full disk delays the recovery until it has space."""

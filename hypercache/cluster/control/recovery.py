@@ -113,11 +113,9 @@ class Survivor:
         if not (self._has_memory or self._has_store_files):
             yield "all keys of async and quorum stores that are not in a storage tier: this node has not persisted them"
             return
-        yield f"writes to async stores that this node had not received{'' if self._has_memory else ' and persisted'}"
+        yield f"writes to async and quorum stores that this node had not received{'' if self._has_memory else ' and persisted'}"
         if not state.members[self._node_id].may_be_primary:
             yield "all writes that other nodes have accepted since this node was last in sync"
-        if quorum := self._stores_of(Level.QUORUM):
-            yield f"acknowledged writes to the quorum stores {', '.join(quorum)} that only other nodes had"
         fewest = min(state.replicas_of(name) for name in ("default", *state.stores))
         if fewest < len(state.ring) or not state.in_ring(self._node_id):
             missing = SLOTS - self._slot_count()

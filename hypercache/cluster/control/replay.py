@@ -14,8 +14,6 @@ if TYPE_CHECKING:
 class ReplayFilter:
     """Joins the changes of one batch of entries that precede this boot's record, as a snapshot would.
 
-    Changes of states with quorum stores are not joined: a node that misses a view must treat their records as unsynced.
-
     Args:
         is_replayed: returns whether a state has this boot of the node.
         is_in_batch: returns whether `flush` follows the entry that is being applied, in the same turn of the event loop.
@@ -35,7 +33,7 @@ class ReplayFilter:
 
     def changed(self, before: ControlState, after: ControlState) -> None:
         """Decide whether to skip a change. It must be the first subscriber of the cluster state."""
-        if self._is_in_batch() and not (self._is_replayed(after) or before.has_quorum or after.has_quorum):
+        if self._is_in_batch() and not self._is_replayed(after):
             self._skipped = (before if self._skipped is None else self._skipped[0]), after
         else:
             self.flush()

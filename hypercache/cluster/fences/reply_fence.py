@@ -18,7 +18,7 @@ from twisted.logger import Logger
 
 from hypercache.cluster._limits import REPLY_ACKS_SECONDS, STALL_CONFIRM_RETRY_SECONDS, STALL_CONFIRM_SECONDS
 from hypercache.errors import HyperCacheError
-from hypercache.levels import ASYNC
+from hypercache.levels import RAFT, level_of
 from hypercache.limits import BUSY_TIMEOUT_SECONDS, REPLY_DELAY_MS
 from hypercache.serving import Event
 from hypercache.serving.reasons import CUT_OFF
@@ -80,8 +80,7 @@ class ReplyFence:
 
     def is_in_doubt(self, session: Session, since_ms: int) -> bool:
         """Return whether the replies to commands that began at a time, in Unix milliseconds, must be confirmed."""
-        is_async = session.store.level == ASYNC and session.store.log is None
-        if (not is_async and session.selected_ms < since_ms) or not self._ring.view.other_nodes():
+        if (level_of(session.store) == RAFT and session.selected_ms < since_ms) or not self._ring.view.other_nodes():
             return False
         since = self._clock_time(since_ms)
         interrupted_at = max(self._stalls.stalled_at, self._serving.last(Event.LONG_SCRIPT_ENDED))

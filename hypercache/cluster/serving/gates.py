@@ -20,10 +20,10 @@ if TYPE_CHECKING:
 
 
 def gate_slots(serving: Serving, groups: SyncGroups) -> None:
-    """Hold the commands on stores of level ``async``, by taking their slots away from the engines."""
+    """Hold the commands on ``quorum`` and ``async`` stores, by taking their slots away from the engines."""
 
     def apply(_: Event) -> None:
-        must_hold = serving.holds(StoreKind.ASYNC, Request.READ)
+        must_hold = serving.holds(StoreKind.RING, Request.READ)
         if must_hold and not groups.holding:
             groups.hold()
         elif groups.holding and not must_hold:
@@ -36,9 +36,9 @@ def gate_commands(serving: Serving, router: Router, server: ServerContext) -> No
     """Refuse commands with an error reply."""
 
     def apply(_: Event) -> None:
-        # Only reasons that concern the whole node refuse the commands of a quorum store.
-        router.halted = serving.decide(StoreKind.QUORUM, Request.READ).error
-        server.admission.write_refusal = serving.decide(StoreKind.QUORUM, Request.WRITE).error
+        # The router itself refuses the commands of a node that is cut off.
+        router.halted = serving.decide(StoreKind.NONE, Request.READ).error
+        server.admission.write_refusal = serving.decide(StoreKind.NONE, Request.WRITE).error
 
     serving.changed.subscribe(apply)
 

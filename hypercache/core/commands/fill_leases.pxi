@@ -1,5 +1,6 @@
 # HYPERCACHE.FETCH of a fresh value. `hypercache.resp.commands.types.fill_leases` grants the lease for a miss or a stale value.
 
+from hypercache.levels import RAFT as RAFT_LEVEL
 from hypercache.limits import FILL_LEASE_MAX_SECONDS
 
 cdef int64_t FILL_LEASE_MAX_MS = int(FILL_LEASE_MAX_SECONDS * 1000)
@@ -23,7 +24,7 @@ cdef bint fetch_hit(Engine engine, Request* request, Argument* a, OutputBuffer* 
         if option == NULL or option[0] >= 0 or not to_int64(a[i + 1].ptr, a[i + 1].size, option) or option[0] < 0:
             return False
         i += 2
-    if not engine.table.direct and engine.store.level != ASYNC_LEVEL:
+    if not engine.table.direct and engine.store.level == RAFT_LEVEL:
         return False
     if not engine.find(request, &record) or record == NULL or not is_string(record):
         return False

@@ -38,8 +38,6 @@ cdef class Engine:
     # The primary of each slot for batched forwarding (None until needed), and the batch in flight.
     cdef tuple primaries
     cdef PendingBatch pending
-    # On a quorum store, the plan under which `primaries` was looked up.
-    cdef QuorumPlan quorum_plan
     # The user's mask from `SharedState.allowed_by` and allowed patterns. `allows` is NULL for an unrestricted user.
     cdef object permissions, grants, allowed
     cdef const uint8_t* allows

@@ -560,10 +560,8 @@ cdef inline bint find_primaries(Engine engine, Request* first, bint guarded) exc
     if guarded:
         if not is_on_one_key(engine, first):
             return False
-        if not engine.primaries or engine.quorum_plan is None or engine.router.halted or not engine.quorum_plan.admits():
-            engine.refresh_owned_slots()
-            engine.primaries = engine.router.guarded_fast_path_primaries(engine.session)
-            engine.quorum_plan = engine.table.quorum_plan
+        engine.refresh_owned_slots()
+        engine.primaries = engine.router.guarded_fast_path_primaries(engine.session)
     elif engine.clustered:
         return False
     elif engine.primaries is None:
@@ -867,10 +865,7 @@ cdef int run_local(Engine engine, Request* request, OutputBuffer* out) except -1
     engine.write_marks |= core.write_marks[request.op]
     if engine.table.notifies or (engine.table.readable and not core.only_reads[request.op]) or not engine.execute(request, out):
         core.has_called = True
-        call = engine.python_engine.call_at_once
-        if engine.table.guarded:
-            call = engine.router.bounded(engine.session, call)
-        reply = call(core.entries[request.op], engine.list_of(request))
+        reply = engine.python_engine.call_at_once(core.entries[request.op], engine.list_of(request))
         for text in ((reply,) if type(reply) is bytes else reply):
             engine.add_reply_data(text, out)
         if type(reply) is bytes and PyBytes_AS_STRING(reply)[0] == c"-":

@@ -1,7 +1,7 @@
-# Requests whose replies wait for a reply barrier (a majority or an fsync, after they run) or for the Raft log.
+# Requests whose replies wait for a reply barrier (an fsync or the storage tier's queue, after they run) or for the Raft log.
 #
 # They form a pending batch, as forwarded requests do (`forwarding.pxi`). The batches of all connections are submitted at the end of
-# the event loop's round, so a round produces one message per replica, or one log entry. `hypercache.resp.execution.local_run` and
+# the event loop's round, so a round produces one write to the disk, or one Raft entry. `hypercache.resp.execution.local_run` and
 # `hypercache.resp.execution.engine` are the Python equivalent, and handle multi-key commands and sessions with special state.
 
 cdef enum:
@@ -10,7 +10,6 @@ cdef enum:
 
 cdef str _LOST_WRITE = "UNKNOWN another node serves the key by now; the write may or may not have happened"
 cdef str _LOST_READ = "TRYAGAIN another node serves the key by now"
-cdef tuple _STALE_READS = (_LOST_READ, "CLUSTERDOWN this node's lease has ended")
 
 
 @cython.final
@@ -23,13 +22,10 @@ cdef class BarrierBatch:
     # The slots that this node served when the commands ran.
     cdef object owned
     cdef list entries, requests, slots
-    # The quorum store's plan when the commands ran, or None; and with a plan, their keys.
-    cdef QuorumPlan plan
-    cdef list keys
     cdef int resp
     cdef size_t size
     # `is_answered`: there is nothing to wait for, and `released` is to be called with `outcome`.
-    cdef bint has_write, is_submitted, is_answered
+    cdef bint is_submitted, is_answered
     cdef object outcome
 
     def __cinit__(self, PendingBatch pending, ForwardQueue queue):
@@ -38,7 +34,6 @@ cdef class BarrierBatch:
         self.guard, self.log, self.owned = engine.store.guard, engine.store.log, engine.owned
         self.resp = 3 if engine.resp3 else 2
         self.entries, self.requests, self.slots = [], [], []
-        self.plan, self.keys = engine.table.quorum_plan, []
         pending.missing += 1
         queue.barrier_batches.append(self)
         engine.core.forward_queue = queue
@@ -49,25 +44,18 @@ cdef class BarrierBatch:
         if self.pending.engine.owns == NULL or self.pending.engine.owns[request.slot]:
             # Otherwise it has read the local replica, so there is no slot to lose.
             self.slots.append(request.slot)
-        self.has_write = self.has_write or self.pending.engine.core.writes[request.op]
-        if self.plan is not None:
-            self.keys.append(sole_key(self.pending.engine, request))
         self.size += request.end - request.begin
         return 0
 
     cdef inline bint is_mergeable(self) except -1:
         """Return whether the batch may be submitted together with those of other connections."""
-        if self.log is not None:
-            return self.pending.writes
-        return self.has_write and self.plan is not None and self.size <= MERGED_WRITES_BYTES
+        return self.log is not None and self.pending.writes
 
     cdef int hand_in(self) except -1:
         """Have the barrier hold the replies, or submit the commands to the log. No connection resumes meanwhile."""
         self.is_submitted = True
         try:
             if self.log is None:
-                if self.plan is not None:
-                    self.plan.send_journal()
                 # The barrier does not track the changes of a slot that this node has lost since.
                 if self.owned is not None and not all([self.owned[slot] for slot in self.slots]):
                     self.outcome = _LOST_WRITE if self.pending.writes else _LOST_READ
@@ -95,7 +83,7 @@ cdef class BarrierBatch:
         cdef Engine engine = self.pending.engine
         if fault is None:
             self.end()
-        elif type(fault) is str and fault.startswith(_STALE_READS) and not (engine.clustered or engine.session.forwarded):
+        elif type(fault) is str and fault == _LOST_READ and not (engine.clustered or engine.session.forwarded):
             self.forward_queue.fallback.retry_reads(
                 engine.session, self.entries, self.requests, engine.python_engine.call_here, self.applied
             )
@@ -146,10 +134,7 @@ cdef class BarrierBatch:
 
 @cython.final
 cdef class MergedWrites:
-    """Writes of several connections that are proposed as one unit, or wait for a quorum as one reply.
-
-    A unit costs each member more than a SET does, and so does a held reply.
-    """
+    """Writes of several connections that are proposed as one unit, which costs each member more than a SET does."""
 
     cdef list batches
     cdef size_t size
@@ -165,41 +150,31 @@ cdef class MergedWrites:
 
     cdef bint can_merge(self, BarrierBatch batch) except -1:
         cdef BarrierBatch first = self.batches[0]
-        if batch.log is not first.log or batch.plan is not first.plan:
-            return False
-        return batch.resp == first.resp and self.size + batch.size <= MERGED_WRITES_BYTES
+        return batch.log is first.log and batch.resp == first.resp and self.size + batch.size <= MERGED_WRITES_BYTES
 
     cdef int hand_in(self) except -1:
         cdef BarrierBatch batch = self.batches[0]
         cdef list requests = []
+        if len(self.batches) == 1:
+            return batch.hand_in()
         try:
-            if batch.log is None and batch.plan.hold(self):
-                return 0
-            if batch.log is not None and len(self.batches) > 1:
-                for batch in self.batches:
-                    requests += batch.requests
-                batch.log.write(batch.resp, requests, self.applied, len(self.batches))
-                return 0
+            for batch in self.batches:
+                requests += batch.requests
+            batch.log.write(batch.resp, requests, self.applied, len(self.batches))
         except Exception as failure:
             for batch in self.batches:
                 batch.fail(failure)
-            return 0
-        for batch in self.batches:
-            batch.hand_in()
         return 0
 
     def applied(self, outcome):
-        """Complete the batches with one reply per command, with one error text for all, or with None to keep their replies."""
+        """Complete the batches with one reply per command, or with one error text for all."""
         cdef BarrierBatch batch
         cdef Py_ssize_t pos = 0
         error = None
         for batch in self.batches:
             pos += len(batch.requests)
             try:
-                if outcome is None:
-                    batch.end()
-                else:
-                    batch.applied(outcome if type(outcome) is str else outcome[pos - len(batch.requests) : pos])
+                batch.applied(outcome if type(outcome) is str else outcome[pos - len(batch.requests) : pos])
             except Exception as failure:
                 # One connection's bug must not leave the others without replies.
                 error = failure
@@ -208,13 +183,9 @@ cdef class MergedWrites:
 
 
 cdef BarrierBatch add_to_barrier(PendingBatch pending, BarrierBatch batch, ForwardQueue queue, Request* requests, int count):
-    """Add local commands that have just run to a batch, creating it if necessary. Reads of settled keys need no barrier."""
+    """Add local commands that have just run to a batch, creating it if necessary."""
     cdef Engine engine = pending.engine
-    cdef QuorumPlan plan = engine.table.quorum_plan
     cdef int i
-    if not pending.writes:
-        if engine.router.is_settled(engine.store) if plan is None else plan.may_reveal(engine, requests, count):
-            return batch
     if batch is None:
         batch = BarrierBatch(pending, queue)
     for i in range(count):

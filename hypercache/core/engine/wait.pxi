@@ -9,6 +9,7 @@
 #
 # Without a sufficient count, WAIT sends queries of its own. So the count is simply dropped after anything unusual.
 
+from hypercache.levels import ASYNC as ASYNC_LEVEL
 from hypercache.limits import WAIT_RESPONSE_SECONDS
 
 cdef int64_t WAIT_RESPONSE_MS = int(WAIT_RESPONSE_SECONDS * 1000)

@@ -1,7 +1,6 @@
 # Receives replicated records and their acks. `hypercache.replication.stream.handler` and `hypercache.changes.apply` are the Python
 # equivalent and handle the rare cases.
 
-from hypercache.levels import ASYNC as ASYNC_LEVEL
 from hypercache.limits import ANSWERS_DELAY_SECONDS, JOINT_ANSWERS_COUNT, MEMORY_HEADROOM_SHARE
 
 cdef enum:
@@ -44,7 +43,7 @@ cdef class ApplyTarget:
             return False
         if is_nearly_full(table.bytes_used + table.overhead, table.limit):
             return False
-        if not table.direct and (self.store.level != ASYNC_LEVEL or self.store.conflict_resolver is not None):
+        if not table.direct and self.store.conflict_resolver is not None:
             return False
         if self.has_room is not None or self.keyspace.undefined or self.keyspace.stores.get(self.store.name) is not self.store:
             return False
@@ -152,7 +151,7 @@ cdef bint apply_unit(
         if target.table.dirty and target.table.dirty.get(keys[i]):
             # An earlier deadline change is still waiting to be replicated. Replicate the whole record instead.
             target.table.dirty[keys[i]] = 0
-    first = apply_batch(target.store, batch, end, conn.now_ms + target.skew_ms, None, False, True)
+    first = apply_batch(target.store, batch, end, conn.now_ms + target.skew_ms, None, True)
     data = PyBytes_FromStringAndSize(<const char*>batch, end - batch)
     if first >= 0 and not conn.handler_for(REPLICATE_DATA).finish_unit(conn.peer, data, first, conn.now_ms):
         return False

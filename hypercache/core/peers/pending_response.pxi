@@ -1,4 +1,4 @@
-# The response to forwarded commands whose last replies wait in a pending batch: for a majority, an fsync or a replica count.
+# The response to forwarded commands whose last replies wait in a pending batch: for the Raft log, an fsync or a replica count.
 # `hypercache.routing.command_handler` is the Python equivalent, and sends the responses that are large or late.
 
 

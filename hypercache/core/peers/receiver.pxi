@@ -46,8 +46,6 @@ cdef class PeerConnection(Sender):
     # The executor of the last commands and the target of the last records; None if Python must look them up.
     cdef CommandExecutor executor
     cdef ApplyTarget target
-    # The handler of QuorumWrite; None until it is needed.
-    cdef object quorum_handler
     # The event loop that read the current input; None if Python read it.
     cdef EventLoop loop
     # Maximum accepted payload size by type.
@@ -271,7 +269,7 @@ cdef class PeerConnection(Sender):
         return True
 
     cdef inline bint has_fast_path(self, uint8_t type) noexcept:
-        if type == QUORUM_WRITE or type == QUORUM_WRITTEN or concerns_subscriptions(type):
+        if concerns_subscriptions(type):
             return True
         return type in (COMMAND, COMMAND_REPLY, REPLICATE_DATA, RECORDS_TAKEN) or is_raft_request(type) or is_raft_response(type)
 
@@ -298,10 +296,6 @@ cdef class PeerConnection(Sender):
             return handle_batched_ack(self, frame)
         if concerns_subscriptions(frame.type):
             return handle_subscription_message(self, frame)
-        if frame.type == QUORUM_WRITE:
-            return handle_quorum_write(self, frame)
-        if frame.type == QUORUM_WRITTEN:
-            return handle_quorum_written(self, frame)
         return handle_raft_request(self, frame) if is_raft_request(frame.type) else handle_raft_response(self, frame)
 
     cdef int deliver(self, sink, uint32_t number, response) except -1:
@@ -311,11 +305,6 @@ cdef class PeerConnection(Sender):
         except Exception:
             self.link.sink_failed()
         return 0
-
-    cdef inline void check_scheduled(self) noexcept:
-        """Leave the fast path if a handler may have scheduled work, with which this read's responses are then sent."""
-        if self.loop is None or self.loop.has_pending_call:
-            self.fast_path_only = False
 
     cdef int note_change(self, Table table) except -1:
         """Schedule replication and notification of a table's changes, if it has any."""
@@ -504,7 +493,7 @@ cdef bint handle_command(PeerConnection conn, Frame* frame) except -1:
                 conn.executor = executor
             conn.note_change(engine.table)
         elif fan_out.sent_count == sent_count and defer_response(conn, executor, frame.exchange, &out):
-            if engine.table.direct or engine.table.quorum_plan is not None:
+            if engine.table.direct:
                 conn.note_change(engine.table)
             else:
                 # The barrier has taken the changes from the journal, but the other sinks may not have ended the iteration.

@@ -12,7 +12,7 @@ cdef struct Lookup:
     uint64_t hashed
 
 
-def apply_records(store, bytes data not None, int64_t latest_ms, has_room, bint only_later=False):
+def apply_records(store, bytes data not None, int64_t latest_ms, has_room):
     """Apply the records of a SlotRecords message.
 
     Args:
@@ -20,18 +20,15 @@ def apply_records(store, bytes data not None, int64_t latest_ms, has_room, bint 
         data: the message's payload.
         latest_ms: the latest acceptable stamp time in Unix milliseconds.
         has_room: memory check, called with the store for each record; None if all records fit.
-        only_later: whether to stop at a record that is not newer than the stored version.
 
     Returns:
         -1 if all records were handled. Otherwise the index of the first record that Python must handle.
     """
     cdef const uint8_t* pos = <const uint8_t*>PyBytes_AS_STRING(data)
-    return apply_batch(store, pos, pos + PyBytes_GET_SIZE(data), latest_ms, has_room, only_later)
+    return apply_batch(store, pos, pos + PyBytes_GET_SIZE(data), latest_ms, has_room)
 
 
-cdef int64_t apply_batch(
-    store, const uint8_t* ptr, const uint8_t* end, int64_t latest_ms, has_room, bint only_later=False, bint objects=False
-) except -2:
+cdef int64_t apply_batch(store, const uint8_t* ptr, const uint8_t* end, int64_t latest_ms, has_room, bint objects=False) except -2:
     """Apply the records of a SlotRecords payload given as a pointer range. With ``objects``, also those that Python decodes."""
     cdef uint32_t count, index
     cdef size_t key_bytes, value_bytes
@@ -79,7 +76,7 @@ cdef int64_t apply_batch(
         )
         if not outcome and objects and operation == SET_TYPED_RECORD:
             outcome = apply_object(store, each.ptr)
-        if not outcome or (only_later and outcome != APPLIED):
+        if not outcome:
             return index
         if outcome == APPLIED and (table.received is not None or table.dirty):
             key = PyBytes_FromStringAndSize(<const char*>each.ptr + ENTRY_HEAD_BYTES, key_bytes)

@@ -1,4 +1,4 @@
-# Encodes batches of records for replication, as a SlotRecords message of QuorumRecords.
+# Encodes batches of records for replication, as a SlotRecords message.
 #
 #   batch   | store size 1 | count 4 | store | deletions ... | records ... |
 #   record  | key size 4 | value size 4 | kind 1 | clock 8 | origin 8 | deadline 8 | key | value |

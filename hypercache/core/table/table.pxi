@@ -98,8 +98,6 @@ cdef class Table:
     cdef public Commits commits
     cdef public bint awaits_commit
     cdef uint64_t write_position
-    # Does that for a quorum store (`peers/quorum_sender.pxi`), or None.
-    cdef public QuorumPlan quorum_plan
     cdef object deleted
     # Cached from the tombstones: calling Python for their count took 10% of an insert.
     cdef dict deleted_by_slot

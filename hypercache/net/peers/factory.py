@@ -93,7 +93,6 @@ class PeerFactory(Factory):
         after_read: called after each read, before its responses are written.
         prepare: returns a member's reassembled message as it is handled, and the steps that must run first, if any.
         lost: called with each link that has been closed.
-        is_slow: returns whether a large message is fragmented even if it fits into a frame (`hypercache.wire.parts.Pieces`).
         last_response: the response most recently encoded for a base peer.
         last_frame: the encoding of that response.
     """
@@ -115,7 +114,6 @@ class PeerFactory(Factory):
         before_responses: Callable[[], None] | None = None,
         after_read: Callable[[], None] | None = None,
         prepare: Prepare | None = None,
-        is_slow: Callable[[Message], bool] = lambda _: False,
     ) -> None:
         self.router = router
         self.metrics = metrics
@@ -138,7 +136,6 @@ class PeerFactory(Factory):
         self.before_responses = before_responses or _nothing
         self.after_read = after_read or _nothing
         self.prepare = prepare
-        self.is_slow = is_slow
         # Links in the handshake, oldest first, and incoming links that may belong to non-members.
         self._handshakes: OrderedDict[PeerLink, None] = OrderedDict()
         self._non_members: set[PeerLink] = set()

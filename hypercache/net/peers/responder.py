@@ -107,7 +107,7 @@ class Responder:
             answer = self.internal_error(message_type, extension=extension)
             payload = answer.encode_payload()
         head = PLAIN_HEAD if exchange is None else reply_head(exchange)
-        if link.is_fragmented(answer, len(payload) + REPLY_HEAD_BYTES):
+        if len(payload) + REPLY_HEAD_BYTES > link.longest[answer.TYPE]:
             try:
                 link.check_size(answer.TYPE, len(payload) + REPLY_HEAD_BYTES)
                 put = link.lanes.large_responses.put if is_custom else link.put_frame

@@ -126,11 +126,6 @@ class SendingLink(Protocol):
         """Return the maximum payload size for a type in bytes, with fragmentation if the peer supports streams."""
         return max(self.max_message if self._can_fragment(message_type) else 0, self.longest[message_type])
 
-    def is_fragmented(self, message: Message, size: int) -> bool:
-        """Return whether a message with a payload of ``size`` bytes needs fragments."""
-        is_slow = size > TRANSFER_PART_BYTES and self._can_fragment(message.TYPE) and self.factory.is_slow(message)
-        return is_slow or size > self.longest[message.TYPE]
-
     def _can_fragment(self, message_type: int) -> bool:
         return bool(message_type in LONG_TYPES and self.extended and self.capabilities & Capability.MULTIPLEXING)
 
@@ -249,7 +244,7 @@ class SendingLink(Protocol):
         pieces = (head, *message.encode_pieces())
         size = sum(map(len, pieces))
         self.check_size(message.TYPE, size)
-        is_large = self.is_fragmented(message, size)
+        is_large = size > self.longest[message.TYPE]
         payload: Payload = Pieces(*pieces, is_slow=True) if is_large else b"".join(pieces)
         if is_large:
             timeout += transfer_seconds(self.departures.waiting_bytes + size)

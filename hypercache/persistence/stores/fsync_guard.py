@@ -3,8 +3,6 @@
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from hypercache.levels import QUORUM
-
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
@@ -45,10 +43,7 @@ class LogGuard:
         """Hold the replies of a batch that has just run, if it includes a write and some change is not yet durable."""
         if not any("write" in entry.flags for entry in entries):
             return False
-        store = self._store
-        # Writes to quorum stores wait for a majority's disks instead.
-        changed = store.level != QUORUM and (store.dirty or self._log.unwritten or self._log.full)
-        if not changed and not any(each.dirty and each.level != QUORUM for each in self._stores()):
+        if not (self._store.dirty or self._log.unwritten or self._log.full or any(each.dirty for each in self._stores())):
             # A flush changes no key, and a transaction or a script may have flushed another store.
             floors, self._floors = self._floors, self._sum_of_floors()
             if floors == self._floors:
@@ -63,7 +58,7 @@ class LogGuard:
             done(error)
 
     def _sum_of_floors(self) -> int:
-        return sum(store.floor for store in self._stores() if store.level != QUORUM)
+        return sum(store.floor for store in self._stores())
 
 
 class DiskFullPressure:

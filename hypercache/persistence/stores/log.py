@@ -18,7 +18,6 @@ from hypercache.changes.acked_stamps import AcknowledgedStamps
 from hypercache.changes.dispatcher import Changes, Sink
 from hypercache.changes.outbox import Change, Outbox
 from hypercache.errors import DiskFullError, StorageError
-from hypercache.levels import QUORUM
 from hypercache.limits import DELTA_VALUE_MIN_BYTES, PERSIST_DEADLINE_ONLY_MIN_BYTES
 from hypercache.listeners import Listeners
 from hypercache.persistence._disk_watch import FULL, DiskWatch
@@ -40,7 +39,6 @@ if TYPE_CHECKING:
     from hypercache.core._compiled import OutputGate
     from hypercache.persistence.disk import AppendFile
     from hypercache.persistence.io_worker import JournalThread, KernelJournal
-    from hypercache.persistence.stores.synced_epochs import SyncedEpochs
     from hypercache.store import Store
     from hypercache.store._relocation import Move, Swap
     from hypercache.store.operation_log import Delta
@@ -82,7 +80,6 @@ class StoreLog(Sink):
         *,
         gate: OutputGate,
         stores: Callable[[], Iterable[Store]],
-        levels: SyncedEpochs,
         fsync: int,
         clock: IReactorTime,
         now_hlc: Callable[[], int],
@@ -91,7 +88,6 @@ class StoreLog(Sink):
         self._segments = segments
         self._gate = gate
         self._stores = stores
-        self._levels = levels
         # By store name, the creation index of the latest incarnation in the log.
         self._latest = {store.name: store.created for store in stores()}
         self._journal = journal
@@ -104,8 +100,6 @@ class StoreLog(Sink):
         self._head = Batch()  # the start of the next batch: relocations and removals, and the changes before them
         self._copies = b""  # the histories that follow the pending changes; empty if the log has them
         self._waiting: list[Callable[[str | None], None]] = []
-        # The callbacks that also wait for changes in the stores' journals, which a suspended script holds back.
-        self._journal_waiters: list[Callable[[str | None], None]] = []
         # The batch that the disk has yet to accept, and the callbacks that wait for it or for an earlier one.
         self._batch: bytes | Buffers | None = None
         self._awaited: list[Callable[[str | None], None]] = []
@@ -141,7 +135,7 @@ class StoreLog(Sink):
         """Whether a change is still unwritten or, under `ALWAYS`, not yet durable."""
         has_changes = self._pending or self._copies or self._batch is not None
         is_unsynced = self._fsync == ALWAYS and not self._segments.is_synced
-        return bool(has_changes or is_unsynced or self._awaited or self._waiting or self._journal_waiters)
+        return bool(has_changes or is_unsynced or self._awaited or self._waiting)
 
     @property
     def is_syncing(self) -> bool:
@@ -188,7 +182,7 @@ class StoreLog(Sink):
             return False
         generation = [self._pending_of(store) for store in swap.stores]
         self._add_incarnations(self._head, swap.stores)
-        _add_changes(self._head, generation, {}, self._acknowledged)
+        _add_changes(self._head, generation, self._acknowledged)
         self._head.swap(swap)
         self._acknowledged.follow_swap(swap)
         for store in swap.stores:
@@ -231,7 +225,7 @@ class StoreLog(Sink):
             return
         if pending.keys.has_any(None, dict.fromkeys(keys)):
             # A waiting change of such a key must not be logged as a deletion afterwards.
-            _add_changes(self._head, [pending], {}, self._acknowledged)
+            _add_changes(self._head, [pending], self._acknowledged)
             self._pending[store.name] = _Pending(store)
         for key in keys:
             self._acknowledged.forget(store.name, key)
@@ -261,15 +255,12 @@ class StoreLog(Sink):
 
     # Waiting and control
 
-    def wait(self, done: Callable[[str | None], None], *, during_script: bool = False) -> None:
-        """Call ``done`` when all changes so far are written (under `ALWAYS`, durable), or with an error if the disk is full.
-
-        With ``during_script`` it does not wait for a suspended script, and covers only the changes that the sinks can get.
-        """
+    def wait(self, done: Callable[[str | None], None]) -> None:
+        """Call ``done`` when all changes so far are written (under `ALWAYS`, durable), or with an error if the disk is full."""
         if self.full:
             self._clock.callLater(0, done, NOT_KEPT)
         else:
-            (self._waiting if during_script else self._journal_waiters).append(done)
+            self._waiting.append(done)
             self._changes.schedule_dispatch()
 
     def add_copies(self, encoded: bytes) -> None:
@@ -332,16 +323,11 @@ class StoreLog(Sink):
 
     # Writing
 
-    def _encode_changes(self, generation: dict[str, _Pending], levels: dict[str, dict[int, int]], copies: bytes) -> Batch:
+    def _encode_changes(self, generation: list[_Pending], copies: bytes) -> Batch:
         """Return the batch for a set of changes."""
-        stores = {store.name: store for store in self._stores()} if levels else {}
-        batch = Batch()
-        if not self._changes.script_suspended():
-            batch, self._head = self._head, batch
-        names = generation.keys() | levels.keys() if levels else generation
-        self._add_incarnations(batch, (generation[name].store if name in generation else stores.get(name) for name in names))
-        epochs_by_store = {stores[name]: changed for name, changed in levels.items() if name in stores} if levels else {}
-        _add_changes(batch, list(generation.values()), epochs_by_store, self._acknowledged, self._write_part)
+        batch, self._head = self._head, Batch()
+        self._add_incarnations(batch, (pending.store for pending in generation))
+        _add_changes(batch, generation, self._acknowledged, self._write_part)
         if copies:
             batch.copies(copies)
         return batch
@@ -351,11 +337,11 @@ class StoreLog(Sink):
         self._may_write_parts = self._may_write_parts and self._segments.append_part(frames)
         return self._may_write_parts
 
-    def _add_incarnations(self, batch: Batch, stores: Iterable[Store | None]) -> None:
+    def _add_incarnations(self, batch: Batch, stores: Iterable[Store]) -> None:
         """Mark the creation of the stores that are new to the log."""
         for store in stores:
             # After a restart, replaying the cluster state recreates earlier incarnations: ignore those.
-            if store is not None and store.created > self._latest.get(store.name, 0):
+            if store.created > self._latest.get(store.name, 0):
                 self._latest[store.name] = store.created
                 batch.begun(store.name.encode(), store.created, store.stamp)
 
@@ -363,27 +349,15 @@ class StoreLog(Sink):
         """Encode the changes that can be written now."""
         if self._changes.has_changed():
             self._changes.drain()
-        generation, held, is_suspended = self._pending, {}, self._changes.script_suspended()
-        copies = b"" if is_suspended else self._copies
-        if is_suspended:
-            # Its flushes are queued, as are keys that it has changed again or that were drained before it was suspended. Only the
-            # replicas of quorum stores cannot wait for its end.
-            held = {name: pending for name, pending in generation.items() if pending.store.level != QUORUM}
-            generation = {name: pending for name, pending in generation.items() if name not in held}
-            # Their keys may build on a move in `_head`, which waits for the end too.
-            if any(pending.placed or pending.keys.has_any(None, pending.store.dirty or {}) for pending in generation.values()):
-                return
-        elif self._journal_waiters:
-            self._waiting += self._journal_waiters
-            self._journal_waiters = []
-        levels = self._levels.changed()
-        if not (generation or self._waiting or levels or copies):
+        # A suspended script's flushes are queued, as are keys that it has changed again or that were drained before.
+        if self._changes.script_suspended() or not (self._pending or self._waiting or self._copies):
             return
-        self._pending, self._copies = held, b"" if copies else self._copies
+        generation, copies = list(self._pending.values()), self._copies
+        self._pending, self._copies = {}, b""
         self._awaited, self._waiting = self._awaited + self._waiting, []
         self._may_write_parts = True
         try:
-            batch = self._encode_changes(generation, levels, copies)
+            batch = self._encode_changes(generation, copies)
         except StorageError as error:
             self._fail(error)
             return
@@ -479,8 +453,8 @@ class StoreLog(Sink):
         self.disk_watch.set_refusal(FULL if is_full else "")
 
     def _take_waiters(self) -> list[Callable[[str | None], None]]:
-        waiters = self._awaited + self._waiting + self._journal_waiters
-        self._awaited, self._waiting, self._journal_waiters = [], [], []
+        waiters = self._awaited + self._waiting
+        self._awaited, self._waiting = [], []
         return waiters
 
     def _refuse(self, waiters: list[Callable[[str | None], None]], error: str) -> None:
@@ -612,15 +586,10 @@ class StoreLog(Sink):
 def _add_changes(
     batch: Batch,
     generation: list[_Pending],
-    levels: dict[Store, dict[int, int]],
     acknowledged: AcknowledgedStamps,
     write_part: Callable[[Buffers], bool] | None = None,
 ) -> None:
-    """Add the current records of changed keys, with "out of sync" markers before them and "in sync" markers after them."""
-    for store, changed in levels.items():
-        lost = {slot: 0 for slot, level in changed.items() if not level}
-        if lost:
-            batch.levels(store.name.encode(), lost, store.stamp)
+    """Add the current records of changed keys."""
     for pending in generation:
         store = pending.store
         name = store.name.encode()
@@ -638,10 +607,6 @@ def _add_changes(
                 batch.spill(write_part)
             if special is not None:
                 _add(batch, pending, name, *special, acknowledged)
-    for store, changed in levels.items():
-        reached = {slot: level for slot, level in changed.items() if level}
-        if reached:
-            batch.levels(store.name.encode(), reached, store.stamp)
 
 
 def _add(batch: Batch, pending: _Pending, name: bytes, key: bytes, change: Change, acknowledged: AcknowledgedStamps) -> None:

@@ -39,7 +39,7 @@ from hypercache.wire.messages import LogBatch, ReplicateData, StoreFile
 from hypercache.wire.schema import declare
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping
+    from collections.abc import Callable, Iterator
 
     from hypercache.changes.acked_stamps import AcknowledgedStamps
     from hypercache.changes.outbox import Change
@@ -65,7 +65,6 @@ _CORRECTED: Final = b"*1\r\n$20\r\nHYPERCACHE.CORRECTED\r\n"
 FORGET_COMMAND: Final = b"*1\r\n$17\r\nHYPERCACHE.FORGET\r\n"
 _RESET: Final = b"*2\r\n$16\r\nHYPERCACHE.RESET\r\n$16\r\n"
 _NUMBER: Final = struct.Struct(">Q")
-_LEVEL: Final = struct.Struct(">HQ")
 _END: Final = b"\r\n"
 
 Mark = LogBatch | StoreFile
@@ -237,11 +236,6 @@ class Batch:
         """Add a marker that the store was created at log index ``created``. It voids the records of earlier incarnations."""
         self._add(_APPLY, 0, store, b"", _BEGUN + _NUMBER.pack(created) + _END, stamp)
 
-    def levels(self, store: bytes, levels: Mapping[int, int], stamp: int) -> None:
-        """Add the synced epochs of slots; 0 means that a slot is no longer known to be in sync."""
-        packed = b"".join([_LEVEL.pack(slot, level) for slot, level in levels.items()])
-        self._add(_APPLY, 0, store, b"", b"%s$%d\r\n%s\r\n" % (_LEVELS, len(packed), packed), stamp)
-
     def copies(self, encoded: bytes) -> None:
         """Add the histories of the node's copies in all stores, from feature level 6 on. They replace the earlier ones."""
         self._add(_APPLY, 0, b"default", b"", b"%s$%d\r\n%s\r\n" % (_COPIES, len(encoded), encoded), 1)
@@ -322,12 +316,9 @@ def copies_in(value: bytes) -> bytes | None:
     return value[value.index(_END, len(_COPIES)) + len(_END) : -len(_END)] if value.startswith(_COPIES) else None
 
 
-def epochs_in(value: bytes) -> dict[int, int] | None:
-    """Return the synced epochs by slot if the value is such a marker (`Batch.levels`), otherwise None."""
-    if not value.startswith(_LEVELS):
-        return None
-    packed = value[value.index(_END, len(_LEVELS)) + len(_END) : -len(_END)]
-    return None if len(packed) % _LEVEL.size else dict(_LEVEL.iter_unpack(packed))
+def is_synced_epochs(value: bytes) -> bool:
+    """Return whether the value is a marker that releases up to 0.7.0 have written for `quorum` stores. Recovery skips it."""
+    return value.startswith(_LEVELS)
 
 
 class StoreReader:

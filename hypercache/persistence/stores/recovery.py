@@ -32,14 +32,12 @@ from hypercache.persistence.stores.records import (
     StoreReader,
     begun_in,
     copies_in,
-    epochs_in,
     is_correction,
+    is_synced_epochs,
     reset_floor_in,
 )
 from hypercache.persistence.stores.segments import ALWAYS, PART_NAME, snapshot_name, snapshot_numbers
-from hypercache.persistence.stores.synced_epochs import RecoveredEpochs
 from hypercache.persistence.torn_tail import content_end, is_batch_end, is_unsynced
-from hypercache.slots import slot_of
 from hypercache.store._relocation import Move, Swap
 from hypercache.wire import Operation
 from hypercache.wire.messages import LogBatch, ReplicateData, StoreFile
@@ -76,9 +74,6 @@ class RecoverableStore(Protocol):
 
     def discard_all(self) -> None:
         """Reset the store to its initial, empty state."""
-
-    def protect_tombstones(self, after: float) -> None:
-        """Keep the tombstones with a later stamp beyond their limit."""
 
     def is_later(self, key: bytes, stamp: int) -> bool:
         """Return whether a stamp is later than the local version."""
@@ -144,7 +139,6 @@ class StoreRecovery:
         self._last: StoreFile | None = None
         self._ended = False
         self._parts: _Parts | None = None
-        self._orphaned: dict[tuple[str, bytes], int] = {}  # by store and key, the stamp of the last orphan
         # `orphans`: changes whose base record was missing, so that the key was removed. `dropped`: records of stores that could
         # not be created.
         self.records = self.orphans = self.dropped = 0
@@ -156,7 +150,6 @@ class StoreRecovery:
         self.next_number = 1
         self.position = NO_FILES  # of the newest file
         self.complete = False  # set at the end: whether all previously acknowledged writes are certain to be here
-        self.levels: dict[str, RecoveredEpochs] = {}  # synced epochs of quorum stores by name; valid only if `complete`
         self.copies = b""  # the last histories of the copies (`Batch.copies`)
         self.large_keys: dict[str, set[bytes]] = {}  # by store, the keys that have had a large collection
         self.cut_bytes = 0  # size of the torn tail of the last segment
@@ -192,7 +185,6 @@ class StoreRecovery:
         self.next_number = expected
         if self._last is not None:
             self.position = (self._last.boot, *self.segments[-1])
-        self._forget_orphaned_epochs()
         self.complete = self._is_complete()
 
     def repair(self) -> None:
@@ -264,9 +256,6 @@ class StoreRecovery:
             raise self._damaged(name, self.snapshot_bytes, "the end of the snapshot is missing")
         if head.kind == BASE and not followed:
             raise self._damaged(segment_name(number), 0, "the log that follows the snapshot is missing")
-        if head.kind == SNAPSHOT:
-            # Writes after this snapshot were not logged, so its synced epochs prove nothing.
-            self.levels.clear()
         self.bytes_read = self.snapshot_bytes
         self.saved_ms = head.hlc >> 16
         self.position = head.boot, number, head.hlc
@@ -294,7 +283,6 @@ class StoreRecovery:
         end = durable = 0
         head: StoreFile | None = None
         batch = ReadBatch(self._disk, name)
-        before, ended = self._last, self._ended
         self._ended = False
         bad_record: BadRecord | None = None
         reader = StoreReader(self._disk, name)
@@ -307,8 +295,6 @@ class StoreRecovery:
                 elif isinstance(found, StoreFile):
                     if head is None:
                         head = self._last = self._head(name, found, (SEGMENT,), number)
-                        if before is not None and before.boot != head.boot and not _has_all_acknowledged(before, ended, head.boot):
-                            self.levels.clear()
                     else:
                         _require(found.kind == END, offset, "a file header inside a file")
                         self._ended = True
@@ -382,7 +368,7 @@ class StoreRecovery:
         if last is None:
             # An empty log is complete only at the first start.
             return self._boot == 1
-        return _has_all_acknowledged(last, self._ended, self._boot)
+        return last.boot == self._boot - 1 and (last.fsync == ALWAYS or self._ended)
 
     def _damaged(self, name: str, offset: int, reason: str) -> LogDamagedError:
         away = "it" if self._manifest is None else f"it and {self._manifest.path}"
@@ -472,7 +458,7 @@ class StoreRecovery:
             local_stamp = store.table.stamp_of(key)
             if store.apply_commands(key, message.value, deadline_of(message.ttl, stamp), stamp, more.follows, self._replay) is None:
                 _require(local_stamp != more.follows, offset, _NOT_REPLAYED)
-                self._remove_orphan(store, message, stamp)
+                self._remove_orphan(store, message)
         elif operation == _APPLY:
             self._apply_command(offset, store, message, stamp)
         elif operation == SWAP or (operation == MOVE and more is not None):
@@ -481,7 +467,7 @@ class StoreRecovery:
             # One record may stand for several deadline changes, and a snapshot may have the version between two of them.
             follows = max(more.follows, store.table.stamp_of(key))
             if store.apply_deadline(key, deadline_of(message.ttl, stamp), stamp, follows) is None:
-                self._remove_orphan(store, message, stamp)
+                self._remove_orphan(store, message)
         elif sets and more is not None and more.part is not None:
             self._add_chunk(offset, store, message, stamp, more.part)
         elif sets:
@@ -505,7 +491,7 @@ class StoreRecovery:
             if other is not None and follows and other.table.stamp_of(key) == follows:
                 Move(other, key, follows, store, message.key, stamp, deadline_of(message.ttl, stamp)).run()
             else:
-                self._remove_orphan(store, message, stamp)
+                self._remove_orphan(store, message)
         elif other is None:
             self.dropped += 1
             store.apply_flush(stamp)
@@ -516,20 +502,13 @@ class StoreRecovery:
             large[name], large[message.store] = large.get(message.store, set()), large.get(name, set())
             self.stamp = max(self.stamp, swap.restamped(stamp))
 
-    def _remove_orphan(self, store: RecoverableStore, message: ReplicateData, stamp: int) -> None:
+    def _remove_orphan(self, store: RecoverableStore, message: ReplicateData) -> None:
         """Remove the outdated version of a key whose change lacks its base.
 
         It leaves no tombstone, which would keep the other replicas from restoring the key, or delete it there too.
         """
         self.orphans += 1
-        self._orphaned[message.store, message.key] = stamp
         store.table.delete(message.key)
-
-    def _forget_orphaned_epochs(self) -> None:
-        """Mark the slots as out of sync that lack a change, unless a later record has replaced it."""
-        for (name, key), stamp in self._orphaned.items():
-            if name in self.levels and self._by_name[name].is_later(key, stamp):
-                self.levels[name].slots.pop(slot_of(key), None)
 
     def _apply_command(self, offset: int, store: RecoverableStore, message: ReplicateData, stamp: int) -> None:
         value = message.value
@@ -539,11 +518,9 @@ class StoreRecovery:
         if is_correction(value):
             store.correct(stamp, anew=False)
             return
-        created, levels = begun_in(value), epochs_in(value)
-        if created is not None:
+        if (created := begun_in(value)) is not None:
             if 0 < store.created < created:
                 store.discard_all()
-                self.levels.pop(message.store, None)
             store.created = max(store.created, created)
         elif value == FORGET_COMMAND:
             store.forget_keys((message.key,), stamp)
@@ -552,10 +529,7 @@ class StoreRecovery:
         elif (copies := copies_in(value)) is not None:
             self.copies = copies
             self.records -= 1
-        elif levels is not None:
-            store.protect_tombstones(0)
-            self.levels.setdefault(message.store, RecoveredEpochs(store.created, {})).slots.update(levels)
-        else:
+        elif not is_synced_epochs(value):
             raise BadRecord(offset, "a command that is not valid in a store's log", checksum_ok=True)
 
     def _add_chunk(self, offset: int, store: RecoverableStore, message: ReplicateData, stamp: int, part: Part) -> None:
@@ -586,11 +560,6 @@ class StoreRecovery:
         for store in self._by_name.values():
             if store.received:
                 store.received.clear()
-
-
-def _has_all_acknowledged(last: StoreFile, ended: bool, boot: int) -> bool:
-    """Return whether the previous run's last file proves that all its acknowledged writes are on disk."""
-    return last.boot == boot - 1 and (last.fsync == ALWAYS or ended)
 
 
 def _require(condition: bool, offset: int, reason: str) -> None:

@@ -25,7 +25,6 @@ if TYPE_CHECKING:
     from hypercache.persistence.manifest import Manifest
     from hypercache.persistence.stores.log import StoreLog
     from hypercache.persistence.stores.segments import StoreSegments
-    from hypercache.persistence.stores.synced_epochs import SyncedEpochs
     from hypercache.store import Store
 
     Saved = Callable[[str | None], None]
@@ -68,7 +67,6 @@ class Saver(Sink):
         boot: int,
         *,
         stores: Callable[[], Iterable[Store]],
-        levels: SyncedEpochs,
         journal: JournalThread,
         clock: IReactorTime,
         wall: Callable[[], float],
@@ -84,7 +82,6 @@ class Saver(Sink):
         self._node_id = node_id
         self._boot = boot
         self._stores = stores
-        self._levels = levels
         self.copies = b""  # the histories of the copies, which each snapshot includes
         self._journal = journal
         self._task = Task(scheduler_of(clock, timer), "snapshot", self._run_slice)
@@ -256,7 +253,7 @@ class Saver(Sink):
         self._started_ms = int(self._wall() * 1000)
         self._changes_before, self._drops_before = self.changes, self.drops
         self._cancelled = ""
-        self._chunks = frozen_chunks(self._stores(), self._levels.all(), self.copies)
+        self._chunks = frozen_chunks(self._stores(), self.copies)
         if self._log is not None:
             self._log.note_snapshot()
         followed = self._log is not None

@@ -15,7 +15,7 @@ from hypercache.values._versions import large_value
 from hypercache.wire.messages import LogBatch, StoreFile
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping
+    from collections.abc import Iterable, Iterator
 
     from hypercache.persistence.manifest import Manifest
     from hypercache.store import Store
@@ -105,7 +105,7 @@ def snapshot_error(disk: Disk, error: OSError) -> StorageError:
     return translate_error(error, what) or StorageError(f"{what}: {error}")
 
 
-def frozen_chunks(stores: Iterable[Store], levels: Mapping[str, Mapping[int, int]], copies: bytes = b"") -> Iterator[bytes | None]:
+def frozen_chunks(stores: Iterable[Store], copies: bytes = b"") -> Iterator[bytes | None]:
     """Freeze the stores and return an iterator over their encoded snapshot. The stores may change during the iteration.
 
     The iterator yields data, or None at points where the caller may pause. ``copies`` is as in `Batch.copies`.
@@ -117,12 +117,8 @@ def frozen_chunks(stores: Iterable[Store], levels: Mapping[str, Mapping[int, int
     ]
     batch = Batch()
     for store, _, _, _, stamp in frozen:
-        name = store.name.encode()
         if store.created:
-            batch.begun(name, store.created, stamp)
-        if levels.get(store.name):
-            # These only take effect once the snapshot is complete.
-            batch.levels(name, levels[store.name], stamp)
+            batch.begun(store.name.encode(), store.created, stamp)
     if copies:
         batch.copies(copies)
     return _chunks(frozen, batch)

@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING
 
-from hypercache.levels import ASYNC
+from hypercache.levels import RAFT
 from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.proxy.filtering.filters import StoreFilters
 from hypercache.proxy.filtering.push import FilterPusher
@@ -96,7 +96,7 @@ class Filtering:
 
 def _is_complete(store: Store) -> bool:
     """Return whether a store can use a filter: a miss is final, and readers tolerate seeing a new key slightly late."""
-    return store.level == ASYNC and store.source is None
+    return store.level != RAFT and store.source is None
 
 
 def _is_proxy(link: PeerLink) -> bool:

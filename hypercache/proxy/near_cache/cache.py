@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from hypercache.errors import MalformedMessageError
-from hypercache.levels import ASYNC
+from hypercache.levels import RAFT
 from hypercache.proxy.near_cache.entries import NearEntries
 from hypercache.proxy.near_cache.invalidator import WHOLE_STORE
 from hypercache.resp.replies import NIL2, NIL3
@@ -49,7 +49,7 @@ class NearReply(msgspec.Struct, frozen=True, gc=False):
 
 
 class NearCache:
-    """A proxy's cache of values from async stores."""
+    """A proxy's cache of values from quorum and async stores."""
 
     def __init__(self, *, budget: int, max_age: float, stores: Iterable[str] = (), clock: IReactorTime) -> None:
         self._budget = budget  # memory limit in bytes; 0 disables the cache
@@ -63,7 +63,7 @@ class NearCache:
 
     def serves(self, store: Any) -> bool:
         """Return whether a store's values are cached."""
-        return bool(self._budget) and store.level == ASYNC and (not self._store_names or store.name in self._store_names)
+        return bool(self._budget) and store.level != RAFT and (not self._store_names or store.name in self._store_names)
 
     def source_of(self, node: int) -> PeerLink | None:
         """Return the link on which a node sends its invalidations, or None if there is none."""

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from hypercache.changes.dispatcher import Changes, Sink
-from hypercache.levels import ASYNC, level_of
+from hypercache.levels import RAFT, level_of
 from hypercache.listeners import Listeners
 from hypercache.proxy._limits import NEAR_PENDING_MAX_COUNT, NEAR_PUSH_RETRY_SECONDS, NEAR_TRACKED_MAX_COUNT
 from hypercache.resp.placement import key_positions
@@ -77,7 +77,7 @@ class Invalidator(Sink):
 
     def reads(self, peer: Any, store: Any, key: bytes) -> tuple[int, int]:
         """Track a key that a proxy reads. Return the slot's view and next change number, which is -1 if it is untracked."""
-        if level_of(store) != ASYNC or not peer.usable:
+        if level_of(store) == RAFT or not peer.usable:
             return UNTRACKED
         if not self._listening:
             self._listening = True

@@ -1,1 +1,1 @@
-"""Which copy of a slot wins, in stores of level ``async`` (docs/internals/copies.md)."""
+"""Which copy of a slot wins, in ``quorum`` and ``async`` stores (docs/internals/copies.md)."""

@@ -4,7 +4,6 @@ from functools import partial
 from math import ceil, inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from hypercache.levels import ASYNC
 from hypercache.listeners import Listeners
 from hypercache.replication._limits import MEMORY_REPORT_SECONDS, REMOTE_EVICTION_MAX_COUNT, REMOTE_EVICTION_SLICE_COUNT
 from hypercache.replication.stream.unit_feed import UnitFeed
@@ -100,7 +99,7 @@ class FullReplicas:
     def _replicates(self, node_id: int, store: Store) -> bool:
         """Return whether a member is a replica of this node's slots. One that has yet to get them stops no writes."""
         view, count = self._replicator.ring.view.of(store.name), self._replicator.replicas_of(store)
-        return store.level == ASYNC and bool(view.table.slots_with(node_id, count) & view.served_by((view.own_id,), count))
+        return bool(view.table.slots_with(node_id, count) & view.served_by((view.own_id,), count))
 
     def evict_share(self, node_id: int, report: MemoryReport, now_ms: int) -> MemoryReportResponse:
         """Evict this node's share of what a member, or this node itself, wants."""

@@ -98,7 +98,7 @@ class OutboundFeed:
         self._encodings = WorkQueue(scheduler_of(clock), "external-replica")
         self._queued_bytes = self._queued_keys = 0
         self._snapshot_bytes = 0  # the part of the queued bytes that completes the snapshots; the buffer does not limit it
-        self._unconfirmed = 0  # the number of waits for a majority, during which nothing is sent
+        self._unconfirmed = 0  # the number of waits for a commit, during which nothing is sent
         self._changed_at: float | None = None  # of the oldest change that is in no unit
         self._next_cut_at = 0.0
         self._page = Page()
@@ -142,7 +142,7 @@ class OutboundFeed:
         for index, name in enumerate(subscription.snapshots):
             if (followed := self._stores.get(name)) is not None and followed.store is not None:
                 self._snapshots.append((index, self._encoder.snapshot(followed.store, followed.assigned.to_bytes(SLOTS))))
-                self._await_majority(name)
+                self._await_commit(followed.store)
         if not subscription.has_changes:
             self._stop_recording()
 
@@ -257,7 +257,7 @@ class OutboundFeed:
                     change = LargeChange(followed.name, data, self._clock.seconds, self.end)
                     self._queue.append((change, since))
                     self._encodings.add(encoding_steps([change]), partial(self._on_encoded, change))
-            self._await_majority(followed.name)
+            self._await_commit(store)
         if count or is_flushed:
             generations = {name: each.generation for name, each in self._stores.items() if each.generation}
             self._queue.append((Commit(count, generations), since))
@@ -283,15 +283,15 @@ class OutboundFeed:
             raise FeedError(f"over {self._buffer_bytes} bytes of changes have waited at a node (resp.replica_buffer)")
         self._queued_bytes += size
 
-    def _await_majority(self, name: str) -> None:
-        self._unconfirmed += self._placement.await_majority(name, partial(self._on_majority, name))
+    def _await_commit(self, store: Store) -> None:
+        self._unconfirmed += self._placement.await_commit(store, partial(self._on_commit, store.name))
 
-    def _on_majority(self, name: str, failure: str | None) -> None:
+    def _on_commit(self, name: str, is_committed: bool) -> None:
         self._unconfirmed -= 1
-        if failure is None:
+        if is_committed:
             self._deliver()
         else:
-            self.end(f"no majority has confirmed writes to store {name}")
+            self.end(f"the replicas have not confirmed writes to store {name}")
 
     # Pages
 

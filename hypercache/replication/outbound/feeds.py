@@ -66,7 +66,6 @@ class OutboundFeeds:
         placement.keyspace.created.subscribe(self._store_created)
         placement.ring.changing.subscribe(self._ring_changed)
         placement.groups.changed.subscribe(self._check_soon)
-        placement.quorum.opened.subscribe(self._check_soon)
 
     def __iter__(self) -> Iterator[OutboundFeed]:
         return iter(list(self._feeds.values()))

@@ -1,8 +1,7 @@
 """One store of an outbound feed: its changed keys, and the slots that the feed answers for.
 
 In a handover, the old primary removes its expired keys before its last change set, and the new primary sends the keys that it has
-expired or evicted while it waited. A ``quorum`` store with feeds expires no keys during the pause before a handover, so that no
-write is pending.
+expired or evicted while it waited.
 """
 
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -96,17 +95,13 @@ class FollowedStore:
         gained, lost = without(self.assigned, before), without(before, self.assigned)
         if gained & self._claimed or without(lost, self._claimed):
             raise FeedError("slots have moved twice in a short time")
-        if lost and placement.has_unconfirmed_writes(self.name):
-            raise FeedError(f"slots of store {self.name} have moved while writes waited for a majority")
         if gained:
             former = placement.former_primaries(old, self.name, gained)
             self._gains.append(_Gain(ring_version, gained, former, placement.groups.given_up))
             self._follow_slots()
         if lost:
             self._losses.append((ring_version, lost))
-        # The old primary of a `quorum` store may stop before the takeover ends: a majority has all that its feed has sent.
-        awaited = [each for each in self._gains if each.ring_version == ring_version or not placement.is_quorum(self.name)]
-        if not all(placement.are_running(each.former_primaries) for each in awaited) or (gained and not placement.is_in_sync):
+        if not all(placement.are_running(each.former_primaries) for each in self._gains) or (gained and not placement.is_in_sync):
             raise FeedError("a primary has failed")
 
     def want_generation(self, generation: int, now: float) -> None:
@@ -176,20 +171,19 @@ class FollowedStore:
 
     def _expire(self, slots: int) -> None:
         """Remove the expired keys of slots that leave. Their next primary may have removed its copies already."""
-        if self.store is not None and self.store.expires_alone:
+        if self.store is not None:
             for key in self.store.table.due(FEED_UNIT_KEYS_COUNT, slots.to_bytes(SLOTS)):
                 self.store.contains(key)
 
     def _move(self, ring_version: int, slots: int, *, is_claim: bool) -> Move:
-        # A `quorum` store is flushed by the log, in order with the ring. Nodes that came later do not know its floor.
-        floor = 0 if self.store is None or self._placement.is_quorum(self.name) else self.store.floor
+        floor = 0 if self.store is None else self.store.floor
         return Move(self.name, is_claim, ring_version, to_numbered(slots), (str(floor), self.generation))
 
     def _follow_slots(self) -> None:
         slots, keyspace = self.assigned | self._claimed, self._placement.keyspace
         self._recorder.limit_to(slots.to_bytes(SLOTS))
         # A node that returns may learn of an old flush only during the handover. Its first claim then has the right floor.
-        self._recorder.ignores_floors = not self._claimed and not self._placement.is_quorum(self.name)
+        self._recorder.ignores_floors = not self._claimed
         store = keyspace.named(self.name) if self._is_whole else keyspace.stores.get(self.name)
         if not slots:
             self.detach()

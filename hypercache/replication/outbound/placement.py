@@ -3,16 +3,10 @@
 from typing import TYPE_CHECKING
 
 from hypercache.changes.dispatcher import Sink
-from hypercache.replication.outbound._limits import FEED_CONFIRM_SECONDS
-from hypercache.slots import without
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from twisted.internet.interfaces import IReactorTime
-
-    from hypercache.replication.quorum.manager import QuorumStores
-    from hypercache.replication.quorum.primary import QuorumPrimary
     from hypercache.replication.ring_view import RingView
     from hypercache.replication.service import Replication
     from hypercache.ring import View
@@ -34,16 +28,12 @@ class Placement:
     Slots are slot sets (`hypercache.slots.slots_in`). ``replicas`` is the default replica count. A store need not exist yet.
     """
 
-    def __init__(
-        self, keyspace: Keyspace, ring: RingView, replication: Replication, quorum: QuorumStores, replicas: int, clock: IReactorTime
-    ) -> None:
+    def __init__(self, keyspace: Keyspace, ring: RingView, replication: Replication, replicas: int) -> None:
         self.keyspace = keyspace
         self.ring = ring
         self.groups = replication.groups
-        self.quorum = quorum
         self._changes = replication.changes
         self._replicas = replicas
-        self._clock = clock
         self._journaling = _Journaling()
 
     def log_operations(self, *, enabled: bool) -> None:
@@ -77,8 +67,6 @@ class Placement:
 
     def unserved(self, name: str, slots: int) -> int:
         """Return those of some assigned slots whose commands wait here, because their data may be incomplete."""
-        if (primary := self._quorum_primary(name)) is not None:
-            return without(slots, int.from_bytes(primary.owned))
         waiting = self.groups.waiting_of(name)
         return 0 if waiting is None else slots & int.from_bytes(waiting)
 
@@ -91,25 +79,10 @@ class Placement:
         view = self.ring.view
         return all(node_id in view.live | view.syncing and self.ring.boot_of(node_id) == boot for node_id, boot in boots.items())
 
-    def is_quorum(self, name: str) -> bool:
-        """Return whether a store has the level `quorum`."""
-        return name in self.quorum.stores
-
-    def has_unconfirmed_writes(self, name: str) -> bool:
-        """Return whether a `quorum` store has writes that no majority has yet."""
-        primary = self._quorum_primary(name)
-        return primary is not None and bool(primary.pending.count or primary.store.dirty)
-
-    def await_majority(self, name: str, done: Callable[[str | None], None]) -> bool:
-        """Call ``done``, with an error if it takes too long, when a majority has a store's writes so far. False if it has now."""
-        primary = self._quorum_primary(name)
-        if primary is None:
+    def await_commit(self, store: Store, done: Callable[[bool], None]) -> bool:
+        """Return whether a store has writes that must not leave this node yet. If so, ``done`` gets whether they were committed."""
+        table = store.table
+        if table.commits is None or not table.awaits_commit or not (position := table.commits.position_for(table)):
             return False
-        if primary.store.dirty:
-            self._changes.drain()
-            self._changes.schedule_dispatch()
-        return primary.hold(None, done, self._clock.seconds() + FEED_CONFIRM_SECONDS, wrote=False)
-
-    def _quorum_primary(self, name: str) -> QuorumPrimary | None:
-        store = self.quorum.stores.get(name)
-        return None if store is None else store.primary
+        table.commits.hold(position, done)
+        return True

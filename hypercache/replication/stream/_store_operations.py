@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING
 from twisted.logger import Logger
 
 from hypercache.changes.outbox import Change
-from hypercache.levels import QUORUM
 from hypercache.replication.stream._limits import SWAP_HINTS_MAX_COUNT
 from hypercache.replication.stream.unit_feed import UnitFeed
 from hypercache.slots import slot_of
@@ -42,7 +41,7 @@ class StoreOperations:
         self._replicas_of = replicas_of
 
     def floors_for(self, node_id: int, stores: Iterable[Store], *, with_all_keys: bool) -> dict[str, Store]:
-        """Return those of some stores whose floors a member gets, by name. Quorum stores have none.
+        """Return those of some stores whose floors a member gets, by name.
 
         Without the records above it, the floor of a swap would empty a replica. So only replicas send it, to or from the primary.
         Only replicas learn that the flush of an unsharded store was discarded, so no other node passes that on either.
@@ -55,7 +54,7 @@ class StoreOperations:
             has_primary = not view.unsharded or view.primaries_by(count)[0] in (view.own_id, node_id)
             return bool(view.slots_of(count)) and (has_primary or with_all_keys)
 
-        return {each.name: each for each in stores if each.level != QUORUM and may_send(each)}
+        return {each.name: each for each in stores if may_send(each)}
 
     def queue_floor(self, store: Store) -> None:
         """Queue a store's floor for all members."""

@@ -24,7 +24,6 @@ from hypercache.changes.stamps import ORIGIN_BITS, is_too_far_ahead, origin_of
 from hypercache.changes.traced_keys import TracedKeys
 from hypercache.core import _compiled
 from hypercache.interfaces import IReplicator
-from hypercache.levels import ASYNC, QUORUM
 from hypercache.limits import CLOCK_SKEW_MAX_SECONDS, REPLICAS_COUNT, REPLICATION_RETRY_MAX_MS
 from hypercache.listeners import Listeners
 from hypercache.replication.remote_eviction import RemoteEviction
@@ -462,15 +461,8 @@ class RingReplicator(Sink):
 
     # Changes
 
-    def wants_changes(self, store: Store) -> bool:
-        """Return False for quorum stores (`Sink`)."""
-        return store.level != QUORUM
-
     def changed(self, store: Store, whole: Mapping[bytes, Change], deadlines: Mapping[bytes, Change]) -> None:
         """Collect changed keys (`Sink`). A transaction may still be running, so they are sent at the end of the iteration."""
-        if store.level == QUORUM:
-            # `hypercache.replication.quorum.manager` replicates these.
-            return
         if self.commits is not None:
             self.commits.note_keys(store.table, chain(whole, deadlines))
         self._assumed_bases.on_changed(store, whole, self._feeds_in_sync)
@@ -516,8 +508,7 @@ class RingReplicator(Sink):
 
     def _attach_sender(self, store: Store) -> None:
         """Let the event loop flush a store's next changes itself."""
-        if store.level != QUORUM:
-            store.table.change_sender = self._sender
+        store.table.change_sender = self._sender
 
     def route_for(self, table: Any) -> tuple[Store, list[Sink], bool] | None:
         """Return a table's store, the other sinks to which the event loop may report its changes, and whether they are replicated.
@@ -529,8 +520,7 @@ class RingReplicator(Sink):
         return None if store is None or sinks is None else (store, sinks, self._active)
 
     def _store_of(self, table: Any) -> Store | None:
-        """Return the store of a table, unless it is a quorum store."""
-        return next((each for each in self._keyspace.stores.values() if each.table is table and each.level != QUORUM), None)
+        return next((each for each in self._keyspace.stores.values() if each.table is table), None)
 
     def complete_plan(self, store: Store) -> Any:
         """Return the plan with which the compiled core sends a store's changes, or None if a member needs its feed."""
@@ -644,7 +634,7 @@ class RingReplicator(Sink):
 
     def value_moving(self, move: Move) -> None:
         """Queue a local move for the members that hold both keys (`Sink`)."""
-        if not move.is_local or move.source.level != ASYNC:
+        if not move.is_local:
             return
         self._queue_collected()
         self._plans.forget()
@@ -663,7 +653,7 @@ class RingReplicator(Sink):
     def flushed(self, store: Store, floor: int) -> None:
         """Replicate a local flush. Remote flushes are replicated by their origin (`Sink`)."""
         self._queue_collected()
-        if (origin_of(floor) == self.ring.view.own_id or floor == self._swap_floor) and store.level != QUORUM:
+        if origin_of(floor) == self.ring.view.own_id or floor == self._swap_floor:
             self.send_flush(store)
 
     def send_flush(self, store: Store) -> None:

@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING, Final, Protocol
 from hypercache.changes._relocation_codec import SWAP, other_store_in
 from hypercache.changes.record_codec import stamp_in
 from hypercache.errors import MalformedMessageError
-from hypercache.levels import ASYNC
 from hypercache.wire import Operation
 from hypercache.wire.messages import SlotRecords
 
@@ -86,7 +85,7 @@ def merges_all_writes(store: Store) -> bool:
 
 def is_replaceable(store: Store) -> bool:
     """Return True if an outdated copy of a store drops what its primary lacks."""
-    return store.level == ASYNC and not merges_all_writes(store)
+    return not merges_all_writes(store)
 
 
 def take_floor(replicator: RingReplicator, store: Store, floor: int) -> None:

@@ -12,7 +12,6 @@ from twisted.internet.defer import Deferred
 from hypercache.changes.apply import REFUSED, RETRY_LATER
 from hypercache.changes.record_batches import count_in_batch
 from hypercache.errors import MalformedMessageError
-from hypercache.levels import QUORUM
 from hypercache.listeners import Listeners
 from hypercache.replication.sync._limits import (
     ANTI_ENTROPY_SERVED_MAX_COUNT,
@@ -548,8 +547,8 @@ class AntiEntropy:
 
 
 def is_synced(store: Store) -> bool:
-    """Return True if anti-entropy covers a store. Raft and quorum stores have their own synchronization."""
-    return store.log is None and store.level != QUORUM
+    """Return True if anti-entropy covers a store. Raft stores have their own synchronization."""
+    return store.log is None
 
 
 def settle(store: Store, slot: int, stamp: int) -> None:

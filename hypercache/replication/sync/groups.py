@@ -1,4 +1,4 @@
-"""Catch-up and handover for all stores of level ``async``, by group of stores that share their primaries.
+"""Catch-up and handover for the ``quorum`` and ``async`` stores, by group of stores that share their primaries.
 
 The sharded stores form one group. A store with a view of its own (`hypercache.ring.View.of`) is in a separate group, from the start
 of the plan that unshards it until after the plan that shards it again. Stores with the same view, such as the numbered databases,

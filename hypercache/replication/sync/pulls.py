@@ -1,4 +1,4 @@
-"""Shared building blocks for syncing slots, used by async replicas, quorum replicas and storage nodes.
+"""Shared building blocks for syncing slots, used by replicas and storage nodes.
 
 Slots that may differ are queued in `Pulls` and requested in batches of limited size. Both sides exchange stamps, and `later`
 selects the records to send. The callers differ in their messages and in how they treat a record that is newer on the other side

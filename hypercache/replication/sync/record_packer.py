@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from hypercache.changes.message_builder import RecordLike
-    from hypercache.wire.messages import QuorumRecord
+    from hypercache.wire.messages import BatchedRecord
 
 
 _KIND_OFFSET: Final = 8
@@ -50,7 +50,7 @@ class PackedStore(Protocol):
 
 def pack(
     store: PackedStore, keys: deque[bytes], max_bytes: int, longest: int, read: Callable[[bytes], RecordLike | None] | None = None
-) -> tuple[list[QuorumRecord], list[bytes], int]:
+) -> tuple[list[BatchedRecord], list[bytes], int]:
     """Pop keys from the left until a message is full, and encode their records or tombstones.
 
     Args:
@@ -66,7 +66,7 @@ def pack(
     if store.conflict_resolver is not None:
         # Version vectors can only be sent in single-record messages.
         return [], [keys.popleft() for _ in range(min(max_bytes, len(keys)))], 0
-    records: list[QuorumRecord] = []
+    records: list[BatchedRecord] = []
     large: list[bytes] = []
     size, read = 0, read or store.record
     for _ in range(min(max_bytes, len(keys))):
@@ -106,7 +106,7 @@ class PackedRecords(Message, frozen=True, dict=True):
     data: bytes
 
     @cached_property
-    def records(self) -> tuple[QuorumRecord, ...]:
+    def records(self) -> tuple[BatchedRecord, ...]:
         """The records. Raises MalformedMessageError."""
         return SlotRecords.decode_payload(self.encode_payload()).records
 

@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import CommandError
-from hypercache.levels import ASYNC, level_of
+from hypercache.levels import RAFT, level_of
 from hypercache.resp.execution._limits import FILL_LEASE_KEYS_MAX_BYTES, FILL_LEASES_MAX_COUNT
 
 if TYPE_CHECKING:
@@ -100,6 +100,6 @@ class FillLeaseIssuer:
 def issuer_for(session: Session) -> FillLeaseIssuer:
     """Return the node's issuer. Raises CommandError unless the selected store supports fill leases."""
     issuer = session.server.local.fill_leases
-    if issuer is None or level_of(session.store) != ASYNC:
-        raise CommandError("ERR fill leases require a store of level async")
+    if issuer is None or level_of(session.store) == RAFT:
+        raise CommandError("ERR fill leases require a store of level quorum or async")
     return issuer

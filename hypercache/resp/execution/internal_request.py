@@ -3,7 +3,6 @@
 from functools import partial
 from typing import TYPE_CHECKING
 
-from hypercache.levels import QUORUM
 from hypercache.resp.execution.call import OUT_OF_MEMORY, DeferredReplyError, call, note_write
 from hypercache.resp.execution.import_source import logged_protocol
 from hypercache.resp.execution.local_run import run_here
@@ -47,11 +46,8 @@ def finish_call(session: Session, reply: bytes | None) -> bytes:
 
 
 def needs_declared_keys(store: StoreLike) -> bool:
-    """Return True if keys are fetched before a command runs, or its reply waits for their replicas.
-
-    Waiting for the local disk needs no keys: it covers every change.
-    """
-    return store.level == QUORUM or store.source is not None
+    """Return True if keys are fetched before a command runs."""
+    return store.source is not None
 
 
 def runs_locally(session: Session) -> bool:

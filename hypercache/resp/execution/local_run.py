@@ -1,7 +1,7 @@
 """Runs a connection's commands on a store of this node.
 
-Missing keys are fetched first if the store has a storage tier or a loader. Replies are delayed until the writes are on disk or on a
-majority of replicas, if the store requires that.
+Missing keys are fetched first if the store has a storage tier or a loader. Replies are delayed until the writes are on disk,
+if the store requires that.
 """
 
 from collections import deque

@@ -30,7 +30,7 @@ class ReadOnlyStores:
         self.is_applied = True
 
     def update(self, refusal_of: Callable[[str], str] | None) -> None:
-        """Set which of the current and future `async` stores are read-only. A suspended script ends first.
+        """Set which of the current and future stores are read-only. A suspended script ends first.
 
         ``refusal_of`` gets a store's name, and returns the error for its writes (``READONLY …``), or "" if it is writable. None
         makes all stores writable. Call this again when its results change.

@@ -5,7 +5,6 @@ from typing import TYPE_CHECKING
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
-from hypercache.levels import QUORUM
 from hypercache.roles.process._limits import LAST_COPY_ABSENT_SECONDS, LAST_COPY_POLL_SECONDS
 
 if TYPE_CHECKING:
@@ -24,7 +23,7 @@ _log = Logger()
 
 
 class LastCopy:
-    """Delays a stop until enough other replicas are in sync: one for level ``async``, a majority for level ``quorum``.
+    """Delays a stop until each slot has another replica that is in sync.
 
     Create it when the stop begins. It does not wait for nodes that have begun their own stop since, so stopping all nodes of a
     healthy cluster at once is not delayed. All waits together last at most ``replication.last_copy_wait``.
@@ -101,7 +100,7 @@ class LastCopy:
         return not member.is_in_sync and self._were_in_sync.get(member.node_id) == boot
 
     def _at_risk(self, trusted: set[int]) -> tuple[int, set[int]]:
-        """Return how many slots have too few complete copies elsewhere, and the nodes that could change that."""
+        """Return how many slots have no complete copy elsewhere, and the nodes that could change that."""
         state, own = self._control.state, self._ring.own_id
         in_sync = trusted | self._in_sync(state)
         others = (each for node, each in state.members.items() if node != own and (each.wants_slots or state.in_ring(node)))
@@ -114,10 +113,8 @@ class LastCopy:
                 continue
             table = self._ring.view.of(store.name).table
             lists = [order[: state.replicas_of(store.name)] for order in table.orders]
-            quorum = store.level == QUORUM
-            short = [own in each and len(in_sync.intersection(each)) <= (len(each) // 2 if quorum else 0) for each in lists]
-            # An empty slot of level quorum counts too: it is not served after a majority of its replicas has restarted.
-            found = int.from_bytes(table.paint(bytes(short))) & (-1 if quorum else store.nonempty_slots())
+            short = [own in each and in_sync.isdisjoint(each) for each in lists]
+            found = int.from_bytes(table.paint(bytes(short))) & store.nonempty_slots()
             if found:
                 slots |= found
                 nodes.update(*(each for each, is_short in zip(lists, short, strict=True) if is_short))

@@ -6,7 +6,7 @@ from twisted.internet.defer import Deferred, DeferredList
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
-from hypercache.levels import ASYNC, QUORUM, level_of
+from hypercache.levels import RAFT, level_of
 from hypercache.limits import STEP_DOWN_SECONDS
 from hypercache.resp import RequestParser, ServerContext, engine_for
 from hypercache.resp.session import internal_session
@@ -49,9 +49,9 @@ async def hand_over(server: ServerContext, control: ControlPlane, ring: RingView
     if not await control.step_back():
         return
     stores, separate = server.keyspace.all_stores(), ring.view.stores
-    # The sharded stores of level async are handed over together, so one stands for all.
-    sharded = [store.name for store in stores if level_of(store) == ASYNC and store.name not in separate]
-    names = [*sharded[:1], *separate, *(store.name for store in stores if store.level == QUORUM)]
+    # The sharded stores are handed over together, so one stands for all.
+    sharded = [store.name for store in stores if level_of(store) != RAFT and store.name not in separate]
+    names = [*sharded[:1], *separate]
     probes = [_served(server, name, clock) for name in names]
     for served in probes:
         served.addTimeout(STEP_DOWN_SECONDS, clock).addErrback(lambda _: b"")

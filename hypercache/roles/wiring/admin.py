@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from hypercache.roles.wiring.remote import RemotePort
 
 _REPORTED_SECTIONS = (
-    *("clients", "stores", "raft", "quorum", "persistence", "lag", "slots", "memory", "expiry"),
+    *("clients", "stores", "raft", "persistence", "lag", "slots", "memory", "expiry"),
     *("external_replicas", "remotes", "losses", "token_issuers"),
 )
 _BUDGET_METRICS = ("key_limit", "limit", "clients", "snapshots", "replication")

@@ -44,7 +44,6 @@ from hypercache.net.services import Services
 from hypercache.net.tls.port import port_tls
 from hypercache.plugin_loader import Plugins
 from hypercache.plugin_loader.handlers import restricted
-from hypercache.replication.quorum.records import has_slow_value
 from hypercache.roles._limits import LINK_OVERDUE_SECONDS
 from hypercache.wire import Capability, Message, NodeType
 from hypercache.wire.messages import BranchEnded, Relay
@@ -148,7 +147,6 @@ class ClusterPort:
             before_responses=None if control is None else control.turn,
             after_read=after_read if replication is None else replication.changes.dispatch_if_changed,
             prepare=None if replication is None else partial(prepare, keyspace),
-            is_slow=has_slow_value,
         )
         asks_certificates = self._tls is not None and settings.cluster_tls.clients != "none"
         self.peers.gate = Gate(self._provider, self._own_identity, asks_certificates=asks_certificates)

@@ -20,7 +20,7 @@ def serve_external_replicas(env: NodeEnvironment, sharding: ShardingWiring, port
     """Serve FeedRequest on the cluster port, and PSYNC on the client port."""
     settings, server, keyspace, clock = env.settings, clients.server, sharding.keyspace, env.reactor
     feeds = OutboundFeeds(
-        Placement(keyspace, sharding.ring, sharding.replication, sharding.quorum, settings.replication.replicas, clock),
+        Placement(keyspace, sharding.ring, sharding.replication, settings.replication.replicas),
         server.scheduler,
         link_to=sharding.links.link_to,
         new_encoder=lambda options: RedisEncoder(options, server.config.converters),

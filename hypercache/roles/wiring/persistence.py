@@ -24,7 +24,6 @@ from hypercache.persistence.stores.recovery import StoreRecovery
 from hypercache.persistence.stores.saved_boots import SavedBoots
 from hypercache.persistence.stores.saver import Saver, save_points
 from hypercache.persistence.stores.segments import ALWAYS, FSYNC, StoreSegments
-from hypercache.persistence.stores.synced_epochs import SyncedEpochs
 from hypercache.raft_stores.command_replay import Replayer
 from hypercache.resp.commands.server.save import LOADING
 from hypercache.resp.execution.refusing_log import RefusingLog
@@ -84,7 +83,6 @@ class LocalPersistence:
         reactor: IReactor,
         failed: Callable[[BaseException], None],
         stop: Callable[[], None],
-        epochs: SyncedEpochs | None = None,
         replicated: Callable[[Store, Callable[[str | None], None]], None] | None = None,
         before_writing: Callable[[], None] = lambda: None,  # called once the stores are read
         wall: Callable[[], float] = time.time,
@@ -117,7 +115,6 @@ class LocalPersistence:
         # Whether every write that this node ever acknowledged was recovered (consistency.md, rule 3). Valid after loading.
         self.complete = False
         self.stamp = 0  # the newest recovered stamp, which gives the age of the data
-        self.levels = SyncedEpochs() if epochs is None else epochs  # the synced epochs of stores of level `quorum`
         self._recovery: StoreRecovery | None = None
         self._log: StoreLog | None = None
         self._segments: StoreSegments | None = None
@@ -271,7 +268,6 @@ class LocalPersistence:
                 self._changes,
                 gate=self._gate,
                 stores=keyspace.kept,
-                levels=self.levels,
                 fsync=fsync,
                 clock=self._reactor,
                 now_hlc=self._clock_hlc,
@@ -280,13 +276,11 @@ class LocalPersistence:
             keyspace.guard_stores(partial(self._guard, self._log, DiskFullPressure(self._log, self._reactor)))
             if fsync != ALWAYS:
                 self._log.on_full_changed.subscribe(keyspace.refresh_guards)
-        self.levels.begin(recovery.levels if recovery.complete else {}, self._log if self._must_wait else None)
         self._saver = Saver(
             disk,
             node_id,
             boot,
             stores=keyspace.kept,
-            levels=self.levels,
             journal=snapshot_journal,
             clock=self._reactor,
             wall=self._wall,

@@ -141,7 +141,7 @@ class RemoteWiring:
         self._is_member = lambda node_id: node_id in sharding.control_machine.state.members
         replication, replicas = sharding.replication, settings.replication.replicas
         cluster = LocalCluster(
-            Placement(sharding.keyspace, sharding.ring, replication, sharding.quorum, replicas, env.reactor),
+            Placement(sharding.keyspace, sharding.ring, replication, replicas),
             consensus.log,
             state=lambda: sharding.control_machine.state,
             link_to=sharding.links.link_to,

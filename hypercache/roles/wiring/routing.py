@@ -115,9 +115,7 @@ class RoutingWiring:
             timeout=cluster.forward_timeout,
             tracer=tracer,
             handover=sharding.handover,
-            quorum=sharding.quorum,
             flush=FlushOptions(
-                stores.empty,
                 replication.replicator.is_backlogged,
                 int(settings.replication.clock_skew_max * 1000),
                 replication.changes.dispatch_if_changed,
@@ -134,7 +132,7 @@ class RoutingWiring:
         self._near = Invalidator(replication.changes, clock=reactor, view_of=ring.latest_view_of)
         self._filtering = Filtering(ring, clock=reactor, keyspace=keyspace, changes=replication.changes)
         # The INFO sections and the collaborators for the server context.
-        self.sections = {"quorum": sharding.quorum.stats, "near": self._near.stats, "filters": self._filtering.stats}
+        self.sections = {"near": self._near.stats, "filters": self._filtering.stats}
         self.services = Services(
             stores=stores,
             barrier=barrier,
@@ -184,8 +182,6 @@ class RoutingWiring:
 
     def _has_long_work(self) -> bool:
         steps = self._server.local.steps
-        if any(store.primary.large_writes for store in self._sharding.quorum.stores.values()):
-            return True
         return self._server.scheduler.suspended or self.reply_fence.is_confirming or (steps is not None and steps.is_running)
 
     def _send_before_script(self) -> bool:
@@ -201,7 +197,7 @@ class RoutingWiring:
             replication.anti_entropy,
             clock=self._reactor,
             voters=lambda: self._control.state.voters,
-            is_fenced=lambda store: serving.holds(StoreKind.ASYNC, Request.CONFIRMATION),
+            is_fenced=lambda store: serving.holds(StoreKind.RING, Request.CONFIRMATION),
             has_received=replication.groups.has_received,
         )
         self._sharding.ring.changed.subscribe(lambda old, new: acks.ring_changed(old, new, int(self._wall() * 1000)))
@@ -212,8 +208,6 @@ class RoutingWiring:
         ring, handover = self._sharding.ring, self._sharding.handover
         ring.changed.subscribe(self._ring_changed)
         handover.changed.subscribe(self._own_slots, self.router.wake, self._recheck_blocked)
-        self._sharding.quorum.opened.subscribe(self._own_slots)
-        self._sharding.quorum.leases_ended.subscribe(self.router.wake)
         self._keyspace.before_advance = self.view_monitor.check
         ring.changing.subscribe(self._expire_before_leaving)
         self._sharding.serving.changed.subscribe(self._follow_contact)

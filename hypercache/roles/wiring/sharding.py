@@ -1,4 +1,4 @@
-"""Construction of a node's sharding: the ring, replication and the quorum stores."""
+"""Construction of a node's sharding: the ring and replication."""
 
 import time
 from pathlib import Path
@@ -16,15 +16,10 @@ from hypercache.cluster_state.machine import ControlMachine
 from hypercache.cluster_state.plans import target_of
 from hypercache.cluster_state.sharding import affects_sharding
 from hypercache.cluster_state.state import ControlState
-from hypercache.net.reactor.idle import idle_detector_of
 from hypercache.persistence.identity import Identity
 from hypercache.raft_stores.command_replay import Replayer
 from hypercache.releases import COPY_HISTORIES_LEVEL
 from hypercache.replication.clock_skew import ClockSkewMonitor
-from hypercache.replication.quorum._lease_barriers import LeaseBarriers
-from hypercache.replication.quorum.handlers import quorum_handlers
-from hypercache.replication.quorum.lease_service import LeaseRenewer, LeaseService
-from hypercache.replication.quorum.manager import QuorumStores
 from hypercache.replication.ring_view import RingView
 from hypercache.replication.service import Replication
 from hypercache.ring import View
@@ -36,7 +31,6 @@ from hypercache.serving.reasons import CUT_OFF
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Mapping
 
-    from twisted.internet.defer import Deferred
     from twisted.internet.interfaces import IReactorTime
 
     from hypercache.changes.dispatcher import Changes
@@ -45,7 +39,6 @@ if TYPE_CHECKING:
     from hypercache.config import Settings
     from hypercache.net.tracing import Tracer
     from hypercache.replication._local_log import LocalLog
-    from hypercache.replication.quorum.contracts import QuorumPersistence
     from hypercache.roles.wiring.cluster_port import ClusterPort
     from hypercache.roles.wiring.storage_tier import StorageTier
     from hypercache.store import Keyspace
@@ -54,8 +47,7 @@ if TYPE_CHECKING:
 class ShardingWiring(DataPlane):
     """A node's sharding and replication components.
 
-    ``epochs`` persists the state of the quorum stores. ``report_failure`` is called with a command's name and its unexpected
-    exception.
+    ``report_failure`` is called with a command's name and its unexpected exception.
     """
 
     def __init__(
@@ -67,7 +59,6 @@ class ShardingWiring(DataPlane):
         reactor: IReactorTime,
         tracer: Tracer,
         alone: bool,
-        epochs: QuorumPersistence | None = None,
         report_failure: Callable[[str, Exception], None] = report_failure,
         wall: Callable[[], float] = time.time,
         links: PeerLinks | None = None,
@@ -108,26 +99,12 @@ class ShardingWiring(DataPlane):
         )
         self.handover = self.replication.groups  # slots still to be taken over from their previous primary
         skew_max_ms, replay = int(settings.replication.clock_skew_max * 1000), Replayer(report_failure, keyspace.packing).replay
-        self.applier = Applier(keyspace, skew_max_ms, replay=replay, refuses_quorum=True)
+        self.applier = Applier(keyspace, skew_max_ms, replay=replay)
         self.clock_skew = ClockSkewMonitor(
             keyspace, self.replication.changes, wall=wall, skew_max_ms=skew_max_ms, steady=reactor.seconds
         )
         self.ring.changing.subscribe(self.clock_skew.ring_changed)
         self.replication.lost_writes.running_again.subscribe(lambda node_id: self.clock_skew.overtake([node_id]))
-        self.quorum = QuorumStores(
-            identity.boot,
-            keyspace,
-            self.replication.changes,
-            self.ring,
-            link_to=self.links.link_to,
-            clock=reactor,
-            lease=settings.replication.lease,
-            timeout=settings.cluster.forward_timeout,
-            outbox_max=settings.replication.outbox,
-            persistence=epochs,
-            replay=replay,
-            failover_after=settings.cluster.failover_seconds,
-        )
         gate_slots(self.serving, self.handover)
         self.losses = LossMonitor(
             keyspace,
@@ -153,7 +130,7 @@ class ShardingWiring(DataPlane):
         self.report_to(control, cluster_port)
 
     def report_to(self, control: ControlPlane, cluster_port: ClusterPort) -> None:
-        """Subscribe the control plane to the events of the data plane, and serve the quorum stores on the cluster port."""
+        """Subscribe the control plane to the events of the data plane."""
         self.replication.copies.ignore_while(lambda: control.may_replay_former_self)
         self.handover.caught_up.subscribe(control.report_progress)
         self.replication.joining.awaited.subscribe(control.report_fitness, control.report_progress)
@@ -162,23 +139,6 @@ class ShardingWiring(DataPlane):
         self.replication.groups.stuck.subscribe(control.report_fitness)
         control.leader_elected.subscribe(self.replication.groups.restart_timers)
         self.losses.report_due.subscribe(control.report_fitness)
-        # This node renews its lease, and grants leases while it is the Raft leader.
-        seconds = self._settings.replication.lease
-        idle = idle_detector_of(self._reactor)
-        service = LeaseService(control, seconds=seconds, clock=self._reactor)
-        renewer = LeaseRenewer(
-            self.quorum,
-            self._identity.boot,
-            control,
-            service,
-            link_to=self.links.link_to,
-            seconds=seconds,
-            is_idle=lambda: idle.is_on,
-        )
-        barriers = LeaseBarriers(self.quorum, self._identity.boot, control, link_to=self.links.link_to, clock=self._reactor)
-        service.granted.subscribe(barriers.granted)
-        self.quorum.renew_lease.subscribe(renewer.renew_if_due, barriers.request_if_due)
-        cluster_port.add_handler(barriers, *quorum_handlers(self.quorum, service))
         cluster_port.watch_links(self.clock_skew)
 
     def watch_disks(self, control: ControlPlane, cluster_port: ClusterPort, doubt_view: Callable[[], None]) -> DiskMonitor:
@@ -191,7 +151,6 @@ class ShardingWiring(DataPlane):
 
     def applied(self, before: ControlState, after: ControlState) -> None:
         """Follow a change of the cluster state, after the ring has."""
-        self.quorum.applied(before, after)
         self.replication.copies.refresh()
         self.losses.applied(after)
         if affects_sharding(before, after):
@@ -224,10 +183,6 @@ class ShardingWiring(DataPlane):
         elif self.serving.is_set(CUT_OFF):
             self.serving.record(Event.RECONNECTED, self._reactor.seconds())
 
-    def hand_over(self, propose: Callable[[], Deferred[bytes]]) -> Deferred[bytes]:
-        """Pause the quorum stores around a planned change of primaries."""
-        return self.quorum.hand_over(propose)
-
     def plan_stats(self, plan: int) -> tuple[int, int, int, int] | None:
         """Return this node's progress on a rebalancing plan; None if it is stopping, and so copies no slots for its target."""
         state, groups = self._state(), self.replication.groups
@@ -238,11 +193,7 @@ class ShardingWiring(DataPlane):
         if done == total and not state.in_ring(self.ring.own_id) and not self.replication.join():
             # The end of the plan marks this node as in sync.
             total += 1
-        if target == state.ring:
-            # Only the layout changes, which does not concern quorum stores.
-            return done, total, records, size
-        # A slot whose primary is not ready for the plan keeps it from becoming active (consistency.md, rule 12).
-        return done, total + self.quorum.unready(plan), records, size
+        return done, total, records, size
 
     def not_ready_reason(self, *, has_leader: bool) -> str:
         """Return why this node is not ready; empty if it is."""
@@ -262,12 +213,11 @@ class ShardingWiring(DataPlane):
         return self._probes.no_quorum_reason(has_leader=has_leader)
 
     def _copy_progress(self) -> tuple[int, int]:
-        return self.replication.groups.behind + self.quorum.missing_slots(), self.replication.anti_entropy.records
+        return self.replication.groups.behind, self.replication.anti_entropy.records
 
     def is_fit(self) -> bool:
         """Return whether this node may remain a primary."""
-        lacks_writes = self.replication.failover.is_behind or self.replication.groups.is_stuck
-        return self.quorum.can_reach_majority() and not lacks_writes
+        return not (self.replication.failover.is_behind or self.replication.groups.is_stuck)
 
     def late_replicas(self) -> Collection[int]:
         """Return the members that must cease to be in sync, because they delay the commit of this node's writes."""
@@ -309,7 +259,7 @@ class ShardingWiring(DataPlane):
         """Return whether this boot of the node holds all the data that the ring assigns to it, and can save it."""
         if self.disks is not None and self.disks.stays_out_of_sync():
             return False
-        return self.replication.is_in_sync() and self.quorum.is_in_sync() and self.replication.join()
+        return self.replication.is_in_sync() and self.replication.join()
 
     def slot_counts(self) -> Mapping[int, int]:
         """Return how many slots each node holds."""

@@ -18,11 +18,9 @@ import msgspec
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.logger import Logger, LogLevel
 
-from hypercache.levels import QUORUM
 from hypercache.net.outage_log import Outage
 from hypercache.resp.placement import key_positions
 from hypercache.resp.table import Command, Needs
-from hypercache.slots import slot_of
 from hypercache.storage_tier._limits import (
     LOADING_ERROR_MAX_BYTES,
     LOADING_KNOWN_MAX_COUNT,
@@ -172,13 +170,6 @@ class OriginSource:
     def prepare(self, store: Store, entries: Sequence[Command], requests: Sequence[list[bytes]], done: Waiter) -> bool:
         """Load the missing keys that the commands will read. See `hypercache.resp.contracts.Source`."""
         if store.write_refusal:
-            return False
-        if store.level == QUORUM and not all(
-            _may_write(store, request[index])
-            for entry, request in zip(entries, requests, strict=True)
-            for index in key_positions(entry, request)
-        ):
-            # The slot has moved, so the commands will be forwarded to its new primary.
             return False
         for entry, request in zip(entries, requests, strict=True):
             if entry.deletes:
@@ -374,9 +365,6 @@ class OriginSource:
     def _store_result(self, load: _Load, found: Any) -> str | None:
         """Store the loader's result. Return an error reply if that fails."""
         store, key, name = load.store, load.key, (load.store.name, load.key)
-        if store.level == QUORUM and not _may_write(store, key):
-            # The waiters will be forwarded to the slot's new primary.
-            return None
         now_ms = int(self._wall() * 1000)
         self._keyspace.advance(now_ms)
         if _is_overwritten(load):
@@ -422,11 +410,6 @@ def _is_overwritten(load: _Load) -> bool:
     """Return whether the key has a value that was written during the load."""
     record = load.store.record(load.key)
     return record is not None and record.stamp != load.stamp
-
-
-def _may_write(store: Store, key: bytes) -> bool:
-    """Return whether this node is the key's primary."""
-    return store.owned is None or bool(store.owned[slot_of(key)])
 
 
 def _limit_size(mapping: OrderedDict[Name, Any], count: int) -> OrderedDict[Name, Any]:

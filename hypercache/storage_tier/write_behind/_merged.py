@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 
 from hypercache.changes.dispatcher import Sink
 from hypercache.changes.outbox import COPIED
-from hypercache.levels import QUORUM
 from hypercache.listeners import Listeners
 from hypercache.slots import slot_of
 
@@ -45,10 +44,9 @@ class MergedRecords(Sink):
 
     def received(self, store: Store, keys: Collection[bytes]) -> None:
         """Queue the current state of the keys that this node serves (`Sink`)."""
-        if store.level != QUORUM:
-            owned, dirty = store.owned, store.dirty or ()
-            # A key that is still in the journal belongs to a suspended script.
-            own = (key for key in keys if (owned is None or owned[slot_of(key)]) and key not in dirty)
-            merged = {key: COPIED for key in own if store.record(key) is not None or store.tombstone(key)}
-            self._queue.changed(store, merged, {})
-            self.queued(store, merged)
+        owned, dirty = store.owned, store.dirty or ()
+        # A key that is still in the journal belongs to a suspended script.
+        own = (key for key in keys if (owned is None or owned[slot_of(key)]) and key not in dirty)
+        merged = {key: COPIED for key in own if store.record(key) is not None or store.tombstone(key)}
+        self._queue.changed(store, merged, {})
+        self.queued(store, merged)

@@ -1,6 +1,6 @@
 """Holds queued changes back until no failover can discard them (docs/internals/write-behind.md, "Release").
 
-Flushes of sharded stores and the changes of ``quorum`` stores need no release, but keep their place in the queue. A node that is
+Flushes of sharded stores need no release, but keep their place in the queue. A node that is
 catching up *parks* the changes in slots that it does not serve, so that they do not block the queue. If the primary discards a
 flush, the node removes all held changes of that store.
 """
@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred, succeed
 
-from hypercache.levels import QUORUM
 from hypercache.storage_tier.write_behind._replica_gate import ReplicaGate, Standing
 from hypercache.store.replica import is_same_write
 
@@ -138,6 +137,6 @@ class Release:
     def _discardable_in(self, name: Name) -> Store | None:
         """Return the store of a change, or None if a failover would not discard it."""
         store = self._keyspace.by_name(name[0])
-        if store is None or store.level == QUORUM or name in self._copied:
+        if store is None or name in self._copied:
             return None
         return None if name[2] and not self._gate.may_discard_flush(store) else store

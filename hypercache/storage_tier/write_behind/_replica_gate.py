@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 class Standing(Enum):
-    """Which of a node's changes to ``async`` stores may be sent."""
+    """Which of a node's changes may be sent."""
 
     IN_SYNC = auto()  # those that the replicas in sync have acknowledged. A node that has only stepped down counts as in sync
     CATCHING_UP = auto()  # those in the slots that it serves, which have no replica in sync
@@ -125,7 +125,7 @@ class ReplicaGate:
 
     def _current_standing(self) -> Standing:
         committed = self._ring.view
-        if self._serving.holds(StoreKind.ASYNC, Request.CONFIRMATION):
+        if self._serving.holds(StoreKind.RING, Request.CONFIRMATION):
             return Standing.UNCERTAIN
         if not self._has_failed:
             return Standing.IN_SYNC

@@ -6,7 +6,6 @@ until the other primaries have evicted.
 
 from typing import TYPE_CHECKING, Final
 
-from hypercache.levels import ASYNC
 from hypercache.storage_tier.write_behind.service import REFUSED, WriteBehind
 
 if TYPE_CHECKING:
@@ -70,6 +69,6 @@ class BackPressure:
         """Return whether other primaries can free memory here. They may be waiting for the tier themselves."""
         is_at_own_limit = 0 < store.maxmemory < store.used_bytes()
         return any(
-            each.level == ASYNC and each.has_victims and each.owned is not None and each.count_among(each.owned) < each.count
+            each.has_victims and each.owned is not None and each.count_among(each.owned) < each.count
             for each in ([store] if is_at_own_limit else self._keyspace.stores.values())
         )

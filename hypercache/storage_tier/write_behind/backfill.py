@@ -25,7 +25,6 @@ from twisted.logger import Logger, LogLevel
 from twisted.python.failure import Failure
 
 from hypercache.errors import BackendError, RequestError
-from hypercache.levels import QUORUM
 from hypercache.limits import STORAGE_COLLECT_SECONDS, STORAGE_RETRY_SECONDS, STORAGE_SCANS_COUNT
 from hypercache.listeners import Listeners
 from hypercache.net.outage_log import Outage
@@ -302,8 +301,7 @@ class Backfill:
                 # The later versions may be a successor's, and the local ones may be discarded.
                 raise RequestError("this node may have been replaced")
             if newer:
-                if store.level != QUORUM:
-                    self._report_merge(store, newer)
+                self._report_merge(store, newer)
                 await self._read_through.fetch(store, newer)
             await self._pause()
 

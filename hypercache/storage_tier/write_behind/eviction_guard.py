@@ -2,7 +2,6 @@
 
 from typing import TYPE_CHECKING
 
-from hypercache.levels import QUORUM
 from hypercache.slots import SLOTS
 
 if TYPE_CHECKING:
@@ -38,12 +37,9 @@ class StoreBacking:
         return self._queue.solo
 
     def keeps(self, slot: int, key: bytes) -> bool:
-        """Return whether a record must stay in memory because a storage node may lack it.
-
-        Quorum stores keep all records: a new primary recovers a slot from a majority of replicas, which must be complete.
-        """
+        """Return whether a record must stay in memory because a storage node may lack it."""
         store = self._store
-        if store.level == QUORUM or store.conflict_resolver is not None:
+        if store.conflict_resolver is not None:
             return True
         return not self.settled[slot] or self._queue.is_pending(store.name, key)
 

@@ -70,11 +70,6 @@ class SimulatedControl(ControlPlane):
         return self._member.applied
 
     @property
-    def last_control_index(self) -> int:
-        """The last entry of this node's log."""
-        return self._member.applied if self._log.deposed_leader == self._member.node_id else self._log.last
-
-    @property
     def reconciler(self) -> Reconciler:
         """The reconciler of a node that has joined."""
         assert self._reconciler is not None
@@ -83,11 +78,6 @@ class SimulatedControl(ControlPlane):
     def watched_disk(self) -> WatchedDisk | None:
         """Return the model of the log's disk."""
         return self._watched_disk
-
-    def report_fitness(self) -> None:
-        """Report a change of fitness, unless a script makes all decisions."""
-        if not self._log.is_scripted:
-            super().report_fitness()
 
     def _found_or_recover(self, *, chosen: bool = False) -> None:
         """Do nothing: simulated nodes never bootstrap a cluster."""

@@ -8,7 +8,6 @@ from hypercache.cluster_state.commands import Command, SetAnchor, SetMemberState
 from hypercache.cluster_state.state import MemberState, Sharding
 from hypercache.slots import SLOTS
 from hypercache.testing.cluster._device import DiskFault
-from hypercache.testing.cluster.node import REQUEST_KINDS
 from hypercache.testing.cluster.observed_data import STORE
 from hypercache.testing.raft.invariants import InvariantError
 from hypercache.testing.sim.fault_scheduler import FaultScheduler
@@ -18,12 +17,11 @@ if TYPE_CHECKING:
     from hypercache.testing.cluster.machine import Machine
     from hypercache.testing.cluster.world import World
 
-QUORUM_FAULT_KINDS: Final = ("stall", "depose_primary", "blackout", "storm")
 SERVING_FAULT_KINDS: Final = ("slow_link", "clock_step", "proxy_fault")
 CLUSTER_FAULT_KINDS: Final = (
     *("crash", "doom", "nap", "sleep", "isolate", "split", "reset"),
     *("join", "leave", "drain", "weigh", "lag", "depose", "jump", "slow", "switch", "double", "upgrade"),
-    *QUORUM_FAULT_KINDS,
+    "blackout",
     *SERVING_FAULT_KINDS,
 )
 MOVES: Final = {"join": 1.0, "leave": 1.0, "drain": 1.0, "weigh": 2.0}
@@ -65,10 +63,7 @@ class ClusterFaults(msgspec.Struct, frozen=True, kw_only=True):
     switch: float = 0.0  # the store is unsharded, sharded, or gets another anchor slot
     double: float = 0.0  # a node is killed, and stays down until the others have recovered from a second fault
     upgrade: float = 0.0  # a node stops gracefully, and starts again without ``cluster.max_feature_level``
-    stall: float = 0.0  # one kind of quorum request from a node is delayed
-    depose_primary: float = 0.0  # a live node is marked as down and does not learn of it; it may believe that it leads
     blackout: float = 0.0  # several or all nodes lose power at once; their disks survive
-    storm: float = 0.0  # for a while, many quorum requests are dropped or duplicated
     slow_link: float = 0.0  # for a while, one link or all links have a long round trip
     clock_step: float = 0.0  # all wall clocks step back or forward, at about the same time
     proxy_fault: float = 0.0  # a proxy is killed, paused, or cut off from some nodes
@@ -108,9 +103,6 @@ class ClusterNemesis:
         world.wires.jitter = 0.001
         world.wires.slow.clear()
         world.log.lagging.clear()
-        world.log.deposed_leader = 0
-        world.stalled.clear()
-        self._end_storm()
         for sick in world.hosts.values():
             sick.set_disk_faults()
         for host in world.machines.values():
@@ -308,23 +300,6 @@ class ClusterNemesis:
         self._world.trace(f"the connections between {one} and {other} break")
         self._world.wires.reset(one, other)
 
-    def _stall(self) -> None:
-        victim = self._victim()
-        if victim is not None:
-            kind, stalled = self._random.choice(REQUEST_KINDS), self._world.stalled
-            routes = [(victim.number, other, kind) for other in self._world.hosts if self._random.random() < 0.7]
-            stalled.update(routes)
-            self._scheduler.after(self._duration(), stalled.difference_update, routes)
-
-    def _storm(self) -> None:
-        world = self._world
-        world.loss, world.duplication = self._random.choice((0.0, 0.1, 0.3)), self._random.choice((0.1, 0.5))
-        world.trace(f"{world.loss:.0%} of the quorum requests are dropped, and {world.duplication:.0%} are duplicated")
-        self._scheduler.after(self._duration(), self._end_storm)
-
-    def _end_storm(self) -> None:
-        self._world.loss = self._world.duplication = 0.0
-
     def _slow(self) -> None:
         self._world.wires.jitter = self._random.choice((0.02, 0.1))
         self._scheduler.after(self._duration(), self._restore_latency)
@@ -394,25 +369,6 @@ class ClusterNemesis:
 
     def _depose(self) -> None:
         self._world.log.depose()
-
-    def _depose_primary(self) -> None:
-        victim, log, wires = self._victim(), self._world.log, self._world.wires
-        if victim is None or victim.number == log.leader or log.deposed_leader:
-            return
-        number = victim.number
-        self._world.trace(f"node {number} is marked as down without its knowledge")
-        # The leader would mark a node that it reaches as up again.
-        pairs = wires.separate([number], [log.leader] if self._random.random() < 0.5 else self._world.hosts)
-        log.lagging.add(number)
-        log.deposed_leader = self._random.choice((0, number))
-        log.append(SetMemberState(number, MemberState.DOWN, was=MemberState.UP))
-
-        def end() -> None:
-            log.lagging.discard(number)
-            log.deposed_leader = 0
-            wires.heal_pairs(pairs)
-
-        self._scheduler.after(self._duration(), end)
 
     def _jump(self) -> None:
         victim = self._victim()

@@ -21,7 +21,7 @@ class Host(Machine[SimulatedNode]):
 
     def __init__(self, world: World, number: int, ahead: float, *, member: bool) -> None:
         super().__init__(world, number, ahead, f"n{number}")
-        self.disk = HostDisk(world.random)
+        self.disk = HostDisk()
         self.raft_device = Device(f"{self.name}/raft")
         self.queue_file = MemoryQueueFile()  # used with ``persistence.mode=storage``
         self.applied = 0  # the last log entry on its disk; 0 for none

@@ -23,7 +23,7 @@ class SimulatedPersistence:
     saving = False
 
     def __init__(self, host: Host, clock: NodeClock) -> None:
-        self.levels = disk = host.disk
+        disk = host.disk
         self.unsaved_since, self.sync = disk.unsaved_since, disk.sync
         self.data_since, self.saved_copies, self.save_copies = disk.data_since, disk.saved_copies, disk.save_copies
         self.discards_at_stop = False
@@ -41,7 +41,7 @@ class SimulatedPersistence:
         """Load the stores."""
         node = self._host.node
         assert node is not None
-        self._host.disk.load(node.keyspace, node.sharding.quorum, self._clock)
+        self._host.disk.load(node.keyspace)
         return succeed(None)
 
     def stop(self) -> Deferred[None]:

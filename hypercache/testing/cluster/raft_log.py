@@ -82,7 +82,7 @@ class GroupMember:
     @property
     def leads(self) -> bool:
         """Whether this node believes that it is the leader."""
-        return self.node_id in (self._log.leader, self._log.deposed_leader)
+        return self.node_id == self._log.leader
 
     @property
     def state(self) -> State:
@@ -129,10 +129,6 @@ class GroupMember:
 
     def campaign_if_vacant(self, term: int) -> None:
         """Do nothing, as for `campaign`."""
-
-    def quiet_seconds(self) -> float:
-        """Return the time since a leader of an earlier term last confirmed a read."""
-        return self._log.quiet_seconds()
 
     def propose(self, data: bytes, admit: Callable[[], Verdict] | None = None) -> Deferred[bytes]:
         """Propose an entry, once ``admit`` allows it. Fires with its result when this node has applied it."""
@@ -197,10 +193,8 @@ class SimulatedLog:
         self.term = 1  # the current term
         self.leader = 0  # 0 for none
         self.election_seconds = ELECTION_SECONDS  # the range of the time that an election takes
-        self.is_scripted = False  # whether a fault script has taken the place of the reconcilers
         self.reads_wait = False  # whether a follower's read waits for missing entries, as in Raft, instead of failing
         self.control_delay = 0.0  # the seconds that are added to each proposal of the control plane
-        self.deposed_leader = 0  # a node that wrongly believes that it leads; 0 for none
         self.configuration = Configuration()  # the members, as of ``configuration_index``
         self.configuration_index = 0
         self.members: dict[int, GroupMember] = {}  # the running members, by node id
@@ -213,9 +207,6 @@ class SimulatedLog:
         self._random = random  # source of delays
         self._vacant_since: float | None = None
         self._timeout = 0.0
-        self._read_at = self._earlier_read_at = (
-            clock.seconds()
-        )  # the last read that a majority confirmed, and that of earlier terms
 
     @property
     def state(self) -> ControlState:
@@ -230,10 +221,6 @@ class SimulatedLog:
     def state_at(self, index: int) -> ControlState:
         """Return the state after an entry."""
         return self._states[index]
-
-    def quiet_seconds(self) -> float:
-        """Return the time since a leader of an earlier term last confirmed a read."""
-        return self._clock.seconds() - self._earlier_read_at
 
     def reaches(self, one: int, other: int) -> bool:
         """Return whether two nodes are running and connected in both directions."""
@@ -277,12 +264,6 @@ class SimulatedLog:
     def depose(self) -> None:
         """Depose the leader; a new one is elected soon."""
         self.leader = 0
-
-    def appoint(self, leader: int) -> None:
-        """Make a node the leader and the only voter, so that the log does not depend on the others."""
-        if leader != self.leader:
-            self._begin_term(leader)
-        self._configure(Configuration((leader,), learners=tuple(node for node in self.configuration.members() if node != leader)))
 
     # Requests from members
 
@@ -354,7 +335,6 @@ class SimulatedLog:
         if not (0 != member.leader == self.leader and self._has_majority(member.leader)):
             read.errback(NotLeaderError(0))
             return
-        self._read_at = self._clock.seconds()
         if (self.store_entries or self.reads_wait) and member.applied < self.last:
             # Clients of raft stores expect a read to wait. The control plane must also cope with one that fails.
             member.reads.append((self.last, read))
@@ -444,10 +424,7 @@ class SimulatedLog:
 
     def _begin_term(self, leader: int) -> None:
         self.leader = leader
-        if self.deposed_leader == leader:
-            self.deposed_leader = 0
         self.term += 1
-        self._earlier_read_at = self._read_at
         # The new leader's no-op entry, which expires no key.
         self._record_entry(has_time=False)
 

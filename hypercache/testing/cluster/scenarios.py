@@ -7,8 +7,7 @@ from typing import Any, Final
 import msgspec
 
 from hypercache.releases import LOWEST_LEVEL
-from hypercache.testing.cluster.director import Director
-from hypercache.testing.cluster.faults import CLUSTER_FAULT_KINDS, MOVES, QUORUM_FAULT_KINDS, SERVING_FAULT_KINDS, ClusterFaults
+from hypercache.testing.cluster.faults import CLUSTER_FAULT_KINDS, MOVES, SERVING_FAULT_KINDS, ClusterFaults
 from hypercache.testing.cluster.serving.incidents import INCIDENTS
 
 _OUT_SECONDS: Final = 10.0
@@ -38,9 +37,6 @@ class ClusterScenario(msgspec.Struct, frozen=True, kw_only=True):
     may_merge: bool = False  # whether transfers may be torn after a node has logged that no replica was in sync
     long_work: bool = False  # whether the workload and the faults are those of `hypercache.testing.cluster.long_work`
     episodes: tuple[tuple[str, str], ...] = ()  # its pairs of work and fault; by default they are random
-    quorum_replicas: int = 0  # if not 0, the workload is `hypercache.testing.cluster.quorum_load` on so many replicas
-    script: Callable[[Director], None] | None = None  # runs instead of the random faults; the clocks start without errors
-    sync_seconds: float = 0.0  # maximum duration of a disk sync, which quorum stores wait for
     drift: float = 0.0  # maximum relative error of the monotonic clocks' rates
     proxies: int = 0  # number of proxies, which only the next two workloads use
     waits: bool = False  # whether the workload is `hypercache.testing.cluster.serving.waits`
@@ -263,7 +259,7 @@ def mixed(seed: int) -> ClusterScenario:
     rng = random.Random(seed)
     skew = rng.choice((0.0, 10.0))
     # An unsharded store discards the unreplicated writes of a replaced primary, which the final check would take for a loss.
-    omitted = ("switch", "double", "upgrade", *QUORUM_FAULT_KINDS, *SERVING_FAULT_KINDS)
+    omitted = ("switch", "double", "upgrade", "blackout", *SERVING_FAULT_KINDS)
     kinds = [kind for kind in CLUSTER_FAULT_KINDS if kind not in omitted]
     weights: dict[str, Any] = {kind: 0.0 if rng.random() < 0.4 else 1.0 for kind in kinds}
     faults = ClusterFaults(every=rng.choice((1.0, 3.0)), skew=skew, durable=rng.choice((0.0, 0.5, 1.0)), **weights)

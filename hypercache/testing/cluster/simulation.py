@@ -3,7 +3,6 @@
 Clients read and write while nodes die, pause, are partitioned, join and leave. If no node is ever declared dead, clients must not
 notice. In every run, the replicas must converge soon after the faults end, non-replicas must hold nothing, no version held by a
 surviving node may be lost, nothing deleted or older may reappear, and DBSIZE and SCAN must agree with the data.
-A quorum store has stronger invariants (`hypercache.testing.cluster.quorum_load`).
 """
 
 from functools import partial
@@ -13,11 +12,9 @@ from hypercache.cluster.control.features import FEATURES
 from hypercache.releases import FEATURE_LEVEL
 from hypercache.testing._runner import Preset, run_preset
 from hypercache.testing.cluster.clients import ClusterLoad
-from hypercache.testing.cluster.director import Director
 from hypercache.testing.cluster.faults import ClusterNemesis
 from hypercache.testing.cluster.long_work import LongWork
 from hypercache.testing.cluster.observed_data import ObservedData, Version, store_of
-from hypercache.testing.cluster.quorum_load import QuorumLoad
 from hypercache.testing.cluster.scenarios import ClusterScenario, cluster_scenario_of
 from hypercache.testing.cluster.serving.incidents import Incidents
 from hypercache.testing.cluster.serving.waits import WaitLoad
@@ -60,18 +57,15 @@ class _Run(Preset[Outcome]):
         weights = scenario.weights
         world = self.world = World(seed, weights, [0.0] * len(weights), (SHARDED, *scenario.settings))
         for host in world.hosts.values():
-            host.ahead = 0.0 if scenario.script else world.random.uniform(-1, 1) * scenario.skew
-            host.disk.sync_seconds = scenario.sync_seconds
+            host.ahead = world.random.uniform(-1, 1) * scenario.skew
             if scenario.drift:
                 host.rate += world.random.uniform(-1, 1) * scenario.drift
         for host, overrides in zip(world.hosts.values(), scenario.own_settings, strict=False):
             host.overrides = overrides
         self._scenario = scenario
-        self.load: ClusterLoad | TransferLoad | QuorumLoad | LongWork | WaitLoad | Incidents
+        self.load: ClusterLoad | TransferLoad | LongWork | WaitLoad | Incidents
         keys: list[bytes] = []
-        if scenario.quorum_replicas:
-            self.load = QuorumLoad(world, scenario)
-        elif scenario.long_work:
+        if scenario.long_work:
             self.load = LongWork(world)
         elif scenario.incidents:
             self.load = Incidents(world)
@@ -87,7 +81,7 @@ class _Run(Preset[Outcome]):
         self._observed = ObservedData(world, keys)
         self._violation = ""
         self._seconds = seconds
-        self.option = "--dataplane " if scenario.quorum_replicas else "--cluster "
+        self.option = "--cluster "
         if traced:
             self.trace = world.tracer = Trace(world.clock.seconds)
 
@@ -106,8 +100,6 @@ class _Run(Preset[Outcome]):
             load.play(self._scenario.incidents)
             return []
         load.start()
-        if isinstance(load, QuorumLoad):
-            return self._set_up_quorum(load)
         if isinstance(load, TransferLoad):
             # While the store is sharded, a fault may legitimately interrupt a transfer.
             self._wait(lambda: "" if load.transfers else "no transfer has succeeded", _REPLY_SECONDS, "the store is not unsharded")
@@ -115,24 +107,11 @@ class _Run(Preset[Outcome]):
             self._watch_primaries()
         return [self._nemesis]
 
-    def _set_up_quorum(self, load: QuorumLoad) -> list[ClusterNemesis]:
-        self._director = Director(self.world, load)
-        if self._scenario.script is None:
-            self._director.must_recover = False
-            return [self._nemesis]
-        self._director.run(self._scenario.script)
-        # This repairs the script's faults too.
-        self._nemesis.stop()
-        return []
-
     def check(self) -> None:
         world, load = self.world, self.load
         if isinstance(load, LongWork | Incidents):
             return
         load.stop()
-        if isinstance(load, QuorumLoad):
-            self._check_quorum(load, self._director)
-            return
         # Rebalancing may continue, so the convergence time counts from its end.
         self._wait(world.unsettled_reason, _MOVING_SECONDS, "the members and the ring are not as they should be")
         self._wait(self._is_in_sync, QUIET_SECONDS, "the replicas are not in sync")
@@ -144,26 +123,6 @@ class _Run(Preset[Outcome]):
     def outcome(self) -> Outcome:
         world, digest = self.world, self.trace.digest if self.trace else 0
         return Outcome(world.seed, self.load.answered, world.log.last, world.log.state.ring_version, world.wires.carried, digest)
-
-    def _check_quorum(self, load: QuorumLoad, director: Director) -> None:
-        if violation := load.violation():
-            raise InvariantError(violation)
-
-        def unrecovered() -> str:
-            reason = self.world.unsettled_reason() or load.divergence()
-            return reason if reason and (director.must_recover or load.is_recoverable()) else ""
-
-        # Restarted nodes must open the store before the check can detect that they have lost it.
-        self.advance(_POLL_INTERVAL_SECONDS)
-        self._wait(unrecovered, QUIET_SECONDS, "the quorum store has not recovered")
-        is_served = not load.divergence()
-        replies: list[bool] = []
-        count = load.read_all(replies.append)
-        director.wait(_REPLY_SECONDS, lambda: len(replies) == count)
-        if violation := load.violation():
-            raise InvariantError(violation)
-        if is_served and not all(replies):
-            raise InvariantError("the final read of all keys failed after all faults were repaired")
 
     def _watch_primaries(self) -> None:
         """Check from now on that at most one node would reply to a command on the store without asking its replicas."""

@@ -68,8 +68,6 @@ class World:
         self.wires = Wires(self.clock, self.random)
         self.log = SimulatedLog(self.clock, self.random, self._delivers, self.wires.latency)
         self.leaving: set[int] = set()
-        self.stalled: set[tuple[int, int, str]] = set()  # the sender, receiver and kind of quorum requests that are held back
-        self.loss = self.duplication = 0.0  # the probabilities that a quorum request is dropped, and that it arrives twice
         self.stepped_at = -inf  # the true time at which the last `step_clocks` is complete
         self.tracer: Callable[[str], None] | None = None  # called with a description of each event, if set
         self.started: Listeners[[Host]] = Listeners()  # called when a node has been assembled, before it starts

@@ -5,7 +5,6 @@ from typing import Final
 from hypercache.wire.codes import Status
 from hypercache.wire.kinds import blob, count, entries, fixed, flag, length, reserved, rest, text, u8, u16, u32, u64
 from hypercache.wire.messages.links import NONCE_BYTES
-from hypercache.wire.messages.quorum import QuorumRecord
 from hypercache.wire.schema import Message
 
 
@@ -457,13 +456,36 @@ class Invalidate(Message, frozen=True):
     keys: tuple[InvalidKey, ...]
 
 
+class BatchedRecord(Message, frozen=True, gc=False):
+    """A record or tombstone in a SlotRecords."""
+
+    PARTS = (
+        length("key", 4),
+        length("value", 4),
+        u8("kind"),
+        u64("hlc"),
+        u64("origin"),
+        u64("deadline"),
+        blob("key"),
+        blob("value"),
+    )
+    # 0 record, 1 tombstone, 3 evicted record, which the storage tier has; 5 non-string record, whose value is a type code (u8) and
+    # that type's encoding. 2 and 4 were used up to 0.7.0.
+    kind: int
+    hlc: int  # hlc and origin: its stamp; with kind 5 the highest bit of hlc is set
+    origin: int
+    deadline: int  # Unix milliseconds; 0 for none
+    key: bytes
+    value: bytes
+
+
 class SlotRecords(Message, frozen=True, gc=False):
     """A batch of records and tombstones that the receiver lacks; answered by ReplicateResponse once all are stored."""
 
     TYPE, ANSWER, IDEMPOTENT = 0x70, 0x21, True
-    PARTS = (length("store", 1), count("records", 4), text("store"), entries("records", QuorumRecord))
+    PARTS = (length("store", 1), count("records", 4), text("store"), entries("records", BatchedRecord))
     store: str
-    records: tuple[QuorumRecord, ...]  # kind 3 marks an evicted record, which the storage tier has
+    records: tuple[BatchedRecord, ...]
 
 
 class AwaitReplica(Message, frozen=True, gc=False):

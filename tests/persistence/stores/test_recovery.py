@@ -15,6 +15,7 @@ from hypercache.store import Keyspace
 from hypercache.testing.sim.disk import SimulatedDisk
 from hypercache.values import Encoded
 from hypercache.values.expiring_hashes import ExpiringHash
+from hypercache.wire import Operation
 from hypercache.wire.inspector import Inspection
 from hypercache.wire.messages import LogBatch
 from tests.persistence.stores.nodes import EPOCH_MS, NODE, StoreNode, client_of, copied, log_files, snapshot_files
@@ -343,16 +344,6 @@ def test_a_change_without_its_base_removes_the_old_value_and_lets_a_replica_rest
     assert node.again(*LOG, boot=3).held() == {b"key": (b"restored", 0, stamp_of(version))}
 
 
-@pytest.mark.parametrize("change", ["deadline", "delta"])
-@pytest.mark.parametrize("is_overwritten", [False, True])
-def test_a_slot_that_has_lost_a_change_is_no_longer_in_sync(change: str, is_overwritten: bool) -> None:
-    batch, epochs = with_orphan(change), {slot_of(b"key"): 5, slot_of(b"other"): 5}
-    batch.levels(b"default", epochs, stamp_of(3))
-    if is_overwritten:
-        batch.delete(b"default", b"key", stamp_of(4))
-    assert recovered_from(batch).kept.levels.epochs_of("default", 0) == (epochs if is_overwritten else {slot_of(b"other"): 5})
-
-
 def test_a_missing_segment_is_refused() -> None:
     node = StoreNode(SimulatedDisk(), *LOG, "segment=4096")
     for number in range(40):
@@ -528,12 +519,10 @@ def test_the_logged_evictions_of_a_full_node_displace_no_keys_after_a_restart(mo
     assert (again.store.tombstone(b"4999") > 0, again.store.tombstone(b"0"), again.store.tombstones_lost) == (True, 0, 0)
 
 
-@pytest.mark.parametrize("has_epochs", [False, True])
-def test_a_store_with_synced_epochs_loads_tombstones_beyond_the_limit(has_epochs: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("tests.persistence.stores.nodes.Keyspace", lambda **options: Keyspace(tombstones_max=2, **options))
+def test_the_synced_epochs_of_an_old_quorum_store_are_skipped() -> None:
     batch = Batch()
-    if has_epochs:
-        batch.levels(b"default", {0: 5}, stamp_of(1))
-    for number in range(5):
-        batch.delete(b"default", b"%d" % number, stamp_of(2 + number))
-    assert recovered_from(batch).store.tombstones == (5 if has_epochs else 2)
+    batch._add(
+        int(Operation.APPLY), 0, b"default", b"", b"*2\r\n$17\r\nHYPERCACHE.LEVELS\r\n$10\r\n%b\r\n" % bytes(10), stamp_of(1)
+    )
+    batch.delete(b"default", b"k", stamp_of(2))
+    assert recovered_from(batch).store.tombstone(b"k") == stamp_of(2)

@@ -4,7 +4,6 @@ import random
 
 import pytest
 
-from hypercache.levels import QUORUM
 from hypercache.store._relocation import Swap
 from hypercache.store.table import ORIGIN_MASK
 from hypercache.testing.sim.disk import SimulatedDisk
@@ -133,28 +132,8 @@ def test_relocations_that_wait_for_a_batch_are_limited(monkeypatch):
     assert contents(restarted(node).keyspace) == contents(node.keyspace)
 
 
-def with_quorum_store(node):
-    """Make database 0 a `quorum` store."""
-    node.store.level = QUORUM
-    return started(node)
-
-
-@pytest.mark.parametrize(
-    ("commands", "operations"),
-    [
-        ("RENAME a b", "MOVE DELETE"),
-        ("RPUSH a x,RENAME a b,RPUSH b y", "APPLY MOVE DELETE APPLY"),
-        ("MOVE a 1", "DELETE SET_TYPED"),
-    ],
-)
-def test_rename_in_a_quorum_store_is_logged_as_a_move(commands, operations):
-    node, client = with_quorum_store(StoreNode(SimulatedDisk(), *LOG))
-    client.run(*create("a"))
-    assert sorted(logged(node, client, *commands.split(","))) == sorted(operations.split())
-
-
 def test_deletion_of_the_source_does_not_overtake_its_move_while_a_script_is_suspended():
-    node, client = with_quorum_store(StoreNode(SimulatedDisk(), *LOG))
+    node, client = started(StoreNode(SimulatedDisk(), *LOG))
     client.run(*create("a"))
     node.settle()
     client.run("RENAME", "a", "b")

@@ -49,7 +49,7 @@ def test_tombstones_below_the_floor_are_skipped_in_steps() -> None:
         node.store.apply_delete(b"%d" % number, node.store.next_stamp())
     node.store.flush()
     assert not list(node.store.buried())
-    assert list(frozen_chunks([node.store], {})).count(None) >= 10
+    assert list(frozen_chunks([node.store])).count(None) >= 10
 
 
 @pytest.mark.parametrize("ends", [True, False])

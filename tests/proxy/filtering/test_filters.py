@@ -509,7 +509,7 @@ def test_proxy_without_filter_support_enables_no_change_tracking() -> None:
     assert not changes.active
 
 
-def test_only_proxies_get_filters_and_only_of_async_stores_without_a_source() -> None:
+def test_only_proxies_get_filters_and_only_of_stores_without_a_source() -> None:
     clock, keyspace = Clock(), make_keyspace()
     for name in ("plain", "quorum", "loaded"):
         keyspace.by_name(name, create=True)
@@ -522,9 +522,9 @@ def test_only_proxies_get_filters_and_only_of_async_stores_without_a_source() ->
         filtering.link_up(link)  # type: ignore[arg-type]
     for _ in range(400):
         clock.advance(0.01)
-    assert {update.store for update in proxy.updates} == {"default", "plain"}
+    assert {update.store for update in proxy.updates} == {"default", "plain", "quorum"}
     assert node.updates == []
-    assert filtering.stats()["filters_rebuilt"] == 2
+    assert filtering.stats()["filters_rebuilt"] == 3
     count = len(proxy.updates)
     filtering.stop()
     clock.advance(5)

@@ -5,7 +5,6 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from tests.harness.simulated import SimulatedCluster
 from tests.net.reactor.test_event_loop import Served
 from tests.replication.stream.test_change_sender import Steady
 from tests.replication.test_change_dispatcher import Recorder
@@ -85,25 +84,3 @@ def test_a_direct_sink_gets_nothing_if_a_dispatch_is_needed(net: Network, cause:
     cluster.store.put(cluster.keys[0], b"v")
     assert not (cluster.told() if cause == "no event loop" else flushed(cluster.store))
     assert (sink.seen, list(cluster.store.dirty)) == ([], [cluster.keys[0]])
-
-
-def test_a_store_that_is_recreated_as_quorum_does_not_keep_its_route(monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster = SimulatedCluster(3)
-    assert cluster.ask(1, "HYPERCACHE.STORE", "CREATE", "orders") == b"OK"
-    assert cluster.ask(1, "HYPERCACHE.STORE", "DROP", "orders") == b"OK"
-    node, routes = cluster.node(1), []
-    store, plans = node.keyspace.stores["orders"], node.sharding.quorum._changes.plans
-    define, applied = node.keyspace.define, node.sharding.quorum.applied
-
-    def define_with_route(*arguments: Any, **options: Any) -> bool:
-        plans[store.table,] = store, [], True
-        return define(*arguments, **options)
-
-    def note_route(*states: Any) -> None:
-        applied(*states)
-        routes.append((store.level, plans.get((store.table,))))
-
-    monkeypatch.setattr(node.keyspace, "define", define_with_route)
-    monkeypatch.setattr(node.sharding.quorum, "applied", note_route)
-    assert cluster.ask(1, "HYPERCACHE.STORE", "CREATE", "orders", "LEVEL", "quorum") == b"OK"
-    assert {route for level, route in routes if level == "quorum"} == {None}

@@ -39,8 +39,6 @@ class Target(RaftNode):
         if self.store().log is None:
             self.store().maintain(lambda: False)
             self.store().expire_fields()
-            for key in self.store().due_keys(100):
-                self.store().delete_expired(key)
 
 
 @pytest.fixture(params=["async", "quorum", "raft"])

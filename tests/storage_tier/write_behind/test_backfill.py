@@ -415,16 +415,3 @@ def test_node_reads_back_more_data_than_fits_in_memory(start: Callable[..., Tier
         assert found == b"%d" % number + b"x" * 1000
     # Reads queue no changes.
     assert not node.tier.queue.pending
-
-
-def test_quorum_store_evicts_nothing(start: Callable[..., TierNode], reactor: ThreadlessReactor) -> None:
-    storage = StorageNode(reactor)
-    node = start("memory.policy=lru")
-    node.know(100, storage)
-    node.own(1)
-    node.put(b"k", b"v")
-    node.level()
-    node.store.level = "quorum"
-    assert not node.store.evict_one()
-    node.store.level = "async"
-    assert node.store.evict_one()

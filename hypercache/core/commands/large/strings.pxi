@@ -2,8 +2,6 @@
 #
 # The bytes are changed in place, and the command is replicated as a delta, which `DeltaReplayer` runs with the same functions.
 
-from hypercache.limits import QUORUM_UNCHECKED_VALUE_BYTES
-
 
 cdef bint edit_large_string(Engine engine, Request* request, Argument* a, Record* record, OutputBuffer* out) except -1:
     """Run a command on the record of its first key. Return False, with nothing changed, unless it edits a large string."""
@@ -16,9 +14,6 @@ cdef bint edit_large_string(Engine engine, Request* request, Argument* a, Record
     if not view_string(&string) or string.size < DELTA_VALUE_BYTES:
         return False
     maximum = min(maximum, <size_t>engine.core.server.value_max_bytes, string.size + engine.core.reply_max)
-    if table.guarded:
-        # Python knows how large the values of a quorum store may grow.
-        maximum = min(maximum, max(string.size, <size_t>QUORUM_UNCHECKED_VALUE_BYTES))
     base = record_stamp(table, record)
     outcome = edit_string(engine, request, a, &string, maximum, out)
     if not outcome:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from hypercache.errors import CommandError
-from hypercache.levels import ASYNC, QUORUM, level_of
+from hypercache.levels import RAFT, level_of
 from hypercache.resp._limits import DUMP_PAGE_BYTES, FLUSH_AHEAD_MAX_SECONDS
 from hypercache.resp.arguments import parse_int
 from hypercache.resp.array_reply import ArrayBuilder
@@ -58,10 +58,10 @@ def checked_slots(session: Session, version: bytes, first: int = 0, end: int = S
         return None
     if router.assignment_fingerprint(session.store) != parse_int(version):
         raise CommandError(OTHER_RING)
-    unserved = router.unserved(session.store)
+    unserved = router.waiting_of(session.store)
     slot = next((slot for slot in range(first, end) if unserved[slot]), -1) if unserved is not None else -1
     if slot >= 0:
-        raise CommandError(router.refusal(session.store, slot) or NOT_SERVED.format(slot=slot))
+        raise CommandError(NOT_SERVED.format(slot=slot))
     return router.owned(session.store)
 
 
@@ -140,13 +140,13 @@ def share_dump(session: Session, args: list[bytes]) -> bytes:
 def _freeze(session: Session, token: bytes, slots_of: Callable[[StoreLike], Sequence[int] | None]) -> bytes:
     """Take a snapshot of the selected store, and reply with this node's id.
 
-    A transaction may span `async` stores. So a backup's first snapshot of such a store covers all of them, and each is kept unless
+    A transaction may span all but `raft` stores. So a backup's first snapshot of one covers all of them, and each is kept unless
     its slots have moved since.
     """
     if session.server.scheduler.suspended:
         raise CommandError("TRYAGAIN a script is running")
     held, store = snapshots_of(session).lease(token).stores, session.store
-    together = [each for each in session.keyspace.all_stores() if level_of(each) == ASYNC]
+    together = [each for each in session.keyspace.all_stores() if level_of(each) != RAFT]
     if store not in together or store.name not in held or not held[store.name].covers(slots_of(store)):
         held.pop(store.name, None)
         stores = [each for each in together if each.name not in held] if store in together else [store]
@@ -263,10 +263,10 @@ share_invalidate_logged.built_in = True
 
 
 def stores_to_flush(session: Session, which: bytes) -> Iterable[StoreLike]:
-    """Return the stores to flush: the selected one for ``store``, or all of level `async` for ``all``."""
+    """Return the stores to flush: the selected one for ``store``, or all but the `raft` stores for ``all``."""
     if which != b"all":
         return [session.store]
-    return [store for store in session.keyspace.all_stores() if store.log is None and store.level != QUORUM]
+    return [store for store in session.keyspace.all_stores() if store.log is None]
 
 
 share = container(

@@ -5,8 +5,6 @@ from typing import TYPE_CHECKING, Any
 
 from hypercache.core.dumps import crc64, dump, restore
 from hypercache.errors import CommandError, MalformedMessageError
-from hypercache.levels import QUORUM
-from hypercache.limits import QUORUM_FRAME_SPARE_BYTES, TRANSFER_MAX_BYTES
 from hypercache.resp.arguments import INT64_MAX, SYNTAX_ERROR, is_integer, parse_int, tags_option
 from hypercache.resp.commands.cluster.shard_queries import dump_slots, reads_all_keys, share_dump
 from hypercache.resp.commands.keys.keys import look_up
@@ -146,8 +144,6 @@ def restore_parts(session: Session, args: list[bytes]) -> bytes | None:
     if (module_code(request[3]), foreign_type(request[3])) != (module_code(args[3]), foreign_type(args[3])):
         # The head decides whether the command may enter a Raft log (`needs_draft`).
         raise CommandError("ERR the head must contain the type of the value")
-    if store.level == QUORUM and len(request[3]) > (maximum := TRANSFER_MAX_BYTES - QUORUM_FRAME_SPARE_BYTES):
-        raise CommandError(f"ERR a value of a store of level quorum has at most {maximum} bytes")
     reply = restore_.function(session, request)
     for key in keys[1:]:
         store.delete(key)

@@ -9,7 +9,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import CommandError
-from hypercache.levels import ASYNC, QUORUM, level_of
+from hypercache.levels import RAFT, level_of
 from hypercache.resp._limits import SHARE_KEYS_COUNT
 from hypercache.resp.arguments import NOVALUES_ERROR, SYNTAX_ERROR, parse_cursor, parse_int
 from hypercache.resp.array_reply import ArrayBuilder
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 _GROUP: Final = "generic"
 _STEP_KEYS_COUNT: Final = 512
-_NOT_ALONE: Final = "ERR SWAPDB is not allowed in cluster mode: it requires unsharded async stores without an origin"
+_NOT_ALONE: Final = "ERR SWAPDB is not allowed in cluster mode: it requires unsharded quorum or async stores without an origin"
 
 
 def _all(replies: list[bytes]) -> list[bytes]:
@@ -252,7 +252,7 @@ def flushdb(session: Session, args: list[bytes]) -> bytes | None:
     complexity="O(N) for N stores on each node; memory is freed in the background",
 )
 def flushall(session: Session, args: list[bytes]) -> bytes | None:
-    """Flush every store except quorum and Raft stores. A Raft store is flushed if it is the selected one."""
+    """Flush every store except Raft stores. A Raft store is flushed if it is the selected one."""
     check_flush(args)
     require_flushable(session, b"all")
     router = session.server.router
@@ -262,9 +262,7 @@ def flushall(session: Session, args: list[bytes]) -> bytes | None:
             return None
         if not router.holds_all:
             raise CommandError("ERR FLUSHALL in a script or transaction cannot reach the stores on other nodes; use FLUSHDB")
-    stores = [
-        each for each in session.keyspace.all_stores() if (each.log is None or each is session.store) and each.level != QUORUM
-    ]
+    stores = [each for each in session.keyspace.all_stores() if (each.log is None or each is session.store)]
     for store in stores:
         store.flush()
     session.keyspace.flush_undefined()
@@ -296,7 +294,7 @@ def swapdb(session: Session, args: list[bytes]) -> bytes:
         raise CommandError("ERR DB index is out of range")
     require_writable(one)
     require_writable(other)
-    if any(level_of(store) != ASYNC or store.source is not None for store in (one, other)):
+    if any(level_of(store) == RAFT or store.source is not None for store in (one, other)):
         raise CommandError(_NOT_ALONE)
     if (
         router is not None

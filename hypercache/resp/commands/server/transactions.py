@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from hypercache.errors import CommandError
-from hypercache.levels import ASYNC
+from hypercache.levels import RAFT
 from hypercache.limits import request_size
 from hypercache.resp._limits import TRANSACTION_MAX_BYTES
 from hypercache.resp.commands.server._gathering import with_late_replies
@@ -288,7 +288,7 @@ def _check_selected(session: Session, queued: Sequence[tuple[Command, list[bytes
         if SELECTS_STORE in entry.traits:
             chosen = selected_by(session, request[1])
             store = store if chosen is None else chosen
-        elif not entry.touches_session and store.level == ASYNC and not _shares_primary(session, store):
+        elif not entry.touches_session and store.level != RAFT and not _shares_primary(session, store):
             assert router is not None
             if router.owned(store) is not None or not runs_locally(session):
                 raise _aborted(f"store '{store.name}' has other primaries; only numbered stores with SHARDING off share theirs")
@@ -299,7 +299,7 @@ def _check(session: Session, queued: Sequence[tuple[Command, list[bytes]]]) -> N
     log = session.store.log
     for entry, request in queued:
         if (SELECTS_STORE in entry.traits or not entry.touches_session) and not is_batchable(session, entry):
-            has_way_out = session.store.level == ASYNC or entry.logged
+            has_way_out = session.store.level != RAFT or entry.logged
             if entry.everywhere and log is None and has_way_out and not session.clustered:
                 raise _aborted(spread_error(session.store, f"{entry.name.upper()} in a transaction"))
             raise _aborted(_NOT_ALLOWED.format(name=entry.name))

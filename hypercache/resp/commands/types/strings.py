@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 from xxhash import xxh3_64_hexdigest
 
 from hypercache.errors import CommandError
-from hypercache.levels import ASYNC, level_of
+from hypercache.levels import RAFT, level_of
 from hypercache.limits import WORK_AT_ONCE_BYTES
 from hypercache.resp.arguments import (
     COMPARISONS,
@@ -182,8 +182,8 @@ def set_(session: Session, args: list[bytes]) -> bytes:
     if options.lease is not None and not issuer_for(session).may_fill(store, key, options.lease, options.tags):
         return bulk_or_nil(session.resp, old)
     stored = Tagged(value, pack_tags(options.tags)) if options.tags else value
-    # Other levels store the expired record: the entries of a Raft log must keep their results.
-    if 0 < deadline <= store.expiry_ms and level_of(store) == ASYNC and not store.importing:
+    # A Raft store keeps the expired record: the entries of its log must keep their results.
+    if 0 < deadline <= store.expiry_ms and level_of(store) != RAFT and not store.importing:
         _set_expired(session, key)
     else:
         store.put(key, stored, store.deadline(key) or 0 if options.expiry == b"KEEPTTL" else deadline)

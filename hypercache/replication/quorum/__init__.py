@@ -1,1 +1,0 @@
-"""Stores of level `quorum`: writes acknowledged by a majority of replicas (docs/internals/quorum.md)."""
