@@ -247,11 +247,11 @@ class Raft:
         self.has_ready = True
         return role.leave_joint()
 
-    def read_index(self, context: int, *, needs_majority: bool = False) -> None:
+    def read_index(self, context: int) -> None:
         """Request a linearizable read. A later Ready contains a `ReadState` with this context.
 
         A request forwarded to the leader may be lost; the caller then retries with a new context. ``context`` identifies the read
-        and must never be reused, even across restarts. With ``needs_majority``, a leader does not use its lease.
+        and must never be reused, even across restarts.
 
         Raises:
             NotLeaderError: no leader is known.
@@ -259,7 +259,7 @@ class Raft:
         """
         self.has_ready = True
         if isinstance(self.role, Leader):
-            self.role.read_index(Read(context, 0, 0, needs_majority=needs_majority))
+            self.role.read_index(Read(context, 0, 0))
         elif self.leader:
             self.outbox.request(self.leader, ReadIndex(context))
         else:

@@ -249,7 +249,7 @@ class Leader:
 
     def _start_read(self, read: Read) -> None:
         raft = self._raft
-        if not read.needs_majority and self._lease_holds():
+        if self._lease_holds():
             serve_read(raft, read, raft.log.committed)
             return
         self._reads.start(read, raft.log.committed, raft.outbox.last_exchange)

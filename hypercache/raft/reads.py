@@ -25,7 +25,6 @@ class Read(msgspec.Struct, frozen=True, gc=False):
     exchange: int  # the exchange number of its request
     index: int = 0  # the commit index when its round began
     barrier: int = 0  # the last request sent before that; only responses to later ones confirm it
-    needs_majority: bool = False  # whether the lease of the leader must not confirm it
 
 
 class ReadQueue:

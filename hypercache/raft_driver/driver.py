@@ -171,14 +171,13 @@ class Consensus:
         self.schedule_turn()
         return answer
 
-    def read(self, *, needs_majority: bool = False) -> Deferred[None]:
+    def read(self) -> Deferred[None]:
         """Wait until the local state machine has applied everything committed before this call.
 
         A read made directly in the callback is linearizable. The Deferred may fail with BusyError or NotLeaderError.
-        With ``needs_majority``, a leader confirms it with a majority even while it has a lease.
         """
         self._catch_up()
-        ready = self._reads.read(needs_majority=needs_majority)
+        ready = self._reads.read()
         self.schedule_turn()
         return ready
 

@@ -21,7 +21,6 @@ class _PendingRead(msgspec.Struct):
 
     ready: Deferred[None]
     deadline: int
-    needs_majority: bool
 
 
 class Reads:
@@ -48,11 +47,11 @@ class Reads:
         # Reads whose index is known but not applied yet.
         self._indexed: deque[tuple[int, list[_PendingRead]]] = deque()
 
-    def read(self, *, needs_majority: bool = False) -> Deferred[None]:
+    def read(self) -> Deferred[None]:
         """Wait until the local state machine may be read. The Deferred may fail with BusyError or NotLeaderError."""
         if self._count >= RAFT_READS_MAX_COUNT:
             return fail(BusyError("too many reads are pending"))
-        waiting = _PendingRead(Deferred(), self._ticks + self._timeout, needs_majority)
+        waiting = _PendingRead(Deferred(), self._ticks + self._timeout)
         self._gathered.append(waiting)
         self._count += 1
         return waiting.ready
@@ -66,7 +65,7 @@ class Reads:
         """Start a round for all queued reads, if there is a leader."""
         self._contexts += 1
         try:
-            self._raft.read_index(self._contexts, needs_majority=any(each.needs_majority for each in self._gathered))
+            self._raft.read_index(self._contexts)
         except NotLeaderError, BusyError:
             return
         self._round = self._contexts

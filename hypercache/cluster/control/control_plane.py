@@ -447,9 +447,9 @@ class ControlPlane:
             return fail(NotLeaderError(0))
         return self.consensus.propose(data, admit)
 
-    def read(self, *, needs_majority: bool = False) -> Deferred[None]:
+    def read(self) -> Deferred[None]:
         """Wait until the applied state is safe for a linearizable read (`Consensus.read`)."""
-        return fail(NotLeaderError(0)) if self.consensus is None else self.consensus.read(needs_majority=needs_majority)
+        return fail(NotLeaderError(0)) if self.consensus is None else self.consensus.read()
 
     def proposals_after(self, index: int, max_count: int) -> list[tuple[int, bytes]] | None:
         """Return the proposals in this node's log after an index (`Consensus.proposals_after`)."""

@@ -148,7 +148,7 @@ class GroupMember:
         """Change the group's members."""
         self._log.change_members(tuple(voters), tuple(learners))
 
-    def read(self, *, needs_majority: bool = False) -> Deferred[None]:
+    def read(self) -> Deferred[None]:
         """Fire when a linearizable read may be served."""
         return self._log.read(self)
 
