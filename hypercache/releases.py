@@ -44,6 +44,9 @@ EXPLICIT_SHARDING_LEVEL: Final = 8
 COMMITS_LEVEL: Final = 8
 """From this level on, `quorum` stores are replicated like `async` ones, and a primary waits for a replica before it is in sync."""
 
+WAITING_SLOTS_LEVEL: Final = 8
+"""From this level on, a slot waits for the holders that may have its committed writes (`hypercache.cluster_state.elections`)."""
+
 FAST_FAILOVER_LEVEL: Final = 6
 """From this level on, each member records its own timeouts, and a closed port starts a failover (docs/internals/failover.md)."""
 

@@ -21,6 +21,7 @@ class LossMessage(NamedTuple):
     advice: str
     at: float  # Unix time; 0 while the cause lasts
     is_expected: bool = False  # whether a single node without persistence has restarted
+    is_outage: bool = False  # whether the slots are not served
 
 
 def loss_messages(section: Mapping[str, Mapping[str, Any]]) -> list[LossMessage]:
@@ -48,6 +49,14 @@ def _messages(row: Mapping[str, Any]) -> Iterator[LossMessage]:
         yield LossMessage(f"{_slots(count)} may have lost keys, because {cause}", advice, at, is_expected)
     if count := row["awaiting_slots"]:
         nodes = ", ".join(row["awaited"])
+        if row.get("is_waiting"):
+            yield LossMessage(
+                f"no node serves {_slots(count)}, because {nodes} may have acknowledged writes that the other nodes lack",
+                f"start {nodes} with its data directory, or give those writes up with HYPERCACHE.STORE RECOVER <store> ACCEPT-LOSS",
+                0,
+                is_outage=True,
+            )
+            return
         yield LossMessage(
             f"{_slots(count)} may lack writes that only {nodes} can have",
             f"start {nodes} with the same data directory; those writes are lost once it is removed, or after raft.out_after",

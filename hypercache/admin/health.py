@@ -140,13 +140,13 @@ def loss_reasons(members: list[dict[str, Any]]) -> list[Reason]:
     """Return the losses of data that any member reports."""
     reasons: dict[str, Reason] = {}
     for report in filter(None, (member.get("report") for member in members)):
-        for text, advice, at, is_expected in loss_messages(report.get("losses", {})):
+        for text, advice, at, is_expected, is_outage in loss_messages(report.get("losses", {})):
             is_old = at and report["clock_ms"] / 1000 >= at + LOSS_WARNING_SECONDS
             when = datetime.fromtimestamp(at, UTC).strftime(" (%Y-%m-%d %H:%M:%S UTC)") if at else ""
             if is_old or is_expected:
                 reasons.setdefault(text, (NOTICE, text + when, advice))
             else:
-                reasons[text] = WARNING, text + when, advice
+                reasons[text] = CRITICAL if is_outage else WARNING, text + when, advice
     return list(reasons.values())
 
 

@@ -1,15 +1,17 @@
 """The members that hold each slot of a store, and which of them have its data."""
 
+from functools import lru_cache
 from typing import TYPE_CHECKING, NamedTuple
 
-from hypercache.cluster_state.sharding import anchor_slot, is_async, is_numbered
+from hypercache.cluster_state.sharding import anchor_slot, is_async, is_numbered, stores_in_use
+from hypercache.cluster_state.state import Level
 from hypercache.limits import STORES_MAX_COUNT
 from hypercache.ring import SlotTable
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable
 
-    from hypercache.cluster_state.state import ControlState
+    from hypercache.cluster_state.state import ControlState, RingMember
 
 
 class Holders(NamedTuple):
@@ -35,6 +37,11 @@ def async_stores(state: ControlState, databases: int = STORES_MAX_COUNT) -> list
     return ["default", *numbered, *(name for name in sorted(state.stores) if is_async(state, name) and not is_numbered(name))]
 
 
+def ring_stores_in_use(state: ControlState) -> set[str]:
+    """Return `stores_in_use`, without the ``raft`` stores."""
+    return {name for name in stores_in_use(state) if name not in state.stores or state.stores[name].level is not Level.RAFT}
+
+
 def by_holders(state: ControlState, names: Iterable[str], table_of: Callable[[str], SlotTable]) -> dict[Holders, list[str]]:
     """Group the stores that have the same replicas."""
     groups: dict[Holders, list[str]] = {}
@@ -45,10 +52,16 @@ def by_holders(state: ControlState, names: Iterable[str], table_of: Callable[[st
 
 def tables_of(state: ControlState) -> Callable[[str], SlotTable]:
     """Compute the active ring, and return a function from a store's name to its table. A node has these in its views."""
-    table = SlotTable.of(state.ring, state.longest_list(), state.placement)
+    table = _table_of(state.ring, state.longest_list(), state.placement)
     layout = state.layout
     anchored = {name: table.anchored_at(anchor_slot(layout, name), state.replicas_of(name)) for name in layout.unsharded}
     return lambda name: anchored.get(name, table)
+
+
+@lru_cache(maxsize=1)
+def _table_of(ring: tuple[RingMember, ...], length: int, placement: int) -> SlotTable:
+    """Compute a table once for all entries of an outage."""
+    return SlotTable.of(ring, length, placement)
 
 
 def sources_among(state: ControlState, running: Iterable[tuple[int, int]] | None = None) -> set[int]:

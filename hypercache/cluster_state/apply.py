@@ -10,6 +10,7 @@ import msgspec
 from hypercache.cluster_state import (
     _imports,
     definitions,
+    elections,
     feature_level,
     former_rings,
     libraries,
@@ -61,6 +62,7 @@ from hypercache.cluster_state.commands import (
     SetStoreLimits,
     SetUser,
     SetWeight,
+    StartEmpty,
     UpdateMember,
     decode_command,
 )
@@ -155,7 +157,7 @@ _RULES: Final[Mapping[type, Callable[[ControlState, Any, int, int], Effect]]] = 
     SetWeight: lambda state, command, index, when_ms: rings.set_weight(state, command),
     CreateStore: lambda state, command, index, when_ms: definitions.create_store(state, command, index),
     AcceptLoss: lambda state, command, index, when_ms: (
-        losses.dismiss(state, command) or definitions.accept_loss(state, command, index)
+        elections.end_wait(state, command.name) or losses.dismiss(state, command) or definitions.accept_loss(state, command, index)
     ),
     EmptyStore: lambda state, command, index, when_ms: definitions.empty_store(state, command, index),
     DropStore: lambda state, command, index, when_ms: definitions.drop_store(state, command),
@@ -180,5 +182,6 @@ _RULES: Final[Mapping[type, Callable[[ControlState, Any, int, int], Effect]]] = 
     ForgetRings: lambda state, command, index, when_ms: former_rings.forget(state, command),
     ReportAnySlot: lambda state, command, index, when_ms: former_rings.report_any_slot(state, command),
     ReportKeys: lambda state, command, index, when_ms: losses.report_keys(state, command),
+    StartEmpty: lambda state, command, index, when_ms: elections.start_empty(state, command),
     RecordImport: _imports.record,
 }

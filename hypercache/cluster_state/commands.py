@@ -226,6 +226,14 @@ class AcceptLoss(_Command, frozen=True):
     name: str
 
 
+class StartEmpty(_Command, frozen=True):
+    """End the wait of some slots of a cache, which their primary has emptied. From feature level 8 on."""
+
+    name: str
+    slots: bytes  # one bit per slot
+    version: int  # the ring version in which they were empty; the command is refused in any other
+
+
 class EmptyStore(_Command, frozen=True):
     """Empty a quorum store: discard all writes before this entry."""
 
@@ -395,6 +403,7 @@ Command = (
     | ReportKeys
     | RecordImport
     | SetStoreLimits
+    | StartEmpty
 )
 
 _decoder: msgspec.msgpack.Decoder[Command] = msgspec.msgpack.Decoder(Command)

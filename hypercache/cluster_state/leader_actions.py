@@ -65,6 +65,7 @@ class GroupView(msgspec.Struct, frozen=True):
     draining: Collection[int] = frozenset()  # leaving members that own no slots but still serve clients
     announced: Mapping[int, Announcement] = {}  # from the leader itself and from its linked members
     refusals: Mapping[int, Collection[int]] = {}  # each node whose port is closed, with the nodes that it has refused
+    awaited: Collection[int] = frozenset()  # as in `RingView`
 
 
 class ChangeGroup(msgspec.Struct, frozen=True):
@@ -83,7 +84,7 @@ def next_action(state: ControlState, view: GroupView, policy: Policy) -> LeaderA
         # The founder is not a member until its own entry is applied. A removed leader's proposals are ignored, so it can only leave
         # the Raft configuration.
         return _change_group(state, view, policy) if view.node_id in state.removed else None
-    ring_view = RingView(view.reachable, view.down_seconds, policy.out_after_seconds, view.progress, policy.databases)
+    ring_view = RingView(view.reachable, view.down_seconds, policy.out_after_seconds, view.progress, policy.databases, view.awaited)
     return (
         _update_member_state(state, view, policy)
         or _change_group(state, view, policy)

@@ -2,6 +2,7 @@
 
 There are three sources. A member reports what it has found in the history of its slots when it gets in sync
 (`hypercache.cluster_state._loss_findings`). A plan can end without any holder of a slot. And an operator can accept a loss.
+From feature level 8 on, only the end of a wait records a `LossKind.PARTIAL` (`hypercache.cluster_state.elections`).
 
 Operators see a loss only for stores that had held a key, which a node reports with ``ReportKeys``. The protection of other copies
 does not depend on that report.
@@ -13,6 +14,7 @@ import msgspec
 import xxhash
 from msgspec.structs import replace
 
+from hypercache.cluster_state import elections
 from hypercache.cluster_state._holders import sources_among
 from hypercache.cluster_state._loss_findings import lost_by_plan
 from hypercache.cluster_state.commands import AcceptLoss, EndPlan, MemberLevel
@@ -22,7 +24,7 @@ from hypercache.cluster_state.remotes import covers
 from hypercache.cluster_state.sharding import is_async, is_numbered
 from hypercache.cluster_state.state import Absence, Loss, LossKind
 from hypercache.limits import LOSS_REPORT_SECONDS
-from hypercache.releases import COPY_HISTORIES_LEVEL
+from hypercache.releases import COPY_HISTORIES_LEVEL, WAITING_SLOTS_LEVEL
 from hypercache.slots import from_bitmap, to_bitmap, without
 
 if TYPE_CHECKING:
@@ -50,7 +52,7 @@ def lineage_of(state: ControlState) -> bytes:
 
 def is_lineage_settled(state: ControlState) -> bool:
     """Return False while a member that is back from an outage has yet to report whether it still has its data, in any store."""
-    return estimated_losses.is_settled(state) and not any(_is_back(state, each.holder) for each in state.awaited_copies)
+    return estimated_losses.is_settled(state) and not any(_is_back(state, each) for each in state.awaited_copies)
 
 
 def are_losses_counted(state: ControlState, view: View, stores: Collection[str]) -> bool:
@@ -60,7 +62,7 @@ def are_losses_counted(state: ControlState, view: View, stores: Collection[str])
     if state.feature_level >= COPY_HISTORIES_LEVEL:
         if any(not view.syncing.isdisjoint(view.of(name).acting(state.replicas_of(name))) for name in stores):
             return False
-        if any(_is_back(state, each.holder) and any(name in stores for name in each.stores) for each in state.awaited_copies):
+        if any(_is_back(state, each) and any(name in stores for name in each.stores) for each in state.awaited_copies):
             return False
     return estimated_losses.is_settled(state)
 
@@ -76,9 +78,9 @@ def unconfirmed_sources(state: ControlState, running: Iterable[tuple[int, int]])
     return tuple(each.node_id for each in state.ring if each.node_id not in confirmed)
 
 
-def _is_back(state: ControlState, node_id: int) -> bool:
-    member = state.members.get(node_id)
-    return member is not None and member.is_alive and not member.is_in_sync
+def _is_back(state: ControlState, awaited: Loss) -> bool:
+    member = state.members.get(awaited.holder)
+    return awaited.kind is not LossKind.ABANDONED and member is not None and member.is_alive and not member.is_in_sync
 
 
 def _is_database(state: ControlState, name: str) -> bool:
@@ -105,6 +107,14 @@ def dismiss(state: ControlState, command: AcceptLoss) -> Effect | None:
     return Effect(replace(state, losses=tuple(losses)))
 
 
+def losses_without_waits(state: ControlState, index: int, when_ms: int) -> tuple[Loss, ...]:
+    """Return the records of losses after a recovery, which ends all waits."""
+    for each in state.awaited_copies:
+        if each.kind is LossKind.WAITING:
+            state = _recorded(state, Loss(LossKind.PARTIAL, each.stores, each.slots, index=index, when_ms=when_ms), index - 1)
+    return state.losses
+
+
 def track(before: ControlState, after: ControlState, command: Command, when_ms: int, index: int = 0) -> ControlState:
     """Return the state after the command of an entry, with its losses and its absences updated."""
     if after.feature_level < LOSSES_LEVEL:
@@ -127,7 +137,7 @@ def track(before: ControlState, after: ControlState, command: Command, when_ms: 
         after = estimated_losses.track(before, after, command)
         outage = {each.node_id for each in after.absences.values() if each.in_outage}
         absences = {node_id: replace(each, in_outage=node_id in outage) for node_id, each in absences.items()}
-    return replace(_with_losses(before, after, command, when_ms, index), absences=absences)
+    return _with_losses(before, replace(after, absences=absences), command, when_ms, index)
 
 
 def _absences(before: ControlState, after: ControlState, index: int) -> dict[int, Absence]:
@@ -150,10 +160,11 @@ def _absences(before: ControlState, after: ControlState, index: int) -> dict[int
 
 def _with_losses(before: ControlState, state: ControlState, command: Command, when_ms: int, index: int) -> ControlState:
     """Record what a change of the ring version has found, and drop the records that have ended."""
-    if isinstance(command, AcceptLoss):
+    if isinstance(command, AcceptLoss) and state.awaited_copies == before.awaited_copies:
         return _counted(state, (command.name,))
     found: list[tuple[Loss, int]] = []  # each with the index from which an earlier record of its slots is of the same event
-    awaited = list(state.awaited_copies)
+    waits = [each for each in state.awaited_copies if each.kind in elections.ELECTION_KINDS]
+    awaited = [each for each in state.awaited_copies if each.kind not in elections.ELECTION_KINDS]
     if isinstance(command, MemberLevel) and command.level:
         since = before.absences[command.node_id].index if command.node_id in before.absences else index
         found += [(each, since) for each in command.findings if not each.holder]
@@ -173,12 +184,20 @@ def _with_losses(before: ControlState, state: ControlState, command: Command, wh
     state = replace(
         state,
         losses=tuple(each for each in state.losses if when_ms < each.when_ms + LOSS_REPORT_SECONDS * 1000),
-        awaited_copies=_joined(each for each in awaited if state.in_ring(each.holder)),
+        awaited_copies=(*_joined(each for each in awaited if state.in_ring(each.holder)), *waits),
     )
+    if state.feature_level >= WAITING_SLOTS_LEVEL:
+        state, lost = elections.follow(before, state, command)
+        since = max((each.index for each in before.absences.values() if _is_awaited(before, each.node_id)), default=index)
+        found = [each for each in found if each[0].kind is not LossKind.PARTIAL] + [(each, since) for each in lost]
     stores = {name for each, since in found for name in each.stores if is_async(state, name) and _is_new(state, name, each, since)}
     for each, since in found:
         state = _recorded(state, replace(each, index=index, when_ms=when_ms), since)
     return _counted(state, stores) if stores else state
+
+
+def _is_awaited(state: ControlState, node_id: int) -> bool:
+    return any((each.kind, each.holder) == (LossKind.WAITING, node_id) for each in state.awaited_copies)
 
 
 def _after_return(awaited: list[Loss], report: MemberLevel) -> tuple[list[Loss], list[Loss]]:

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from hypercache.cluster_state._limits import REMOVED_NODES_MAX_COUNT
-from hypercache.cluster_state.losses import LOSSES_LEVEL
+from hypercache.cluster_state.losses import LOSSES_LEVEL, losses_without_waits
 from hypercache.cluster_state.old_logs import fences
 from hypercache.cluster_state.state import Level, MemberState, NodeKind, RingMember
 from hypercache.limits import VNODES_COUNT
@@ -17,11 +17,14 @@ _VERSION_GAP: Final = 1024
 """The versions skip this far, to pass those that the lost majority committed without the survivor."""
 
 
-def recovered_state(state: ControlState, survivor: int, *, index: int, history: int, is_running: bool = False) -> ControlState:
+def recovered_state(
+    state: ControlState, survivor: int, *, index: int, history: int, when_ms: int = 0, is_running: bool = False
+) -> ControlState:
     """Return the state in which a member is the only voter and holds all slots.
 
     The other cache nodes and the proxies are removed. Storage nodes stay, because they would otherwise have to discard their data.
-    ``index`` is the log index of the recovery. The new ``history`` makes the handshake refuse all nodes that have the old log.
+    ``index`` and ``when_ms`` are the log index and the Unix time of the recovery. The new ``history`` makes the handshake refuse
+    all nodes that have the old log.
     A boot that ``is_running`` and is not in sync reports that itself, once it has taken over its copies.
     """
     own = state.members[survivor]
@@ -50,5 +53,6 @@ def recovered_state(state: ControlState, survivor: int, *, index: int, history: 
         data_losses=state.data_losses + counts_losses,
         lineage_id=history if counts_losses else 0,
         absences={},
+        losses=losses_without_waits(state, index, when_ms),
         awaited_copies=(),
     )

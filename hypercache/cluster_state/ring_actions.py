@@ -49,6 +49,7 @@ class RingView(msgspec.Struct, frozen=True):
     out_after_seconds: float  # a node that is unavailable this long loses its slots
     progress: Mapping[int, PlanProgress]  # recent progress reports
     databases: int = DATABASES_COUNT  # the number of numbered stores
+    awaited: Collection[int] = frozenset()  # the members that slots wait for; they never lose their slots by being down
 
 
 def next_ring_action(state: ControlState, view: RingView) -> BeginPlan | EndPlan | None:
@@ -93,7 +94,7 @@ def _must_replace_half(state: ControlState) -> bool:
 
 def _stays(view: RingView, member: Member) -> bool:
     """Return True if a node in the ring keeps its slots. The grace period keeps a restart from moving data."""
-    return view.down_seconds.get(member.node_id, 0.0) < view.out_after_seconds
+    return member.node_id in view.awaited or view.down_seconds.get(member.node_id, 0.0) < view.out_after_seconds
 
 
 def _may_join(view: RingView, member: Member) -> bool:
@@ -147,7 +148,8 @@ def _is_lost(state: ControlState, view: RingView, target: Sequence[RingMember]) 
             return True
     kept = {each.node_id for each in target}
     # Each new leader restarts the down timers, so a node counts as back only if it is alive.
-    back = (each.node_id for each in desired_ring(state, view) if each.node_id in members and members[each.node_id].is_alive)
+    wanted = (each.node_id for each in desired_ring(state, view) if each.node_id in members)
+    back = (node_id for node_id in wanted if members[node_id].is_alive or node_id in view.awaited)
     return any(state.in_ring(node_id) and node_id not in kept for node_id in back)
 
 

@@ -269,6 +269,10 @@ class LossKind(StrEnum):
     """They are served without the copy of a holder that may have later writes."""
     UNCHECKED = "unchecked"
     """A holder that failed together with the others has yet to report whether it still has its data."""
+    WAITING = "waiting"
+    """They are not served until a holder is in sync, because it may have committed writes. From feature level 8 on."""
+    ABANDONED = "abandoned"
+    """They no longer wait for a holder, and its copy is replaced when it returns. From feature level 8 on."""
 
 
 class Loss(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -279,6 +283,8 @@ class Loss(msgspec.Struct, frozen=True, omit_defaults=True):
     slots: bytes = b""  # one bit per slot; empty for `LossKind.UNCHECKED`
     holder: int = 0  # the member that is awaited
     is_empty: bool = False  # whether the holders that are not awaited had no copy at all
+    is_latest: bool = False  # for `LossKind.WAITING`: whether the holder had every committed write when it ceased to be in sync
+    version: int = 0  # for `LossKind.ABANDONED`: the last ring version in which the slots have waited
     # `LossKind.TOTAL` and `LossKind.PARTIAL` have these fields instead.
     index: int = 0  # the entry that first recorded it
     when_ms: int = 0  # the Unix time of its last report

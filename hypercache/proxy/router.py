@@ -153,6 +153,8 @@ class ProxyRouter(Router):
             # The proxy has not received the ring yet.
             self._retry_later(session, list(tasks))
             return
+        if not (tasks := self._refuse_stalled(session, tasks)):
+            return
         view, count = self.view.of(store.name), self.count_of(store)
         # Tracking clients must read from the primary, which sends the invalidations. Importers see other keys than the rest.
         served = session.tracking is None and not session.import_source

@@ -105,6 +105,13 @@ class Committer:
         self.refresh()
         self.commits.hold(self._require((node_id,)), done)
 
+    def after_commit(self, done: Callable[[bool], None]) -> None:
+        """Call ``done`` with True once the changes so far are committed, in the stores of any level."""
+        if self._lessors:
+            self.commits.hold(self._require(self._lessors), done)
+        else:
+            done(True)
+
     def _store_created(self, store: Store) -> None:
         lessors = self._prepare((store,))
         if not lessors <= self._lessors:

@@ -9,13 +9,14 @@ from functools import reduce
 from operator import or_
 from typing import TYPE_CHECKING, Final
 
+from hypercache.cluster_state._holders import ring_stores_in_use
 from hypercache.cluster_state.plans import target_layout_of, target_of
-from hypercache.cluster_state.sharding import anchor_slot, is_async, stores_in_use
-from hypercache.cluster_state.state import Layout, Level
+from hypercache.cluster_state.sharding import anchor_slot, is_async
+from hypercache.cluster_state.state import Layout, Loss, LossKind
 from hypercache.limits import VNODES_COUNT
 from hypercache.listeners import Listeners
-from hypercache.ring import RingMember, SlotTable, View, changed_slots
-from hypercache.slots import SLOTS, slots_in
+from hypercache.ring import RingMember, SlotTable, View, Wait, changed_slots
+from hypercache.slots import SLOTS, from_bitmap, slots_in
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
@@ -54,6 +55,7 @@ class RingView:
         self._is_outdated = False  # whether the views come from a state that lacks this boot of the node
         self._replicas: Mapping[str, int] = {}  # the replica count of each store that has a view of its own
         self._synced_until: Mapping[int, int] = {}
+        self._waits: list[Loss] = []  # the records that `View.waits` shows
         self._stores_moved = 0  # the last ring version in which such a store's primaries changed
 
     @property
@@ -91,10 +93,12 @@ class RingView:
         is_outdated = own is not None and own.boot != self._boot
         # Below level 6, the restart of a node that was not in sync is recorded without a new ring version.
         is_confirmed = self._is_outdated and not is_outdated
-        known = before.version, self._replicas, self._is_outdated
-        if (state.ring_version, replicas, is_outdated) == known:
+        # The drop of a store ends its waits without a new ring version.
+        waits = [each for each in state.awaited_copies if each.kind is LossKind.WAITING]
+        known = before.version, self._replicas, self._is_outdated, self._waits
+        if (state.ring_version, replicas, is_outdated, waits) == known:
             return
-        self._layout, self._replicas, self._is_outdated = state.layout, replicas, is_outdated
+        self._layout, self._replicas, self._is_outdated, self._waits = state.layout, replicas, is_outdated, waits
         length, placement = state.longest_list(), state.placement
         tables: _Tables = {}
         table = self._table(tables, state.ring, length, placement)
@@ -129,6 +133,7 @@ class RingView:
             before=before,
             stores=stores,
             synced_until=self._synced_until,
+            waits=_waits_by_store(state, waits),
         )
         if (stores or before.stores) and (after.version != before.version + 1 or not after.has_same_primaries(before)):
             self._stores_moved = after.version
@@ -157,9 +162,18 @@ class RingView:
 
     def served_by(self, node_id: int, state: ControlState) -> int:
         """Return the slots whose primary is a node, or `NO_NODE`, in some store that is in use (`slots_in`)."""
-        ringed = (name for name in stores_in_use(state) if name not in state.stores or state.stores[name].level is not Level.RAFT)
-        placements = {(self.view.of(name), state.replicas_of(name)) for name in ringed}
-        return reduce(or_, (view.served_by((node_id,), count) for view, count in placements), 0)
+        return reduce(or_, (view.served_by((node_id,), count) for view, count in self._placements_in_use(state)), 0)
+
+    def needs(self, node_id: int, state: ControlState) -> bool:
+        """Return whether slots with several holders, in some store that is in use, are not served unless a node is in sync."""
+        waits = (each for name, waits in self.view.waits.items() if state.replicas_of(name) > 1 for each in waits)
+        return any(each.node_id == node_id for each in waits) or any(
+            view.table.slots_with(node_id, count) & view.short_of_replicas(count, without_nodes=(node_id,))
+            for view, count in self._placements_in_use(state)
+        )
+
+    def _placements_in_use(self, state: ControlState) -> set[tuple[View, int]]:
+        return {(self.view.of(name), state.replicas_of(name)) for name in ring_stores_in_use(state)}
 
     def slot_counts(self) -> dict[int, int]:
         """Return how many slots each node holds in the active ring."""
@@ -221,3 +235,12 @@ class RingView:
             else:
                 for slot in slots_in(changed_slots(before, after)):
                     self._numbers[slot] = version
+
+
+def _waits_by_store(state: ControlState, records: list[Loss]) -> dict[str, list[Wait]]:
+    waits: dict[str, list[Wait]] = {}
+    for each in records:
+        wait = Wait(each.holder, state.name_of(each.holder), from_bitmap(each.slots).to_bytes(SLOTS))
+        for name in each.stores:
+            waits.setdefault(name, []).append(wait)
+    return waits

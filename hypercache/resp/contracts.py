@@ -152,6 +152,9 @@ class Router(Protocol):
     def waiting_of(self, store: Any) -> Sequence[int] | None:
         """Return a per-slot mask of slots that the ring assigns to this node but that it cannot serve yet, or None."""
 
+    def refusal(self, store: Any, slot: int) -> str:
+        """Return the error for a slot that waits for holders that are down; empty for any other."""
+
     def owned(self, store: Any) -> Sequence[int] | None:
         """Return a per-slot mask with 1 for slots whose commands run locally, or None if all do."""
 

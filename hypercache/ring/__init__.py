@@ -3,7 +3,7 @@
 from hypercache.ring.difference import Difference, difference
 from hypercache.ring.members import RingMember, node_hash
 from hypercache.ring.table import Replicas, SlotTable
-from hypercache.ring.view import NO_NODE, View, changed_slots, moved_slots
+from hypercache.ring.view import NO_NODE, View, Wait, changed_slots, moved_slots
 
 __all__ = [
     "NO_NODE",
@@ -12,6 +12,7 @@ __all__ = [
     "RingMember",
     "SlotTable",
     "View",
+    "Wait",
     "changed_slots",
     "difference",
     "moved_slots",

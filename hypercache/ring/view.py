@@ -1,9 +1,10 @@
 """A node's view of the ring: the current table, the pending one, and which nodes are alive."""
 
-from operator import ne
-from typing import TYPE_CHECKING, Any, Final
+from functools import reduce
+from operator import ne, or_
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from hypercache.slots import SLOTS, flags_of, slots_in
+from hypercache.slots import SLOTS, flags_of, slots_in, without
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Container, Mapping, Sequence
@@ -17,6 +18,14 @@ _FEW_LISTS: Final = 256
 """Up to this many lists, one pass over the lists per node is faster than visiting thousands of slots."""
 
 _AS_FLAGS: Final = b"\0" + b"\1" * 255
+
+
+class Wait(NamedTuple):
+    """Slots of a store that no other node serves until a holder is in sync (`hypercache.cluster_state.elections`)."""
+
+    node_id: int
+    name: str
+    slots: bytes  # 1 for each of them
 
 
 class View:
@@ -52,6 +61,7 @@ class View:
         "uniform",
         "unsharded",
         "version",
+        "waits",
     )
 
     def __init__(
@@ -66,7 +76,9 @@ class View:
         before: View | None = None,
         stores: Mapping[str, View] | None = None,
         synced_until: Mapping[int, int] | None = None,
+        waits: Mapping[str, Sequence[Wait]] | None = None,
     ) -> None:
+        self.waits = waits or {}  # by store; only in the view of the sharded stores, which has those of all
         self.stores = stores or {}  # the views of the stores that have their own, by name
         self.unsharded = table.anchored  # whether all slots have the same replica list, and so the same primary, by design
         self.table = table
@@ -122,6 +134,23 @@ class View:
     def tables(self) -> tuple[object, ...]:
         """A value that is equal for views in which every slot of every store has the same current and pending replicas."""
         return self.table, self.pending, {name: (view.table, view.pending) for name, view in self.stores.items()}
+
+    def awaiting_slots(self, store: str) -> int:
+        """Return the slots of a store that wait for another node (`slots_in`). A slot's only holder never waits."""
+        return reduce(or_, (int.from_bytes(each.slots) for each in self.waits.get(store, ()) if each.node_id != self.own_id), 0)
+
+    def stalled_slots(self, store: str) -> int:
+        """Return the slots of a store that wait only for nodes that are down (`slots_in`)."""
+        returning = (int.from_bytes(each.slots) for each in self.waits.get(store, ()) if self._is_up(each.node_id))
+        return without(self.awaiting_slots(store), reduce(or_, returning, 0))
+
+    def missing_holders(self, store: str, slot: int) -> list[str]:
+        """Return the names of the nodes that one of the `stalled_slots` waits for; none for any other slot."""
+        waits = [each for each in self.waits.get(store, ()) if each.slots[slot]]
+        return [] if any(self._is_up(each.node_id) for each in waits) else sorted({each.name for each in waits})
+
+    def _is_up(self, node_id: int) -> bool:
+        return node_id == self.own_id or node_id in self.syncing or node_id in self.live
 
     # Single slots
 

@@ -132,7 +132,11 @@ def assemble_node(env: NodeEnvironment) -> NodeParts:
     maintenance = Maintenance(env, data.sharding, control, server.clients, cluster.port.peers)
     control.is_indexing = server.store_plugins.is_indexing
     maintenance.tick.subscribe(
-        cluster.routing.maintain, server.store_plugins.maintain, remote.service.maintain, data.sharding.losses.maintain
+        cluster.routing.maintain,
+        server.store_plugins.maintain,
+        remote.service.maintain,
+        data.sharding.losses.maintain,
+        data.sharding.abandoning.maintain,
     )
     disks = data.sharding.watch_disks(control, cluster.port, cluster.routing.view_monitor.confirm)
     maintenance.tick.subscribe(disks.tick, data.sharding.replication.maintain)

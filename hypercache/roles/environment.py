@@ -89,6 +89,8 @@ class StorePersistence(Persistence, LocalLog, CopyFiles, Protocol):
 class NodeEnvironment(Environment, Protocol):
     """The surroundings of a cache node, which also has a disk and a Raft log."""
 
+    machine_boot: str  # differs after each start of the machine; empty if that cannot be known
+
     def persistence(
         self, keyspace: Keyspace, changes: Changes, replicated: Callable[[Store, Callable[[str | None], None]], None]
     ) -> StorePersistence:

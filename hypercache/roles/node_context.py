@@ -9,6 +9,7 @@ from twisted.python.failure import Failure
 
 from hypercache.errors import StorageError
 from hypercache.persistence.io_worker import JournalThread
+from hypercache.persistence.stores.saved_boots import read_machine_boot
 from hypercache.roles.base import RoleContext
 from hypercache.roles.role import PORT_SECTIONS
 from hypercache.roles.wiring.consensus import control_plane_on_disk
@@ -39,6 +40,7 @@ class NodeContext(RoleContext):
     def __init__(self, settings: Settings, reactor: IReactor, stop: Callable[[], None]) -> None:
         super().__init__("node", settings, (*PORT_SECTIONS, CLUSTER_CLIENTS, "remote"), reactor, has_stores=True)
         self._stop = stop
+        self.machine_boot = read_machine_boot()
 
     def persistence(
         self, keyspace: Keyspace, changes: Changes, replicated: Callable[[Store, Callable[[str | None], None]], None]
@@ -53,6 +55,7 @@ class NodeContext(RoleContext):
             reactor=self.reactor,
             failed=_exit_on_failure,
             stop=self._stop,
+            machine_boot=self.machine_boot,
             replicated=replicated,
             before_writing=self.identity.record_boot,
         )

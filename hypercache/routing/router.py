@@ -53,7 +53,7 @@ from hypercache.routing.paused import extend_if_paused, hold_if_paused
 from hypercache.routing.pending_batch import PendingBatch, collect_replies
 from hypercache.routing.retry_queue import RetryQueue
 from hypercache.routing.scatter_gather import FlushOptions, ScatterGather
-from hypercache.slots import SLOTS, slot_of
+from hypercache.slots import SLOTS, slot_of, without
 from hypercache.wire.messages import CommandReply
 
 if TYPE_CHECKING:
@@ -88,6 +88,10 @@ if TYPE_CHECKING:
 _VERSION_BITS: Final = 31
 _NOWHERE: Final = (NO_NODE,) * SLOTS
 _NONE_OWNED: Final = bytes(SLOTS)
+_WAITING: Final = (
+    "CLUSTERDOWN slot {slot} waits for {nodes}, which may have acknowledged writes; start it, or give those writes up with "
+    "HYPERCACHE.STORE RECOVER {store} ACCEPT-LOSS"
+)
 DOWN: Final = "CLUSTERDOWN Hash slot {slot} is not served: none of its replicas is alive"
 _UNREACHABLE: Final = "CLUSTERDOWN the node that serves this key cannot be reached, or is not known yet; try again"
 
@@ -209,11 +213,47 @@ class Router:
         return self._ring.view.of(store.name).unsharded
 
     def waiting_of(self, store: Store) -> bytearray | None:
-        """Return a slot map with 1 for the slots that await their handover here, or more replicas in sync; None for none."""
+        """Return a slot map with 1 for the slots that await their handover here, replicas or a holder; None for none."""
         if self._handover is None:
             return None
         waiting, short = self._handover.waiting_of(store.name), self._short_of_replicas(store)
+        short |= self._awaiting_holders(store)
         return bytearray((int.from_bytes(waiting or b"") | short).to_bytes(SLOTS)) if short else waiting
+
+    def _awaiting_holders(self, store: Store) -> int:
+        """Return this primary's slots of a store that wait for a holder (`hypercache.slots.slots_in`)."""
+        ring = self._ring.view
+        awaiting = ring.awaiting_slots(store.name) if ring.waits else 0
+        return awaiting and awaiting & ring.of(store.name).served_by((ring.own_id,), self.count_of(store))
+
+    def maintained(self, store: Store, *, is_cache: bool) -> bytearray | None:
+        """Return a slot map with 1 for the store's slots in which this node expires and evicts keys; None if it does in all.
+
+        Unlike `owned`, it has those that lack replicas, because a full replica can catch up only if the primary evicts. An absent
+        holder may have a later version of a key, so only a cache changes the slots that wait for one.
+        """
+        owned = self.owned(store)
+        if owned is None or self._handover is None or not (self._short_of_replicas(store) or self._awaiting_holders(store)):
+            return owned
+        excluded = int.from_bytes(self._handover.waiting_of(store.name) or b"") | (0 if is_cache else self._awaiting_holders(store))
+        assigned = self._ring.view.of(store.name).owned_by(self.count_of(store))
+        return bytearray(without(int.from_bytes(assigned), excluded).to_bytes(SLOTS))
+
+    def _refuse_stalled(self, session: Session, tasks: Sequence[CommandTask]) -> Sequence[CommandTask]:
+        """Refuse the tasks with a slot that waits for holders that are down, and return the others."""
+        store: Any = session.store
+        if store.name not in self._ring.view.waits:
+            return tasks
+        others = []
+        for task in tasks:
+            slots = [slot_of(task.request[position]) for position in key_positions(task.entry, task.request)]
+            if not slots and self._uses_one_primary(session) and not _is_for_this_node(task.entry):
+                slots = [0]
+            if refusal := next(filter(None, (self.refusal(store, slot) for slot in slots)), ""):
+                task.refuse(refusal)
+            else:
+                others.append(task)
+        return others
 
     def _short_of_replicas(self, store: Store) -> int:
         """Return this primary's slots of a store that have too few replicas in sync (`hypercache.slots.slots_in`)."""
@@ -224,6 +264,11 @@ class Router:
         if key not in self._short:
             self._short[key] = view.short_of_replicas(count) & view.served_by((ring.own_id,), count)
         return self._short[key]
+
+    def refusal(self, store: Store, slot: int) -> str:
+        """Return the error for a slot that waits for holders that are down; empty for any other."""
+        nodes = self._ring.view.missing_holders(store.name, slot)
+        return _WAITING.format(slot=slot, nodes=" and ".join(nodes), store=store.name) if nodes else ""
 
     def owned(self, store: Store) -> bytearray | None:
         """Return a slot map with 1 for the store's slots whose commands run locally; None if all do."""
@@ -267,7 +312,7 @@ class Router:
         if key not in self._replica_slots:
             view = ring.view.of(store.name)
             primaries = set(filter(self._is_consistent_with, set(view.acting(view.table.length))))
-            slots = view.has(self.count_of(store)) & view.served_by(primaries)
+            slots = view.has(self.count_of(store)) & without(view.served_by(primaries), ring.view.awaiting_slots(store.name))
             self._replica_slots[key] = slots.to_bytes(SLOTS) if slots else None
         return self._replica_slots[key]
 
@@ -426,6 +471,8 @@ class Router:
         if not primaries[0] and not self._ring.view.version:
             # This node has not received the ring yet.
             self._retry_later(session, list(tasks))
+            return
+        if not (tasks := self._refuse_stalled(session, tasks)):
             return
         if self._may_be_outdated() and self._ring_age() < OUTDATED_STATE_SECONDS and any(map(_spans_slots, tasks)):
             # The store may be unsharded by now, and the command must then be neither split nor refused.

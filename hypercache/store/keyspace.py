@@ -341,6 +341,11 @@ class Keyspace(MemoryLimits):
             store.leases.retain(store.owned)
             store.expiry_events.take_over(store)
 
+    def may_evict_any_key(self, store: Store) -> bool:
+        """Return whether a store is a cache, in which any key may be missing at any time."""
+        has_limit = bool(store.maxmemory or self.maxmemory)
+        return has_limit and store.policy.evicts and not (store.policy.volatile_only or store.write_refusal or store.backing)
+
     def end_fill_leases(self) -> None:
         """End the fill leases of all stores, because another node may have accepted writes to their keys."""
         for store in self.kept():

@@ -82,6 +82,7 @@ class NetworkEnvironment:
         self._directory = Path(settings.node.data_dir)
         self.name = f"n{node.number}"
         self.settings = settings
+        self.machine_boot = str(node.net.power_losses)
         self.reactor = self.script_clock = NodeReactor(node)
         self.wall, self.timer = node.wall, self.reactor.seconds
         self.rng = random.Random(node.number)
@@ -122,6 +123,7 @@ class NetworkEnvironment:
             reactor=self.reactor,
             failed=self._node.failures.append,
             stop=self._node.kill,
+            machine_boot=self.machine_boot,
             replicated=replicated,
             wall=self.wall,
             timer=self.timer,

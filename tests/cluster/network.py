@@ -163,6 +163,7 @@ class Network:
         self.clock = SteppedClock()
         self.directory = directory
         self.plugins = Plugins()
+        self.power_losses = 0  # a node that starts after an increase finds that its machine has rebooted
         self.listeners: dict[str, Callable[[Transport], Any]] = {}
         self.transports: list[Transport] = []
         self.dials: list[tuple[str, str]] = []

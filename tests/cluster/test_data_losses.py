@@ -2,7 +2,7 @@
 
 import pytest
 
-from hypercache.cluster_state.losses import lineage_of
+from hypercache.cluster_state.losses import is_lineage_settled, lineage_of
 from tests.harness.simulated import SimulatedCluster
 
 
@@ -28,6 +28,7 @@ def test_a_restart_of_all_nodes_counts_unless_they_keep_their_data(end, size, du
     getattr(cluster, end)(*numbers, durable=durable)
     cluster.start(*numbers)
     cluster.wait(lambda: any(each.synced_boot == 2 for each in cluster.state.members.values()), step=0.001)
+    cluster.wait(lambda: is_lineage_settled(cluster.state), step=0.001)
     assert (lineage_of(cluster.state) == before) is durable
     assert (settled_losses(cluster) == 0) is durable
     assert cluster.is_filled(1) is durable
@@ -85,5 +86,8 @@ def test_joins_and_planned_removals_of_the_only_replica_do_not_count():
 def test_a_dead_node_that_is_rebalanced_out_counts_if_it_had_the_only_copy(replicas, losses):
     cluster = filled(3, f"replication.replicas={replicas}", "raft.out_after=2")
     cluster.kill(3)
+    if replicas == 1:
+        cluster.wait(lambda: cluster.state.awaited_copies)
+        assert cluster.ask(1, "HYPERCACHE.STORE", "RECOVER", "default", "ACCEPT-LOSS") == b"OK"
     cluster.wait(lambda: len(cluster.state.ring) == 2)
     assert cluster.state.data_losses == losses

@@ -116,17 +116,20 @@ def test_a_loss_is_total_only_once_the_last_holder_has_returned_empty():
     cluster.kill(1, 2, 3)
     cluster.start(1, 2)
     cluster.wait(lambda: losses(cluster))
-    assert losses(cluster)["default"][:2] == (0, SLOTS)
+    assert losses(cluster)["default"] == (0, 0, SLOTS)
     cluster.start(3)
     cluster.wait(lambda: all(cluster.node(1).control.state.members[each].may_be_primary for each in (1, 2, 3)))
     assert (losses(cluster), cluster.state.data_losses) == ({"default": (SLOTS, 0, 0)}, 1)
 
 
 @pytest.mark.medium
-def test_a_plan_that_ends_without_the_only_holder_is_shown():
+def test_a_plan_ends_without_the_only_holder_once_the_loss_is_accepted():
     cluster = with_store(SimulatedCluster(3, "raft.out_after=2"))
     count = held_only_by(cluster, 1, 3)
     cluster.kill(3)
+    cluster.wait(lambda: losses(cluster))
+    assert losses(cluster) == {"single": (0, 0, count)}
+    assert ask(cluster, "HYPERCACHE.STORE", "RECOVER", "single", "ACCEPT-LOSS") == b"OK"
     cluster.wait(lambda: len(cluster.state.ring) == 2)
     cluster.run(0.2)
     assert losses(cluster) == {"single": (0, count, 0)}
@@ -242,11 +245,12 @@ def test_an_older_copy_does_not_overwrite_a_standby(returns):
 
     serve_an_older_copy(source, write)
     assert (losses(source)["default"], status(source)["default"]["state"]) == ((0, 0, count), "held")
-    assert (ask(source, "GET", key), ask(standby, "GET", key)) == (None, b"later")
+    assert (str(ask(source, "GET", key))[:11], ask(standby, "GET", key)) == ("CLUSTERDOWN", b"later")
     if returns == "empty":
         source.start(5)
         source.kill(5)
     if returns == "never":
+        assert {ask(source, "HYPERCACHE.STORE", "RECOVER", each, "ACCEPT-LOSS") for each in ("default", "single")} == {b"OK"}
         source.wait(lambda: len(source.state.ring) == 4, 40)
     else:
         source.start(5)
@@ -266,7 +270,7 @@ def test_a_node_that_is_late_after_a_restart_of_the_cluster_does_not_stop_a_stan
     source.wait_ready(1, 2)
     ask(source, "SET", "key", "1")
     source.wait(lambda: ask(standby, "GET", "key"))
-    assert losses(source) == {}
+    assert losses(source) == {"single": (0, 0, held_only_by(source, 1, 3))}
 
 
 # External replicas

@@ -98,26 +98,24 @@ def test_if_all_disks_are_sick_the_cluster_serves_reads_and_moves_nothing(net: N
     assert (nodes[0].cluster_state.ring_version, nodes[0].control.term) == before
 
 
-def test_the_last_node_with_space_takes_all_slots_and_keeps_them_when_it_is_full_too(net: Network) -> None:
+def test_of_two_sick_nodes_one_stays_in_sync_so_that_reads_are_served(net: Network) -> None:
     nodes, keys = start(net, 3, *ALWAYS, levels=("async",))
     for node in nodes[:2]:
         break_disk(node, "full", "stores")
     write_for(4, nodes[2], keys, ("async",))
-    assert primaries(nodes[0]) == {nodes[2].identity.node_id}
-    assert_serve(nodes, keys, ("async",))
-    version = nodes[2].cluster_state.ring_version
-    break_disk(nodes[2], "full", "stores")
-    write_for(6, nodes[2], keys, ("async",))
-    assert nodes[2].cluster_state.ring_version == version
+    view = nodes[2].parts.data.sharding.ring.view
+    assert (len(view.live), view.own_id in view.live) == (2, True)
     assert {ask(node, "async", "GET", key) for node in nodes for key in keys} == {b"0"}
 
 
-def test_a_quorum_slot_stays_if_its_takeover_could_not_be_written(net: Network) -> None:
-    nodes, keys = start(net, 3, *ALWAYS)
-    for node in nodes[:2]:
-        break_disk(node, "full", "stores")
-    write_for(6, nodes[2], keys, ("async",))
-    assert {ask(nodes[2], "quorum", "GET", key) for key in keys} == {b"0"}
+def test_a_sick_node_gets_in_sync_again_when_another_one_fails(net: Network) -> None:
+    nodes, keys = start(net, 3, *ALWAYS, "persistence.fsync=everysec", levels=("async",))
+    break_disk(nodes[1], "full", "stores")
+    write_for(4, nodes[0], keys, ("async",))
+    ring = nodes[0].parts.data.sharding.ring
+    assert nodes[1].identity.node_id not in ring.view.live
+    nodes[2].kill()
+    net.until(lambda: nodes[1].identity.node_id in ring.view.live, 30)
 
 
 @pytest.mark.parametrize("fault", ["full", "hung"])

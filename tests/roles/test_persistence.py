@@ -44,6 +44,7 @@ def start(tmp_path: Path, mode: str) -> tuple[Store, Callable[[], None]]:
         reactor=clock,
         failed=pytest.fail,
         stop=lambda: None,
+        machine_boot="",
         make_journals=lambda _: (jobs, jobs),
     )
 

@@ -111,16 +111,20 @@ class DiskMonitor:
         return [node_id for node_id, known in self._known.items() if known.sick_since < inf]
 
     def step_down(self) -> MemberLevel | None:
-        """Return the command that takes the slots from a member with a sick disk, if others can take them."""
+        """Return the command that takes the slots from a member with a sick disk, if others can take them and keep serving."""
         state = self._control.state
         for node_id in filter(self._is_confirmed_sick, sorted(self._known.keys() & state.members.keys())):
-            if self._control.reaches(node_id) and may_step_down(state, self._ring.view.table.orders, self._disks(), node_id):
+            is_dispensable = self._control.reaches(node_id) and not self._ring.needs(node_id, state)
+            if is_dispensable and may_step_down(state, self._ring.view.table.orders, self._disks(), node_id):
                 return MemberLevel(node_id, state.members[node_id].boot, level=False)
         return None
 
     def stays_out_of_sync(self) -> bool:
         """Return whether this node must not take its slots back yet."""
-        return bool(self._faults) and not is_needed(self._control.state, self._ring.view.table.orders, self._own_id)
+        if not self._faults:
+            return False
+        state = self._control.state
+        return not (is_needed(state, self._ring.view.table.orders, self._own_id) or self._ring.needs(self._own_id, state))
 
     @property
     def is_log_blocked(self) -> bool:

@@ -25,7 +25,9 @@ if TYPE_CHECKING:
     from hypercache.cluster_state.commands import MemberLevel
     from hypercache.cluster_state.state import ControlState, Loss
     from hypercache.replication._copies.copies import Copies
+    from hypercache.replication._local_log import LocalLog
     from hypercache.replication.ring_view import RingView
+    from hypercache.ring import View
     from hypercache.store import Keyspace
 
 _log = Logger()
@@ -38,9 +40,10 @@ class LossMonitor:
     """Supplies this node's reports to the cluster state, and logs and shows the losses.
 
     Args:
+        log: the files of this node's stores, if it can have any.
         has_unused_files: returns whether this boot has found saved keys, and has not loaded them.
         has_old_files: whether the data directory is from below feature level 6.
-        mode: the node's ``persistence.mode``. With a storage tier, lost copies are no lost data, and nothing is shown.
+        mode: the node's ``persistence.mode``. With a storage tier, lost copies are no lost data, and only waits are shown.
 
     Attributes:
         report_due: called while `keys_report` has a command.
@@ -55,6 +58,7 @@ class LossMonitor:
         boot: int,
         state: Callable[[], ControlState],
         is_linked: Callable[[int], bool],
+        log: LocalLog | None,
         has_unused_files: Callable[[], bool],
         has_old_files: bool,
         mode: str,
@@ -67,6 +71,8 @@ class LossMonitor:
         self._boot = boot
         self._state = state
         self._is_linked = is_linked
+        self._log = log
+        self._is_half_replaced = False  # whether this node has dropped keys for versions that may not have arrived
         self._has_unused_files = has_unused_files
         self._mode = mode
         self._has_old_files = has_old_files and mode in ("log", "snapshot")
@@ -79,12 +85,15 @@ class LossMonitor:
         self._logged: set[LossMessage] = set()
         self._unlogged_since: float | None = None  # when the losses may first have changed since they were logged
         copies.elected.subscribe(self._on_elected)
+        copies.half_replaced.subscribe(lambda: self._set_half_replaced(is_half_replaced=True))
 
     # Reports to the cluster state
 
     def with_findings(self, report: MemberLevel, running: Collection[tuple[int, int]]) -> MemberLevel:
         """Add what this node's slots have lost to its report, given the members and boots to which it has links."""
         state, copies = self._state(), self._copies
+        if self._is_half_replaced:
+            report = replace(report, data_since=report.boot + 1)
         if are_losses_estimated(state, report.node_id):
             return report
         if self._has_old_files and not self._was_in_sync:
@@ -93,6 +102,11 @@ class LossMonitor:
         own = Returning(report.node_id, report.data_since or report.boot, running, copies.slots_with, self._empty, self._reached)
         findings = found_on_return(state, own, self._groups(state))
         return replace(report, findings=findings, was_empty=copies.began_empty and not self._was_in_sync)
+
+    def _set_half_replaced(self, *, is_half_replaced: bool) -> None:
+        self._is_half_replaced = is_half_replaced
+        if self._log is not None:
+            self._log.set_incomplete(is_incomplete=is_half_replaced)
 
     def _on_elected(self, store: str, slots: int, empty: int) -> None:
         view = self._ring.view
@@ -105,8 +119,6 @@ class LossMonitor:
     def keys_report(self) -> ReportKeys | None:
         """Return the command that records the stores with their first keys, if there are any."""
         state = self._state()
-        if self._mode == "storage":
-            return None
         filled = (name for name, store in self._keyspace.stores.items() if store.count)
         names = sorted(name for name in filled if name not in state.used_stores and is_async(state, name))
         return ReportKeys(tuple(names)) if names else None
@@ -115,6 +127,8 @@ class LossMonitor:
         """Log new losses, and report new stores with keys. Call it often: a loss before that report is not shown."""
         if self._unlogged_since is not None:
             self._log_new_losses(self._unlogged_since)
+        if self._is_half_replaced and self._copies.is_settled:
+            self._set_half_replaced(is_half_replaced=False)
         if self._ring.is_in_sync and self.keys_report() is not None:
             self.report_due()
 
@@ -153,14 +167,16 @@ class LossMonitor:
         """Return the section ``losses`` of `/stats`: what each ``async`` store has lost, and which nodes it waits for."""
         state, oldest_ms = self._state(), (self._wall() - LOSS_REPORT_SECONDS) * 1000
         by_store: dict[str, list[Loss]] = {name: [] for name in self._keyspace.stores}
-        for each in state.losses:
+        for each in state.losses if self._mode != "storage" else ():
             for name in each.reported if each.when_ms > oldest_ms else ():
                 by_store.setdefault(name, []).append(each)
         for each in state.awaited_copies:
             if each.kind is LossKind.BEHIND and not (each.holder in state.members and state.members[each.holder].is_alive):
                 for name in set(each.stores).intersection(state.used_stores):
                     by_store.setdefault(name, []).append(each)
-        return {name: _row(state, by_store[name], self._expected) for name in sorted(by_store) if is_async(state, name)}
+        view = self._ring.view
+        names = (name for name in sorted({*by_store, *view.waits}) if is_async(state, name))
+        return {name: _row(state, by_store.get(name, []), self._expected) | _waiting_row(view, name) for name in names}
 
 
 def _is_of_single_node(state: ControlState, loss: Loss) -> bool:
@@ -185,6 +201,15 @@ def _row(state: ControlState, losses: list[Loss], expected: Collection[int]) -> 
         "awaited": sorted({state.name_of(each.holder) for each in losses if each.holder}),
         "is_recorded": any(each.index for each in losses),  # 0.7.0 reads it
     }
+
+
+def _waiting_row(view: View, store: str) -> dict[str, Any]:
+    """Return the fields that differ while slots of a store are not served, because they wait for holders that are down."""
+    stalled = view.stalled_slots(store)
+    if not stalled:
+        return {}
+    names = {each.name for each in view.waits[store] if int.from_bytes(each.slots) & stalled}
+    return {"awaiting_slots": stalled.bit_count(), "awaited": sorted(names), "is_waiting": True}
 
 
 def _union(losses: Iterable[Loss]) -> int:

@@ -23,6 +23,7 @@ from hypercache.cluster_state.commands import (
     SetDefaultSharding,
     SetMemberState,
     SetWeight,
+    StartEmpty,
     UpdateMember,
     decode_outcome,
     proposal,
@@ -113,8 +114,8 @@ class Proposer:
 
 
 def was_overtaken(command: Command, outcome: Outcome) -> bool:
-    """Return True if a node's step-down or its report that it is in sync has failed because another member was faster."""
-    return isinstance(command, MemberLevel) and bool(command.version) and outcome.code is Code.STALE
+    """Return True if a node's report for one ring version has failed because another member was faster."""
+    return isinstance(command, MemberLevel | StartEmpty) and bool(command.version) and outcome.code is Code.STALE
 
 
 def _is_routine(command: Command) -> bool:
@@ -158,6 +159,8 @@ def _describe(command: Command, state: ControlState) -> str:
         return f"rebalancing {'finished' if command.done else 'abandoned'} (plan {command.index})"
     if isinstance(command, ReportKeys):
         return f"these stores have keys: {', '.join(command.stores)}"
+    if isinstance(command, StartEmpty):
+        return f"slots of store {command.name} start empty, because it may evict any key and their holders are down"
     if isinstance(command, ForgetRings):
         return "the nodes have dropped the slots of former rings"
     return str(command)

@@ -6,7 +6,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Mapping
 
     from hypercache.cluster.control.plan_reports import PlanStats
-    from hypercache.cluster_state.commands import MemberLevel, ReportKeys
+    from hypercache.cluster_state.commands import MemberLevel, ReportKeys, StartEmpty
 
 
 class DataPlane:
@@ -23,6 +23,18 @@ class DataPlane:
     def is_fit(self) -> bool:
         """Return whether the node is eligible to be a primary."""
         return True
+
+    def is_needed(self) -> bool:
+        """Return whether some slots are not served unless this node is in sync."""
+        return False
+
+    def awaited_holders(self) -> Collection[int]:
+        """Return the members that must keep their slots while they are down, because slots wait for them."""
+        return ()
+
+    def empty_start(self) -> StartEmpty | None:
+        """Return the command that ends the wait of the slots of a cache that this node has emptied, if there are any."""
+        return None
 
     def late_replicas(self) -> Collection[int]:
         """Return the members that must cease to be in sync, because they delay the commit of this node's writes."""

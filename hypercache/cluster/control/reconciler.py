@@ -283,6 +283,7 @@ class Reconciler:
             draining={node for node, since in self._draining_since.items() if now - since < LEAVE_DRAIN_SECONDS},
             announced=self._announced(),
             refusals=self._reports.reporters(ClosedPorts, self._refusing()) if may_mark_down else {},
+            awaited=self._data.awaited_holders(),
         )
 
     # Tasks of every node
@@ -372,7 +373,7 @@ class Reconciler:
             return self._in_sync_report(state, known)
         if not known.may_be_primary:
             return None
-        return self._data.keys_report() or self._unsaved_report(state, known)
+        return self._data.empty_start() or self._data.keys_report() or self._unsaved_report(state, known)
 
     def _has_successors(self, state: ControlState) -> bool:
         """Return True if a reachable member is in sync. The leader first gets time to record the failures of an outage.
@@ -409,7 +410,7 @@ class Reconciler:
         """Return whether to leave this node's slots with their acting primaries, which is safe only while all others are well."""
         others = [each for each in state.members.values() if each is not known and state.in_ring(each.node_id)]
         are_well = all(each.may_be_primary and each.node_id not in self.suspects for each in others)
-        if not (others and are_well and self.is_indexing()):
+        if not (others and are_well and self.is_indexing()) or self._data.is_needed():
             return False
         if self._indexing_since is None:
             self._indexing_since = self._clock.seconds()

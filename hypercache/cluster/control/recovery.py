@@ -94,7 +94,9 @@ class Survivor:
     def snapshot(self) -> tuple[SnapshotMeta, Iterable[bytes]]:
         """Return the snapshot in which the member is the only voter. Call it once, and after `report`."""
         before, index, history = self._state, self._applier.applied + 1, self._rng.randrange(1, 1 << 64)
-        after = recovered_state(before, self._node_id, index=index, history=history, is_running=self._has_memory)
+        after = recovered_state(
+            before, self._node_id, index=index, history=history, when_ms=self._machine.stores.now_ms, is_running=self._has_memory
+        )
         self._machine.control.adopt(after)
         self._applier.sessions.forget(before.members.keys() - after.members.keys())
         return SnapshotMeta(index, self._term + 1, Configuration((self._node_id,))), self._applier.freeze()

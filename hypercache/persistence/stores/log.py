@@ -573,6 +573,7 @@ class StoreLog(Sink):
         def ended(_: object, error: BaseException | None) -> None:
             if error is not None:
                 _log.error("the log of the stores was not closed cleanly: {reason}", reason=error)
+                self.fault = str(error)
             if stopped is not None:
                 stopped()
 

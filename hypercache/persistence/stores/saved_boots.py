@@ -1,6 +1,7 @@
 """Records which boots' changes the files of the stores hold, so that a node knows whether it has restarted with its data."""
 
 from contextlib import suppress
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -13,6 +14,16 @@ if TYPE_CHECKING:
 
 FILE_NAME: Final = "boots.json"
 _READ_BYTES: Final = 4096
+_BOOT_ID_FILE: Final = Path("/proc/sys/kernel/random/boot_id")
+_UNKNOWN_MACHINE_BOOT: Final = "unknown"
+
+
+def read_machine_boot() -> str:
+    """Return the identifier that Linux draws when the machine starts; empty if there is none."""
+    try:
+        return _BOOT_ID_FILE.read_text().strip()
+    except OSError:
+        return ""
 
 
 class _Stored(msgspec.Struct, frozen=True):
@@ -21,36 +32,43 @@ class _Stored(msgspec.Struct, frozen=True):
     first: int
     last: int
     has_files: bool  # whether the manifest listed any
+    machine_boot: str = ""  # the files may lack the last changes after any other start of the machine; empty if they are synced
 
 
 class SavedBoots:
     """The record in a data directory. Create it before recovery changes the manifest.
 
     Disk errors are ignored: without a record of the previous boot, a node only reports that it may have lost its data.
+    ``machine_boot`` is as from `read_machine_boot`.
     """
 
-    def __init__(self, disk: Disk, manifest: Manifest, boot: int) -> None:
+    def __init__(self, disk: Disk, manifest: Manifest, boot: int, machine_boot: str) -> None:
         self._disk = disk
         self._manifest = manifest
         self._boot = boot
-        self._is_recorded = False
+        self._machine_boot = machine_boot or _UNKNOWN_MACHINE_BOOT
+        self._recorded = (False, True)  # the arguments of the last `update` that has succeeded
         self.first = boot  # the first boot whose data this one has
         with suppress(OSError, msgspec.DecodeError, UnicodeDecodeError):
             if FILE_NAME in disk.names():
                 stored = msgspec.json.decode(disk.read(FILE_NAME, 0, _READ_BYTES), type=_Stored)
                 # Files can be deleted only together with the manifest.
-                if stored.last == boot - 1 and not (stored.has_files and manifest.is_empty):
+                has_files = not (stored.has_files and manifest.is_empty)
+                if stored.last == boot - 1 and has_files and stored.machine_boot in ("", machine_boot):
                     self.first = stored.first
 
-    def update(self, *, is_saved: bool) -> None:
-        """Record whether the files have this boot's changes. The record can be withdrawn on a full disk too."""
-        if is_saved == self._is_recorded:
+    def update(self, *, is_saved: bool, is_synced: bool = True) -> None:
+        """Record whether the files have this boot's changes, and whether they would after a power loss.
+
+        The record can be withdrawn on a full disk too.
+        """
+        if (is_saved, is_synced) == self._recorded:
             return
         with suppress(OSError):
             if is_saved:
-                stored = _Stored(self.first, self._boot, not self._manifest.is_empty)
+                stored = _Stored(self.first, self._boot, not self._manifest.is_empty, "" if is_synced else self._machine_boot)
                 replace_durably(self._disk, FILE_NAME, msgspec.json.encode(stored))
             elif FILE_NAME in self._disk.names():
                 self._disk.remove(FILE_NAME)
                 self._disk.sync()
-            self._is_recorded = is_saved
+            self._recorded = is_saved, is_synced

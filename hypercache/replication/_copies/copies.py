@@ -12,6 +12,7 @@ from twisted.logger import Logger
 from hypercache.cluster_state.sharding import is_async
 from hypercache.listeners import Listeners
 from hypercache.releases import COPY_HISTORIES_LEVEL
+from hypercache.replication._copies.epochs import Epochs
 from hypercache.replication._copies.placement import Placement
 from hypercache.replication._copies.reports import Reports
 from hypercache.replication._copies.rule import Copy, Role
@@ -56,6 +57,7 @@ class Copies:
         changed: called after the copies or the ring have changed.
         elected: called with a store, the slots that this node begins to serve without an agreed history, and those of them of
             which no reachable copy had any history.
+        half_replaced: called when this node has dropped keys before their primary's versions have arrived.
         unclean: called with a store and slots whose transactions may be torn, after an election or a merge was logged.
     """
 
@@ -77,6 +79,7 @@ class Copies:
         self.began_empty = False
         self.changed: Listeners[[]] = Listeners()
         self.elected: Listeners[[str, int, int]] = Listeners()
+        self.half_replaced: Listeners[[]] = Listeners()
         self.unclean: Listeners[[str, int]] = Listeners()
         self.reports = Reports(anti_entropy.replicator, self._encode, clock=clock)
         self.step_downs = StepDowns(failover.boot_of)
@@ -207,6 +210,13 @@ class Copies:
         self._unshare(self.entry_of(store))
         self.of(store).update(slots, change)
         self.refresh(is_urgent=False)
+
+    def close(self, store: str, slots: int, epoch: int) -> None:
+        """Make the attached copies of some slots of a store replace every copy that has no write after an epoch."""
+        epochs = Epochs.of(1, epoch)
+        if self.stores and (slots := slots & self.of(store).table.where(lambda copy: copy.lacks_end_of(epochs))):
+            self._split_off((store,))
+            self.update(store, slots, lambda copy: copy.with_closed(epochs))
 
     def _on_failover(self, node_id: int, is_agreed: bool) -> None:
         view = self._failing.pop(node_id, None)

@@ -256,8 +256,9 @@ class CopyGate:
         if verdict is Verdict.REFUSE or (verdict is Verdict.DISCARD and not serves) or self._is_skewed(floor):
             return False
         if verdict is Verdict.DISCARD:
-            # The records of a slot that waits for a failover or a handover are not rewritten, so the floor would delete them.
-            is_overwritten = self._groups.waiting_of(name) is None and self._stale_floors.overwrite(store, floor)
+            # The records of a slot that waits are not rewritten, so the floor would delete them.
+            is_waiting = self._groups.waiting_of(name) is not None or self._ring.view.awaiting_slots(name)
+            is_overwritten = not is_waiting and self._stale_floors.overwrite(store, floor)
             self.count_discarded(node_id, name, int(is_overwritten))
             return is_overwritten
         take_floor(self._replicator, store, floor)

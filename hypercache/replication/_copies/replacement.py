@@ -187,6 +187,7 @@ class Replacement:
         if slots:
             for job in self._jobs_of(store):
                 job.pull_again(store.name, slots)
+            self._copies.half_replaced()
             self._copies.update(store.name, slots, Copy.half_replaced)
 
     # Floors
@@ -217,6 +218,7 @@ class Replacement:
             self._changes.reset(store, floor)
             for job in self._jobs_of(store):
                 job.abort()
+            self._copies.half_replaced()
             self._copies.update(store.name, ALL_SLOTS, lambda copy: copy.detached().half_replaced())
 
     def _floor_checked(self, check: tuple[int, str], has_succeeded: bool) -> None:

@@ -72,7 +72,15 @@ class Copy(msgspec.Struct, frozen=True, array_like=True, cache_hash=True):
             return not self.replaces(other)
         return not any(each.replaces(other) for each in (self, *known) if each.role is not Role.PRIMARY)
 
+    def lacks_end_of(self, epochs: Epochs) -> bool:
+        """Return True if it is attached, and has not closed all of some epochs."""
+        return self.is_attached and not self.closed.includes(epochs)
+
     # Events
+
+    def with_closed(self, epochs: Epochs) -> Copy:
+        """Return it after the cluster has given up the writes that other copies have of some epochs."""
+        return replace(self, closed=(self.closed | epochs).trimmed())
 
     def advanced(self, epochs: Epochs) -> Copy:
         """Return it after new epochs have begun."""

@@ -68,7 +68,7 @@ class Placement:
     def unserved(self, name: str, slots: int) -> int:
         """Return those of some assigned slots whose commands wait here, because their data may be incomplete."""
         waiting = self.groups.waiting_of(name)
-        return 0 if waiting is None else slots & int.from_bytes(waiting)
+        return slots & (int.from_bytes(waiting or b"") | self.ring.view.awaiting_slots(name))
 
     def former_primaries(self, old: View, name: str, slots: int) -> dict[int, int | None]:
         """Return the boot number of each node that served some of these slots in the previous ring."""

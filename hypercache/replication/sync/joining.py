@@ -97,7 +97,9 @@ class Joining:
             return is_short and version <= self._replicator.ring.view.version and not self._anti_entropy.has_overflowed(node_id)
 
         def begin() -> None:
-            if version != self._replicator.ring.view.version or self._anti_entropy.has_overflowed(node_id):
+            view = self._replicator.ring.view
+            # If this node is not in sync, it has restarted, and its former boot may have committed writes that the member lacks.
+            if version != view.version or view.own_id not in view.live or self._anti_entropy.has_overflowed(node_id):
                 response.callback(_NOT_YET)
             else:
                 self._committer.await_member(node_id, lambda has_all: response.callback(DONE if has_all else _NOT_YET))

@@ -83,6 +83,7 @@ class LocalPersistence:
         reactor: IReactor,
         failed: Callable[[BaseException], None],
         stop: Callable[[], None],
+        machine_boot: str,  # as in `SavedBoots`
         replicated: Callable[[Store, Callable[[str | None], None]], None] | None = None,
         before_writing: Callable[[], None] = lambda: None,  # called once the stores are read
         wall: Callable[[], float] = time.time,
@@ -109,7 +110,8 @@ class LocalPersistence:
         self.mode = settings.mode  # ``none``, ``snapshot``, ``log``, or ``storage`` (see `StorageTier`)
         advice, is_current = _MEMBER_ADVICE if identity.clustered else None, identity.manifests_count
         self._manifest = _as_storage_error(lambda: Manifest(make_disk(data_dir), _MANIFEST_NAME, advice, current=is_current))
-        self._boots = _as_storage_error(lambda: SavedBoots(make_disk(data_dir), self._manifest, identity.boot))
+        self._boots = _as_storage_error(lambda: SavedBoots(make_disk(data_dir), self._manifest, identity.boot, machine_boot))
+        self._is_incomplete = False
         self._high_water = _as_storage_error(lambda: HighWaterMark(make_disk(data_dir)))
         self.loading = self.mode in _PERSISTENT_MODES  # whether the stores are still loading
         # Whether every write that this node ever acknowledged was recovered (consistency.md, rule 3). Valid after loading.
@@ -261,7 +263,6 @@ class LocalPersistence:
                 manifest=self._manifest,
             )
             self._segments.begin(self._clock_hlc())
-            self._boots.update(is_saved=True)
             self._log = StoreLog(
                 self._segments,
                 journal,
@@ -273,6 +274,8 @@ class LocalPersistence:
                 now_hlc=self._clock_hlc,
                 failed=self._failed,
             )
+            self._record_boot()
+            self._log.on_full_changed.subscribe(self._withdraw_boot)
             keyspace.guard_stores(partial(self._guard, self._log, DiskFullPressure(self._log, self._reactor)))
             if fsync != ALWAYS:
                 self._log.on_full_changed.subscribe(keyspace.refresh_guards)
@@ -358,6 +361,8 @@ class LocalPersistence:
         """Close the files. ``has_snapshot`` is whether no change has followed the last snapshot."""
 
         def ended() -> None:
+            if self._log is not None and not self._log.fault:
+                self._boots.update(is_saved=not self._is_incomplete)
             self._gate.attach(None, {}, {})
             # A journal cannot be stopped from its own callback.
             self._reactor.callLater(0, self._stop_journals, stopped)
@@ -365,7 +370,7 @@ class LocalPersistence:
         if self._log is not None:
             self._log.stop(ended)
         else:
-            self._boots.update(is_saved=has_snapshot)
+            self._boots.update(is_saved=has_snapshot and not self._is_incomplete)
             ended()
 
     def _stop_journals(self, stopped: Deferred[None]) -> None:
@@ -412,8 +417,22 @@ class LocalPersistence:
         return self.last_save_ms if has_keys and (saver.changes or is_new) else 0
 
     def data_since(self) -> int:
-        """Return the first boot whose data this node has kept through all restarts."""
+        """Return the first boot whose data this node has kept through all restarts, with each write that it has acknowledged."""
         return self._boots.first if self.mode in _PERSISTENT_MODES else self._identity.boot
+
+    def set_incomplete(self, *, is_incomplete: bool) -> None:
+        """Record whether the stores lack keys that they had, so that no later boot takes its data for intact."""
+        self._is_incomplete = is_incomplete
+        self._withdraw_boot()
+
+    def _withdraw_boot(self) -> None:
+        """Record at once that the log lacks data. The next check notices when that has ended, and the backlog is written."""
+        if self._log is not None and (self._log.full or self._is_incomplete):
+            self._record_boot()
+
+    def _record_boot(self) -> None:
+        assert self._log is not None, "only a log has the changes of a running node"
+        self._boots.update(is_saved=not (self._log.full or self._is_incomplete), is_synced=self._must_wait)
 
     def saved_copies(self) -> bytes:
         """Return the histories of the copies that were loaded with the stores; empty for none."""
@@ -517,7 +536,7 @@ class LocalPersistence:
         saver, settings = self._saver, self._settings
         assert saver is not None, "it is checked only then"
         if self._log is not None:
-            self._boots.update(is_saved=not self._log.full)
+            self._record_boot()
             self._high_water.record_on(self._journals[-1], self._position())
         if self._changes.script_suspended():
             return

@@ -278,7 +278,8 @@ class RoutingWiring:
                 store.expire_before_leaving(lost.to_bytes(SLOTS))
 
     def _own_slots(self) -> None:
-        self._keyspace.own_slots(self.router.owned)
+        keyspace = self._keyspace
+        keyspace.own_slots(lambda store: self.router.maintained(store, is_cache=keyspace.may_evict_any_key(store)))
 
     def _recheck_blocked(self) -> None:
         if self._server.waiting is not None:

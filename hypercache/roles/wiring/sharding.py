@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from hypercache.admin.serving_report import serving_report
 from hypercache.changes.apply import Applier
+from hypercache.cluster.control._abandoning import Abandoning
 from hypercache.cluster.control._disk_monitor import DiskMonitor
 from hypercache.cluster.control._loss_monitor import LossMonitor
 from hypercache.cluster.control.data_plane import DataPlane
@@ -35,7 +36,7 @@ if TYPE_CHECKING:
 
     from hypercache.changes.dispatcher import Changes
     from hypercache.cluster.control.control_plane import ControlPlane
-    from hypercache.cluster_state.commands import MemberLevel, ReportKeys
+    from hypercache.cluster_state.commands import MemberLevel, ReportKeys, StartEmpty
     from hypercache.config import Settings
     from hypercache.net.tracing import Tracer
     from hypercache.replication._local_log import LocalLog
@@ -113,11 +114,13 @@ class ShardingWiring(DataPlane):
             boot=identity.boot,
             state=self._state,
             is_linked=lambda node_id: self.links.link_to(node_id) is not None,
+            log=log,
             has_unused_files=unused_directory(Path(settings.node.data_dir), identity.boot).exists,
             has_old_files=identity.needs_raise and identity.feature_level < COPY_HISTORIES_LEVEL,
             mode=settings.persistence.mode,
             wall=wall,
         )
+        self.abandoning = Abandoning(keyspace, self.replication, self._state)
         self._probes = Probes(self.serving, self.ring, identity, state=self._state, progress=self._copy_progress, is_founder=alone)
 
     def _state(self) -> ControlState:
@@ -139,6 +142,7 @@ class ShardingWiring(DataPlane):
         self.replication.groups.stuck.subscribe(control.report_fitness)
         control.leader_elected.subscribe(self.replication.groups.restart_timers)
         self.losses.report_due.subscribe(control.report_fitness)
+        self.abandoning.report_due.subscribe(control.report_fitness)
         cluster_port.watch_links(self.clock_skew)
 
     def watch_disks(self, control: ControlPlane, cluster_port: ClusterPort, doubt_view: Callable[[], None]) -> DiskMonitor:
@@ -152,6 +156,7 @@ class ShardingWiring(DataPlane):
     def applied(self, before: ControlState, after: ControlState) -> None:
         """Follow a change of the cluster state, after the ring has."""
         self.replication.copies.refresh()
+        self.abandoning.close_epochs()
         self.losses.applied(after)
         if affects_sharding(before, after):
             self.handover.publish()
@@ -217,7 +222,19 @@ class ShardingWiring(DataPlane):
 
     def is_fit(self) -> bool:
         """Return whether this node may remain a primary."""
-        return not (self.replication.failover.is_behind or self.replication.groups.is_stuck)
+        return not (self.replication.failover.is_behind or (self.replication.groups.is_stuck and not self.is_needed()))
+
+    def is_needed(self) -> bool:
+        """Return whether some slots are not served unless this node is in sync."""
+        return self.ring.needs(self.ring.own_id, self._state())
+
+    def awaited_holders(self) -> Collection[int]:
+        """Return the members that must keep their slots while they are down, because slots wait for them."""
+        return self.abandoning.awaited_holders()
+
+    def empty_start(self) -> StartEmpty | None:
+        """Return the command that ends the wait of the slots of a cache that this node has emptied, if there are any."""
+        return self.abandoning.report()
 
     def late_replicas(self) -> Collection[int]:
         """Return the members that must cease to be in sync, because they delay the commit of this node's writes."""

@@ -97,6 +97,7 @@ class SimulatedEnvironment(MachineEnvironment):
     """The `hypercache.roles.environment.NodeEnvironment` of one run of a host's node."""
 
     _host: Host
+    machine_boot = ""  # `HostDisk` itself knows what a crash has lost
 
     def persistence(self, keyspace: Keyspace, changes: Changes, replicated: object) -> SimulatedPersistence:
         """Keep the stores on the host's disk."""

@@ -93,6 +93,7 @@ class StoreNode:
         node_id: int = NODE,
         tick: float = 0.0,
         start: bool = True,
+        machine_boot: str = "first",
     ) -> None:
         self.disk = disk
         self.clock = clock or Clock()
@@ -113,6 +114,7 @@ class StoreNode:
             reactor=self.clock,
             failed=self.failures.append,
             stop=self._stop,
+            machine_boot=machine_boot,
             wall=lambda: self.now_ms / 1000,
             timer=self._timer,
             make_disk=lambda _: disk,
@@ -195,9 +197,9 @@ class StoreNode:
             self.clock.advance(0.01)
             self.work()
 
-    def again(self, *settings: str, boot: int = 2, disk: Disk | None = None) -> StoreNode:
+    def again(self, *settings: str, boot: int = 2, disk: Disk | None = None, machine_boot: str = "first") -> StoreNode:
         """Return the next boot of this node on the same disk, or on ``disk``."""
-        return StoreNode(disk or self.disk, *settings, boot=boot, clock=self.clock)
+        return StoreNode(disk or self.disk, *settings, boot=boot, clock=self.clock, machine_boot=machine_boot)
 
     def held(self, name: str = "default") -> Held:
         store = self.keyspace.by_name(name)

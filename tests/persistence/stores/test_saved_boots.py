@@ -89,6 +89,47 @@ def test_older_files_are_noticed_once(settings, crashes, has_manifest, has_resta
         node.stop()
 
 
+@pytest.mark.parametrize(
+    ("fsync", "stops", "machine_boot", "since"),
+    [
+        ("everysec", False, "first", 1),
+        ("everysec", False, "second", 2),
+        ("no", False, "second", 2),
+        ("everysec", True, "second", 1),
+        ("always", False, "second", 1),
+    ],
+)
+def test_after_a_reboot_only_a_log_that_was_synced_counts(fsync, stops, machine_boot, since):
+    settings = ("mode=log", f"fsync={fsync}", "segment=4096")
+    node = written(*settings)
+    if stops:
+        node.stop()
+    assert node.again(*settings, machine_boot=machine_boot).kept.data_since() == since
+
+
+def test_without_a_boot_id_a_crash_counts_as_a_power_loss():
+    node = StoreNode(SimulatedDisk(), *LOG, machine_boot="")
+    assert node.again(*LOG, machine_boot="").kept.data_since() == 2
+
+
+@pytest.mark.parametrize(("settings", "stops"), [(LOG, False), (LOG, True), (SNAPSHOT, True)])
+def test_files_that_were_half_replaced_do_not_count(settings, stops):
+    node = written(*settings)
+    node.kept.set_incomplete(is_incomplete=True)
+    if stops:
+        node.stop()
+    assert node.again(*settings).kept.data_since() == 2
+
+
+def test_a_log_ceases_to_count_as_soon_as_its_disk_is_full():
+    node = written(*LOG)
+    node.disk.full = True
+    node.store.put(b"large", bytes(10_000))
+    node.settle()
+    node.disk.full = False
+    assert node.again(*LOG).kept.data_since() == 2
+
+
 def test_a_node_without_persistence_starts_without_its_data():
     assert written(*LOG).again("mode=none").kept.data_since() == 2
 

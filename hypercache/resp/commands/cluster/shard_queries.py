@@ -61,7 +61,7 @@ def checked_slots(session: Session, version: bytes, first: int = 0, end: int = S
     unserved = router.waiting_of(session.store)
     slot = next((slot for slot in range(first, end) if unserved[slot]), -1) if unserved is not None else -1
     if slot >= 0:
-        raise CommandError(NOT_SERVED.format(slot=slot))
+        raise CommandError(router.refusal(session.store, slot) or NOT_SERVED.format(slot=slot))
     return router.owned(session.store)
 
 

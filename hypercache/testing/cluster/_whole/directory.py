@@ -44,12 +44,13 @@ class DataDirectory:
         self.raft = SimulatedDisk(points)
         self.stores = SimulatedDisk(points)
         self.queue = MemoryQueueFile()
+        self.power_losses = 0  # stands for the boot id of its machine
         self._points = points
 
     def copy(self) -> DataDirectory:
         """Return a copy, in which the same data is still unsynced."""
         other = DataDirectory(self.identity.node_id, self._points)
-        other.identity = self.identity.saved()
+        other.identity, other.power_losses = self.identity.saved(), self.power_losses
         other.root, other.raft, other.stores = deepcopy((self.root, self.raft, self.stores), {id(self._points): self._points})
         other.raft.full = other.stores.full = False
         other.queue.entries.update(self.queue.entries)
@@ -57,6 +58,7 @@ class DataDirectory:
 
     def lose_power(self, rng: random.Random) -> None:
         """Lose or tear the data that is not synced."""
+        self.power_losses += 1
         self.root, self.raft, self.stores = (disk.crash(rng) for disk in (self.root, self.raft, self.stores))
 
     def remove_stores(self) -> None:

@@ -39,6 +39,7 @@ class WholeEnvironment(SimulatedEnvironment):
     def persistence(self, keyspace: Keyspace, changes: Changes, replicated: Any) -> Any:
         """Keep the stores in the host's data directory."""
         host, directory = self._host, self._host.directory
+        self.machine_boot = str(directory.power_losses)
         return LocalPersistence(
             self.settings.persistence,
             self.identity,
@@ -48,6 +49,7 @@ class WholeEnvironment(SimulatedEnvironment):
             reactor=self.reactor,
             failed=host.exit,
             stop=host.stop,
+            machine_boot=self.machine_boot,
             replicated=replicated,
             wall=self.wall,
             timer=self.timer,
