@@ -6,9 +6,7 @@ ASYNC: Final = "async"
 QUORUM: Final = "quorum"
 RAFT: Final = "raft"
 
-SHARDING_LEVEL_ERROR: Final = (
-    "only a store of level async has a choice of SHARDING; for durable cross-slot transactions use level raft"
-)
+SHARDING_LEVEL_ERROR: Final = "a store of level raft is never sharded"
 
 
 def level_of(store: Any) -> str:

@@ -29,6 +29,12 @@ UPGRADE_PATH: Final = (
 )
 """Why this release refuses a running cluster below `LOWEST_LEVEL`."""
 
+QUORUM_UPGRADE_PATH: Final = (
+    f"the cluster has a quorum store, so release {RELEASES[FEATURE_LEVEL]} does not run with older members; "
+    f"stop all nodes and start them on {RELEASES[FEATURE_LEVEL]}, without cluster.max_feature_level"
+)
+"""Why this release refuses a running cluster that has a `quorum` store below `COMMITS_LEVEL`."""
+
 FIRST_COMMITTED_LEVEL: Final = 4
 """The first level that a Raft log or a data directory can record."""
 
@@ -42,7 +48,7 @@ EXPLICIT_SHARDING_LEVEL: Final = 8
 """The level from which no store has the sharding mode ``auto``, and a new store is unsharded without a plan."""
 
 COMMITS_LEVEL: Final = 8
-"""From this level on, `quorum` stores are replicated like `async` ones, and a primary waits for a replica before it is in sync."""
+"""From this level on, `quorum` is the default and is replicated like `async`, and a primary waits for a joining replica."""
 
 WAITING_SLOTS_LEVEL: Final = 8
 """From this level on, a slot waits for the holders that may have its committed writes (`hypercache.cluster_state.elections`)."""
@@ -52,6 +58,11 @@ FAST_FAILOVER_LEVEL: Final = 6
 
 FEATURE_LEVEL_MAX: Final = 255
 """Hello carries a level in one byte."""
+
+
+def upgrade_path(lowest_level: int) -> str:
+    """Return why this release refuses a running cluster that is below its lowest level."""
+    return QUORUM_UPGRADE_PATH if lowest_level > LOWEST_LEVEL else UPGRADE_PATH
 
 
 def describe_level(level: int) -> str:

@@ -41,8 +41,6 @@ RAFT_RESIGN_SECONDS: Final = 1.0
 # How long one of two voters waits for the end of its vote before it stops anyway, and how often it checks.
 GIVE_UP_VOTE_SECONDS: Final = 5.0
 GIVE_UP_VOTE_POLL_SECONDS: Final = 0.02
-# How long a change to a quorum store's definition waits until the log has the restarts of all linked nodes.
-STARTS_KNOWN_SECONDS: Final = 5.0
 
 # Control plane
 

@@ -3,7 +3,7 @@
 from functools import lru_cache
 from typing import TYPE_CHECKING, NamedTuple
 
-from hypercache.cluster_state.sharding import anchor_slot, is_async, is_numbered, stores_in_use
+from hypercache.cluster_state.sharding import anchor_slot, is_numbered, is_ring_store, stores_in_use
 from hypercache.cluster_state.state import Level
 from hypercache.limits import STORES_MAX_COUNT
 from hypercache.ring import SlotTable
@@ -31,10 +31,10 @@ class Holders(NamedTuple):
         return self.table.slots_where([only.issuperset(each[: self.copies]) for each in self.table.orders])
 
 
-def async_stores(state: ControlState, databases: int = STORES_MAX_COUNT) -> list[str]:
-    """Return the stores of level ``async``, whether they were used or not. ``databases`` is the number of numbered stores."""
+def ring_stores(state: ControlState, databases: int = STORES_MAX_COUNT) -> list[str]:
+    """Return the stores other than raft stores, used or not. ``databases`` is the number of numbered stores."""
     numbered = (f"db{index}" for index in range(1, min(databases, STORES_MAX_COUNT)))
-    return ["default", *numbered, *(name for name in sorted(state.stores) if is_async(state, name) and not is_numbered(name))]
+    return ["default", *numbered, *(name for name in sorted(state.stores) if is_ring_store(state, name) and not is_numbered(name))]
 
 
 def ring_stores_in_use(state: ControlState) -> set[str]:

@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
 
-from hypercache.cluster_state._holders import async_stores, by_holders, in_sync, sources_among, tables_of
+from hypercache.cluster_state._holders import by_holders, in_sync, ring_stores, sources_among, tables_of
+from hypercache.cluster_state.old_logs.old_quorum import unmerged_at
 from hypercache.cluster_state.state import Loss, LossKind
 from hypercache.slots import to_bitmap, without
 
@@ -41,7 +42,10 @@ def found_on_return(state: ControlState, own: Returning, groups: Mapping[Holders
     """Return `MemberLevel.findings`."""
     absence = state.absences[own.node_id]
     found: dict[_Finding, list[str]] = {}
-    for holders, names in groups.items():
+    unmerged = unmerged_at(state, own.node_id)
+    for holders, all_names in groups.items():
+        # The history of an unmerged store does not show what it has lost.
+        names = [name for name in all_names if name not in unmerged]
         # It has never had a copy of a later store, and those that have had one report for themselves.
         earlier = [name for name in names if name not in state.stores or state.stores[name].created_index < absence.index]
         for name, finding in _findings(state, own, holders, earlier):
@@ -82,7 +86,7 @@ def _findings(state: ControlState, own: Returning, holders: Holders, names: list
 def lost_by_plan(before: ControlState, after: ControlState) -> tuple[Loss, ...]:
     """Return the slots that a new ring has taken from holders of which none could hand them over."""
     missing = {each.node_id for each in before.ring} - sources_among(before)
-    names = async_stores(before)
+    names = ring_stores(before)
     if after.ring == before.ring or len(missing) < min(len(before.ring), *map(before.replicas_of, names)):
         return ()
     # A member that is only down may return with its files.

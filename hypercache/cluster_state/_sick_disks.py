@@ -22,12 +22,7 @@ class Disks(msgspec.Struct, frozen=True):
 def may_step_down(state: ControlState, lists: Iterable[Sequence[int]], disks: Disks, node_id: int) -> bool:
     """Return whether some slots of a member would take writes again without it. ``lists`` are the ring's replica lists."""
     successors = {each for each in disks.healthy if each in state.members and state.members[each].may_be_primary}
-    # The takeover of a quorum slot writes to a majority. Without one, the slot would no longer serve reads either.
-    can_move = (
-        not successors.isdisjoint(each) and (not state.has_quorum or _is_majority(disks.healthy, each))
-        for each in lists
-        if node_id in each
-    )
+    can_move = (not successors.isdisjoint(each) for each in lists if node_id in each)
     return state.members[node_id].may_be_primary and _is_majority(disks.fast_logs, state.voters) and any(can_move)
 
 

@@ -57,6 +57,7 @@ from hypercache.cluster_state.commands import (
     ReportUnsaved,
     SetAnchor,
     SetDefaultSharding,
+    SetLevel,
     SetMemberState,
     SetSharding,
     SetStoreLimits,
@@ -67,8 +68,8 @@ from hypercache.cluster_state.commands import (
     decode_command,
 )
 from hypercache.cluster_state.effects import Effect, refused
-from hypercache.cluster_state.old_logs import auto_sharding, failovers, fences
-from hypercache.cluster_state.state import ControlState, Level
+from hypercache.cluster_state.old_logs import auto_sharding, failovers, fences, old_quorum
+from hypercache.cluster_state.state import ControlState
 from hypercache.errors import MalformedMessageError
 from hypercache.releases import COPY_HISTORIES_LEVEL
 
@@ -89,10 +90,11 @@ class Applied(msgspec.Struct, frozen=True):
 
 def apply(state: ControlState, command: Command, index: int, when_ms: int) -> Applied:
     """Apply a command. ``index`` is the entry's log index, and ``when_ms`` the leader's timestamp in Unix milliseconds."""
-    refusal = remotes.standby_refusal(state, command) or auto_sharding.refusal(state, command)
+    refusal = remotes.standby_refusal(state, command) or auto_sharding.refusal(state, command) or old_quorum.refusal(state, command)
     effect = refusal or _RULES[type(command)](state, command, index, when_ms)
     applied = _versioned(state, effect, index)
     after = failovers.track(state, former_rings.track(state, rings.track_sync(state, applied.state), command), command)
+    after = old_quorum.track(state, after, command)
     return msgspec.structs.replace(applied, state=losses.track(state, after, command, when_ms, index))
 
 
@@ -125,23 +127,13 @@ def _versioned(before: ControlState, effect: Effect, index: int) -> Applied:
 def _ring(state: ControlState, level: int) -> tuple[object, ...]:
     """Return the inputs of ``ring_version``: all that slot placement, primaries, epochs and HashRingUpdate depend on."""
     members = {node_id: (member.address, member.state, member.gone, member.is_in_sync) for node_id, member in state.members.items()}
-    stores = [store for store in state.stores.values() if store.level is Level.QUORUM]
-    quorum = {store.name: (store.created_index, store.accepted_index) for store in stores}
+    quorum = {name: (each.created_index, each.accepted_index) for name, each in old_quorum.stores(state).items()}
     # A restart ends a primary's epoch, even if the node becomes the primary again.
-    has_epochs = state.has_quorum or level >= COPY_HISTORIES_LEVEL
+    has_epochs = quorum or level >= COPY_HISTORIES_LEVEL
     boots = {node_id: member.boot for node_id, member in state.members.items()} if has_epochs else {}
     return state.ring, state.layout, state.plan, state.longest_list(), members, quorum, boots
 
 
-def may_change_ring(command: Command) -> bool:
-    """Return False if a command never changes ``ring_version``."""
-    return not isinstance(command, _RING_NEUTRAL)
-
-
-_RING_NEUTRAL: Final = (
-    *(ChangeUsers, SetUser, DropUser, ChangeLibraries, ChangeMetadata, FlushMetadata, SetStoreLimits),
-    *(ReportPlugins, ReportKeys, ReportUnsaved, ReportAnySlot, ForgetRings, ReportTimeouts, ConfirmFence, ReportDatabases),
-)
 _RULES: Final[Mapping[type, Callable[[ControlState, Any, int, int], Effect]]] = {
     AddMember: members.add,
     FoundCluster: members.found,
@@ -157,11 +149,15 @@ _RULES: Final[Mapping[type, Callable[[ControlState, Any, int, int], Effect]]] = 
     SetWeight: lambda state, command, index, when_ms: rings.set_weight(state, command),
     CreateStore: lambda state, command, index, when_ms: definitions.create_store(state, command, index),
     AcceptLoss: lambda state, command, index, when_ms: (
-        elections.end_wait(state, command.name) or losses.dismiss(state, command) or definitions.accept_loss(state, command, index)
+        elections.end_wait(state, command.name)
+        or losses.dismiss(state, command)
+        or old_quorum.accept_loss(state, command, index)
+        or definitions.refuse_accept_loss(state, command)
     ),
-    EmptyStore: lambda state, command, index, when_ms: definitions.empty_store(state, command, index),
+    EmptyStore: lambda state, command, index, when_ms: old_quorum.empty_store(state, command, index),
     DropStore: lambda state, command, index, when_ms: definitions.drop_store(state, command),
     SetStoreLimits: lambda state, command, index, when_ms: definitions.set_limits(state, command),
+    SetLevel: lambda state, command, index, when_ms: definitions.set_level(state, command),
     SetSharding: lambda state, command, index, when_ms: sharding.set_sharding(state, command),
     SetDefaultSharding: lambda state, command, index, when_ms: sharding.set_default_sharding(state, command),
     ReportDatabases: lambda state, command, index, when_ms: sharding.report_databases(state, command),

@@ -159,6 +159,14 @@ class CreateStore(_Command, frozen=True):
     resolver: str = ""
     sharding: Sharding | None = None  # None for the cluster's default
     eager_sharding: bool = False  # see `hypercache.cluster_state.state.StoreSharding`
+    has_default_level: bool = False  # whether `ControlState.default_level` replaces ``level``, which must then be ``async``
+
+
+class SetLevel(_Command, frozen=True):
+    """Change the level of a named or numbered store between ``async`` and ``quorum``. From feature level 8 on."""
+
+    name: str
+    level: str
 
 
 class SetStoreLimits(_Command, frozen=True):
@@ -218,10 +226,7 @@ class MapDatabase(_Command, frozen=True):
 
 
 class AcceptLoss(_Command, frozen=True):
-    """Accept the surviving data of a quorum store as complete, when too few replicas can prove what they hold (rule 3).
-
-    For an ``async`` store, it ends the report of a loss.
-    """
+    """End a store's wait for its holders, or else the report of its loss. For an old quorum store, accept its surviving data."""
 
     name: str
 
@@ -235,7 +240,7 @@ class StartEmpty(_Command, frozen=True):
 
 
 class EmptyStore(_Command, frozen=True):
-    """Empty a quorum store: discard all writes before this entry."""
+    """Empty a quorum store below feature level 8: discard all writes before this entry."""
 
     name: str
 
@@ -404,6 +409,7 @@ Command = (
     | RecordImport
     | SetStoreLimits
     | StartEmpty
+    | SetLevel
 )
 
 _decoder: msgspec.msgpack.Decoder[Command] = msgspec.msgpack.Decoder(Command)

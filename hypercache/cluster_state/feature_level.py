@@ -10,7 +10,7 @@ import msgspec
 
 from hypercache.cluster_state.commands import Code, RaiseFeatureLevel
 from hypercache.cluster_state.effects import Effect, refused
-from hypercache.cluster_state.old_logs import auto_sharding, fences
+from hypercache.cluster_state.old_logs import auto_sharding, fences, old_quorum
 from hypercache.cluster_state.state import MemberState
 from hypercache.releases import COMMITS_LEVEL, COPY_HISTORIES_LEVEL, EXPLICIT_SHARDING_LEVEL, LOWEST_LEVEL, describe_level
 
@@ -52,12 +52,17 @@ def next_raise(state: ControlState, announced: Mapping[int, Announcement], *, fo
     return RaiseFeatureLevel(level, tuple((node_id, each.boot, each.capabilities) for node_id, each in members.items()))
 
 
+def lowest_level(state: ControlState) -> int:
+    """Return the level that a cluster must have before this release serves it."""
+    return COMMITS_LEVEL if old_quorum.stores(state) else LOWEST_LEVEL
+
+
 def raise_of_old_data(state: ControlState, announced: Mapping[int, Announcement]) -> RaiseFeatureLevel | None:
-    """Return the next step towards `LOWEST_LEVEL`, or None. It names the boots of the old release, which the state still has."""
-    if state.feature_level >= LOWEST_LEVEL or absent_nodes(state, announced):
+    """Return the next step towards `lowest_level`, or None. It names the boots of the old release, which the state still has."""
+    if state.feature_level >= lowest_level(state) or absent_nodes(state, announced) or holding_members(state, announced):
         return None
     # Only a raise to exactly that level applies in spite of a failover record.
-    level = COPY_HISTORIES_LEVEL if state.feature_level < COPY_HISTORIES_LEVEL else LOWEST_LEVEL
+    level = COPY_HISTORIES_LEVEL if state.feature_level < COPY_HISTORIES_LEVEL else lowest_level(state)
     return RaiseFeatureLevel(level, tuple((each.node_id, each.boot, each.capabilities) for each in _counted(state)))
 
 
@@ -67,10 +72,17 @@ def absent_nodes(state: ControlState, announced: Mapping[int, Announcement]) -> 
     return [each.node_id for each in staying if each.may_vote and each.node_id not in announced]
 
 
+def holding_members(state: ControlState, announced: Mapping[int, Announcement]) -> list[int]:
+    """Return the members whose `cluster.max_feature_level` forbids `raise_of_old_data`."""
+    lowest = lowest_level(state)
+    return sorted(node_id for node_id, each in announced.items() if node_id in state.members and 0 < each.hold < lowest)
+
+
 def obstacles(state: ControlState, announced: Mapping[int, Announcement], *, forced: bool = False) -> dict[int, str]:
     """Return the members that keep the cluster below the highest announced level, each with the reason."""
-    if state.feature_level < LOWEST_LEVEL:
-        return dict.fromkeys(absent_nodes(state, announced), "is down or runs an older release")
+    if state.feature_level < lowest_level(state):
+        holds = {each: f"has cluster.max_feature_level = {announced[each].hold}" for each in holding_members(state, announced)}
+        return dict.fromkeys(absent_nodes(state, announced), "is down or runs an older release") | holds
     highest = max((each.level for node_id, each in announced.items() if node_id in state.members), default=0)
     if highest <= state.feature_level:
         return {}
@@ -99,10 +111,16 @@ def raise_level(state: ControlState, command: RaiseFeatureLevel) -> Effect:
         if (each.node_id, each.boot) not in bits:
             return refused(state, Code.STALE, f"node {each.node_id} has just joined or restarted; try again")
         members[each.node_id] = msgspec.structs.replace(each, capabilities=bits[each.node_id, each.boot])
-    if state.feature_level < EXPLICIT_SHARDING_LEVEL <= command.level:
+    return Effect(at_level(msgspec.structs.replace(state, members=members), command.level))
+
+
+def at_level(state: ControlState, level: int) -> ControlState:
+    """Return the state at a higher level, without what only lower levels have."""
+    if state.feature_level < EXPLICIT_SHARDING_LEVEL <= level:
         state = auto_sharding.end(state)
-    raised = msgspec.structs.replace(state, feature_level=command.level, members=members)
-    return Effect(fences.end(raised) if command.level >= COMMITS_LEVEL else raised)
+    if state.feature_level < COMMITS_LEVEL <= level:
+        state = fences.end(old_quorum.end(state))
+    return msgspec.structs.replace(state, feature_level=level)
 
 
 def _catching_up(state: ControlState) -> set[int]:

@@ -21,7 +21,7 @@ from hypercache.cluster_state.commands import AcceptLoss, EndPlan, MemberLevel
 from hypercache.cluster_state.effects import Effect
 from hypercache.cluster_state.old_logs import estimated_losses
 from hypercache.cluster_state.remotes import covers
-from hypercache.cluster_state.sharding import is_async, is_numbered
+from hypercache.cluster_state.sharding import is_numbered, is_ring_store
 from hypercache.cluster_state.state import Absence, Loss, LossKind
 from hypercache.limits import LOSS_REPORT_SECONDS
 from hypercache.releases import COPY_HISTORIES_LEVEL, WAITING_SLOTS_LEVEL
@@ -95,12 +95,12 @@ def _is_database(state: ControlState, name: str) -> bool:
 
 def report_keys(state: ControlState, command: ReportKeys) -> Effect:
     """Record that some stores have held keys."""
-    used = tuple(sorted({*state.used_stores, *(name for name in command.stores if is_async(state, name))}))
+    used = tuple(sorted({*state.used_stores, *(name for name in command.stores if is_ring_store(state, name))}))
     return Effect(state if used == state.used_stores else replace(state, used_stores=used))
 
 
 def dismiss(state: ControlState, command: AcceptLoss) -> Effect | None:
-    """Stop reporting the losses of an ``async`` store; None if it has none. Its copies outside the cluster stay protected."""
+    """Stop reporting the losses of a store; None if it has none. Its copies outside the cluster stay protected."""
     if not any(command.name in each.reported for each in state.losses):
         return None
     losses = (replace(each, reported=tuple(name for name in each.reported if name != command.name)) for each in state.losses)
@@ -190,7 +190,9 @@ def _with_losses(before: ControlState, state: ControlState, command: Command, wh
         state, lost = elections.follow(before, state, command)
         since = max((each.index for each in before.absences.values() if _is_awaited(before, each.node_id)), default=index)
         found = [each for each in found if each[0].kind is not LossKind.PARTIAL] + [(each, since) for each in lost]
-    stores = {name for each, since in found for name in each.stores if is_async(state, name) and _is_new(state, name, each, since)}
+    stores = {
+        name for each, since in found for name in each.stores if is_ring_store(state, name) and _is_new(state, name, each, since)
+    }
     for each, since in found:
         state = _recorded(state, replace(each, index=index, when_ms=when_ms), since)
     return _counted(state, stores) if stores else state
@@ -263,7 +265,7 @@ def _without_dropped_stores(state: ControlState) -> ControlState:
     """Forget the stores that no longer exist, so that a later store of the same name starts without a record."""
 
     def existing(names: Iterable[str]) -> tuple[str, ...]:
-        return tuple(name for name in names if is_async(state, name))
+        return tuple(name for name in names if is_ring_store(state, name))
 
     def kept(records: Iterable[Loss]) -> tuple[Loss, ...]:
         changed = (replace(each, stores=existing(each.stores), reported=existing(each.reported)) for each in records)

@@ -44,7 +44,7 @@ def decode_plan(data: bytes) -> PlanData:
 
 def reported_view(state: ControlState) -> int:
     """Return the ring version that a progress report must name to count; 0 if any does."""
-    return state.ring_version if state.has_quorum or state.feature_level >= LASTING_PLANS_LEVEL else 0
+    return state.ring_version if state.feature_level >= LASTING_PLANS_LEVEL else 0
 
 
 def target_of(state: ControlState) -> tuple[RingMember, ...] | None:

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from hypercache.cluster_state._limits import REMOVED_NODES_MAX_COUNT
 from hypercache.cluster_state.losses import LOSSES_LEVEL, losses_without_waits
 from hypercache.cluster_state.old_logs import fences
-from hypercache.cluster_state.state import Level, MemberState, NodeKind, RingMember
+from hypercache.cluster_state.state import MemberState, NodeKind, RingMember
 from hypercache.limits import VNODES_COUNT
 
 if TYPE_CHECKING:
@@ -32,9 +32,6 @@ def recovered_state(
     members = {node_id: member for node_id, member in state.members.items() if member.node_type == NodeKind.STORAGE}
     own = replace(fences.fenced(own), state=MemberState.UP, reason="recovered", gone=False, vnodes=vnodes)
     members[survivor] = own if is_running and not own.is_in_sync else replace(own, synced_boot=own.boot, synced_until=0)
-    stores = {
-        name: replace(store, accepted_index=index) if store.level is Level.QUORUM else store for name, store in state.stores.items()
-    }
     counts_losses = state.feature_level >= LOSSES_LEVEL
     return replace(
         state,
@@ -42,7 +39,6 @@ def recovered_state(
         ring_version=state.ring_version + _VERSION_GAP,
         members=members,
         removed=(*state.removed, *sorted(state.members.keys() - members.keys()))[-REMOVED_NODES_MAX_COUNT:],
-        stores=stores,
         plan=None,
         failovers={},
         past_failovers={},

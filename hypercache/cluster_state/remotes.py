@@ -13,15 +13,16 @@ from hypercache.cluster_state.commands import (
     CreateStore,
     DropStore,
     MapDatabase,
+    SetLevel,
     SetSharding,
     SetStoreLimits,
 )
-from hypercache.cluster_state.definitions import is_store_name
+from hypercache.cluster_state.definitions import is_store_name, with_level
 from hypercache.cluster_state.effects import Effect, refused
-from hypercache.cluster_state.sharding import is_numbered, mode_of, sharding_of
+from hypercache.cluster_state.sharding import is_numbered, is_ring_level, mode_of, numbered_stores, sharding_of
 from hypercache.cluster_state.state import Definitions, Level, LossKind, Role, Sharding, StoreSharding, Use
 from hypercache.limits import REMOTES_MAX_COUNT, STORES_MAX_COUNT
-from hypercache.releases import EXPLICIT_SHARDING_LEVEL
+from hypercache.releases import COMMITS_LEVEL, EXPLICIT_SHARDING_LEVEL
 from hypercache.scripting.libraries import duplicate_function
 
 if TYPE_CHECKING:
@@ -41,10 +42,10 @@ LACKING: Final = -1
 # Queries
 
 
-def obstacle(store: StoreDefinition) -> str:
+def obstacle(state: ControlState, store: StoreDefinition) -> str:
     """Return why a store cannot be copied to a standby; empty if it can."""
-    if store.level is not Level.ASYNC:
-        return f"store '{store.name}' has the level {store.level}, and only async stores can have a standby"
+    if not is_ring_level(state, store.level):
+        return f"store '{store.name}' has the level {store.level}, which a standby cannot copy"
     return f"store '{store.name}' keeps version vectors, which a standby cannot" if store.resolver else ""
 
 
@@ -56,7 +57,7 @@ def covers(state: ControlState, remote: Remote, name: str) -> bool:
         return True
     if remote.role is Role.STANDBY:
         return name in remote.copied_stores
-    return name in state.stores and not obstacle(state.stores[name])
+    return name in state.stores and not obstacle(state, state.stores[name])
 
 
 def covered_stores(state: ControlState, remote: Remote, databases: int) -> list[str]:
@@ -70,7 +71,9 @@ def uncopied_stores(state: ControlState, remote: Remote) -> tuple[tuple[str, str
     found = []
     for name in sorted({*state.stores, *state.used_stores}):
         if not covers(state, remote, name):
-            reason = (name in state.stores and obstacle(state.stores[name])) or f"store '{name}' is not among the remote's stores"
+            reason = (
+                name in state.stores and obstacle(state, state.stores[name])
+            ) or f"store '{name}' is not among the remote's stores"
             numbers = ", ".join(str(number) for number, store in sorted(state.databases.items()) if store == name)
             found.append((name, f"{reason} (it is database {numbers})" if numbers else reason))
     return tuple(found)
@@ -167,12 +170,15 @@ def definitions_of(state: ControlState, remote: Remote, databases: int) -> Defin
     names = covered_stores(state, remote, databases)
     named = [name for name in names if name in state.stores]
     return Definitions(
-        tuple(replace(state.stores[name], created_index=0, copy_of=store_identity(state, name)) for name in named),
+        tuple(
+            replace(state.stores[name], level=Level.ASYNC, created_index=0, copy_of=store_identity(state, name)) for name in named
+        ),
         tuple(StoreSharding(name, mode_of(state, name), sharding_of(state, name).use) for name in names),
         _mappings_of(state, remote),
         tuple(library for _, library in sorted(state.libraries.items())),
         tuple(each for _, each in sorted(state.metadata.items()) if each.store in names),
         tuple(state.database_limits[name] for name in names if name in state.database_limits),
+        tuple(name for name in names if state.level_of(name) is not state.default_level),
     )
 
 
@@ -295,7 +301,18 @@ def copy_definitions(state: ControlState, command: CopyFromRemote, index: int) -
     )
     if command.copies_limits:
         after = _with_copied_limits(after, copied, wanted)
+    if state.feature_level >= COMMITS_LEVEL:
+        after = _with_copied_levels(after, copied, wanted)
     return Effect(state if after == state else after)
+
+
+def _with_copied_levels(state: ControlState, remote: Remote, wanted: Definitions) -> ControlState:
+    """Give the stores of a pair the levels that they have at the source, or will have after its raise to feature level 8."""
+    for name in (*numbered_stores(STORES_MAX_COUNT), *remote.copied_stores):
+        level = Level.ASYNC if name in wanted.async_stores else Level.QUORUM
+        if level is not state.level_of(name) and covers(state, remote, name):
+            state = with_level(state, name, level)
+    return state
 
 
 def _with_copied_limits(state: ControlState, remote: Remote, wanted: Definitions) -> ControlState:
@@ -319,7 +336,7 @@ def _without_own_mappings(wanted: Definitions, own: Mapping[int, str]) -> Defini
 def _foreign_store(state: ControlState, remote: Remote, wanted: Definitions, earlier: Container[str]) -> str | None:
     """Return a store that a source's definitions must not concern. ``remote`` lists their stores, and ``earlier`` the last ones."""
     for each in wanted.stores:
-        if obstacle(each) or not each.copy_of or is_numbered(each.name) or not is_store_name(each.name):
+        if obstacle(state, each) or not each.copy_of or is_numbered(each.name) or not is_store_name(each.name):
             return each.name
     names = [*remote.copied_stores, *(each.name for each in wanted.sharding), *(each.store for each in wanted.metadata)]
     names += [name for _, name in wanted.databases if name not in earlier and not _is_dropped(state, remote, name)]
@@ -364,9 +381,10 @@ def _copied_subject(state: ControlState, remote: Remote, command: Command) -> st
         names = [name for name in copied if command.clear or name in (*command.drop, *added)] + ([] if may_add else added)
         return f"function library '{names[0]}'" if names else ""
     if isinstance(command, CreateStore) and command.name not in state.stores and is_store_name(command.name):
-        is_covered = command.name in remote.stores if remote.stores else command.level == Level.ASYNC and not command.resolver
+        can_be_copied = is_ring_level(state, command.level) and not command.resolver
+        is_covered = command.name in remote.stores if remote.stores else can_be_copied
         return f"store '{command.name}'" if is_covered else ""
-    if isinstance(command, DropStore | SetSharding | SetStoreLimits):
+    if isinstance(command, DropStore | SetLevel | SetSharding | SetStoreLimits):
         names = [command.name]
     elif isinstance(command, MapDatabase) and command.number in remote.copied_databases:
         return f"database {command.number}"

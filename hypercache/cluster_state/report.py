@@ -9,7 +9,7 @@ from hypercache.cluster_state.feature_level import Announcement, obstacles
 from hypercache.cluster_state.plans import target_of
 from hypercache.cluster_state.ring_actions import PlanProgress
 from hypercache.cluster_state.sharding import mode_of, unsharded_in_use
-from hypercache.cluster_state.state import Level, MemberState, NodeKind, StoreDefinition, StoreLimits
+from hypercache.cluster_state.state import MemberState, NodeKind, StoreDefinition
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -82,7 +82,8 @@ def status_report(state: ControlState, status: GroupStatus) -> dict[str, Any]:
         "learners": list(status.learners),
         "members": [_member(state.members[node_id], status) for node_id in sorted(state.members)],
         "stores": [_store(state.stores[name]) for name in sorted(state.stores)],
-        "database_limits": [_database(state.database_limits[name]) for name in sorted(state.database_limits)],
+        "database_limits": [_database(state, name) for name in sorted({*state.database_limits, *state.async_databases})],
+        "default_level": str(state.default_level),
         "default_sharding": str(state.default_sharding),
         "unsharded": [_unsharded(state, name) for name in unsharded_in_use(state)],
         "replicas": state.replicas,
@@ -175,5 +176,6 @@ def _store(store: StoreDefinition) -> dict[str, Any]:
     }
 
 
-def _database(limits: StoreLimits) -> dict[str, Any]:
-    return _store(StoreDefinition(limits.name, Level.ASYNC, 0, limits.maxmemory, limits.eviction or "default", limits.ttl_ms))
+def _database(state: ControlState, name: str) -> dict[str, Any]:
+    limits = state.limits_of(name)
+    return _store(StoreDefinition(name, state.level_of(name), 0, limits.maxmemory, limits.eviction or "default", limits.ttl_ms))

@@ -11,9 +11,8 @@ import msgspec
 
 from hypercache.cluster_state.commands import BeginPlan, EndPlan
 from hypercache.cluster_state.plans import PlanData, encode_plan, reported_view, target_layout_of, target_of
-from hypercache.cluster_state.remotes import missing_holder
-from hypercache.cluster_state.sharding import changed_stores, desired_layout, is_async, is_held_by_all
-from hypercache.cluster_state.state import Level, MemberState, RingMember
+from hypercache.cluster_state.sharding import changed_stores, desired_layout, is_held_by_all, is_ring_store
+from hypercache.cluster_state.state import MemberState, RingMember
 from hypercache.cluster_state.zones import supports_zones, with_zones
 from hypercache.limits import DATABASES_COUNT, MEMBER_TEXT_MAX_BYTES
 
@@ -75,21 +74,7 @@ def desired_ring(state: ControlState, view: RingView) -> tuple[RingMember, ...]:
         for node_id, member in sorted(state.members.items())
         if member.may_own_slots and (_stays(view, member) if state.in_ring(node_id) else _may_join(view, member))
     )
-    if any(not state.in_ring(each.node_id) for each in wanted) and _must_replace_half(state):
-        wanted = tuple(each for each in wanted if state.members[each.node_id].is_alive)
     return with_zones(state, wanted) or state.ring
-
-
-def _must_replace_half(state: ControlState) -> bool:
-    """Return True if a quorum store cannot serve because half of the ring is down, and the other half has all stores."""
-    ring = [state.members[each.node_id] for each in state.ring if each.node_id in state.members]
-    half, odd = divmod(len(state.ring), 2)
-    down = [each for each in ring if not each.is_alive]
-    if odd or len(down) != half or sum(each.may_be_primary for each in ring) != half:
-        return False
-    replicas = {name: state.replicas_of(name) for name in state.stores}
-    is_blocked = any(each.level is Level.QUORUM and replicas[name] >= len(state.ring) for name, each in state.stores.items())
-    return is_blocked and min(state.replicas, *replicas.values()) > half and not missing_holder(state, lambda _: True)
 
 
 def _stays(view: RingView, member: Member) -> bool:
@@ -127,7 +112,7 @@ def _urgent_switch(state: ControlState, view: RingView) -> Layout | None:
 
 def _moves_no_data(state: ControlState, layout: Layout) -> bool:
     """Return True if a switch to a layout changes only primaries. A store that was dropped has no data."""
-    changed = (name for name in changed_stores(state.layout, layout) if is_async(state, name))
+    changed = (name for name in changed_stores(state.layout, layout) if is_ring_store(state, name))
     return all(is_held_by_all(state, name, state.ring) for name in changed)
 
 
@@ -156,10 +141,9 @@ def _is_lost(state: ControlState, view: RingView, target: Sequence[RingMember]) 
 def _is_awaited(state: ControlState, view: RingView, member: Member) -> bool:
     """Return True if a plan continues while a target node is down, so that the other nodes keep what they have copied.
 
-    A new node is not awaited, because the next plan can begin without it at once. With quorum stores no node is: their writes also
-    need a majority of the target's replicas.
+    A new node is not awaited, because the next plan can begin without it at once.
     """
-    return not state.has_quorum and state.in_ring(member.node_id) and _stays(view, member)
+    return state.in_ring(member.node_id) and _stays(view, member)
 
 
 def _end(state: ControlState, view: RingView, target: Sequence[RingMember]) -> EndPlan | None:
@@ -167,10 +151,6 @@ def _end(state: ControlState, view: RingView, target: Sequence[RingMember]) -> E
     plan = state.plan
     assert plan is not None
     synced = []
-    ring_version = state.ring_version if state.has_quorum else 0
-    if ring_version and not all(_is_ready(state, view, each.node_id) for each in state.ring):
-        # A node that loses slots is their primary until the plan ends, and must have synced the new replicas.
-        return None
     for each in target:
         member = state.members[each.node_id]
         if not (member.is_alive and _is_ready(state, view, each.node_id)):

@@ -44,13 +44,21 @@ def numbered_stores(databases: int) -> list[str]:
 
 def needs_leader(state: ControlState) -> bool:
     """Return True if some store is served only while there is a leader."""
-    return any(store.level is not Level.ASYNC for store in state.stores.values())
+    return any(store.level is Level.RAFT for store in state.stores.values())
 
 
-def is_async(state: ControlState, name: str) -> bool:
-    """Return True if a store exists and has level ``async``."""
+def is_ring_level(state: ControlState, level: str) -> bool:
+    """Return True for ``async`` and ``quorum``, whose stores are alike but for the time of their replies.
+
+    An old ``quorum`` store is not (`hypercache.cluster_state.old_logs.old_quorum`).
+    """
+    return level in (Level.ASYNC, state.default_level)
+
+
+def is_ring_store(state: ControlState, name: str) -> bool:
+    """Return True if a store exists, and `is_ring_level` is true for its level."""
     definition = state.stores.get(name)
-    return is_numbered(name) if definition is None else definition.level is Level.ASYNC
+    return is_numbered(name) if definition is None else is_ring_level(state, definition.level)
 
 
 def anchor_slot(layout: Layout, name: str) -> int:
@@ -82,7 +90,7 @@ def is_held_by_all(state: ControlState, name: str, ring: Sized) -> bool:
 
 def should_be_unsharded(state: ControlState, name: str, ring: Sized) -> bool:
     """Return True if a store is to be unsharded on a ring."""
-    if not is_async(state, name) or not is_supported(state):
+    if not is_ring_store(state, name) or not is_supported(state):
         return False
     mode = mode_of(state, name)
     if mode is not Sharding.AUTO:
@@ -136,7 +144,7 @@ def stores_in_use(state: ControlState) -> set[str]:
 def unsharded_in_use(state: ControlState) -> list[str]:
     """Return the unsharded ones among `stores_in_use`."""
     known = stores_in_use(state)
-    return [name for name in state.layout.unsharded if name in known and is_async(state, name)]
+    return [name for name in state.layout.unsharded if name in known and is_ring_store(state, name)]
 
 
 def affects_sharding(before: ControlState, after: ControlState) -> bool:
@@ -224,7 +232,7 @@ def store_refusal(state: ControlState, name: str) -> Effect | None:
     """Refuse a store that does not exist or whose sharding is fixed; None for any other."""
     if name not in state.stores and not is_numbered(name):
         return refused(state, Code.UNKNOWN, f"no such store: {name[:STORE_NAME_MAX_BYTES]!r}")
-    return None if is_async(state, name) else refused(state, Code.UNSUPPORTED, SHARDING_LEVEL_ERROR)
+    return None if is_ring_store(state, name) else refused(state, Code.UNSUPPORTED, SHARDING_LEVEL_ERROR)
 
 
 def with_sharding(state: ControlState, sharding: StoreSharding) -> Effect:

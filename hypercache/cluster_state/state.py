@@ -1,6 +1,5 @@
 """The replicated cluster state as immutable values, and its snapshot encoding. The data of `raft` stores is kept separately.
 
-While ``quorum`` stores exist, the ring version also increases with each change to such a store and with each restart of a member.
 The default replica count is the first node's ``replication.replicas``.
 """
 
@@ -15,6 +14,7 @@ import msgspec
 from hypercache import levels
 from hypercache.errors import MalformedMessageError
 from hypercache.limits import REPLICAS_COUNT, VNODES_COUNT
+from hypercache.releases import COMMITS_LEVEL
 from hypercache.scripting.libraries import Library
 from hypercache.slots import Placement
 
@@ -162,7 +162,7 @@ class StoreDefinition(msgspec.Struct, frozen=True):
     eviction: str = "none"
     ttl_ms: int = 0  # default TTL for keys written without one; 0 for no expiry
     created_index: int = 0  # index of the entry that created it; distinguishes stores with the same name
-    accepted_index: int = 0  # index of the last `AcceptLoss` entry; 0 for none
+    accepted_index: int = 0  # index of the last `AcceptLoss` entry below feature level 8; 0 for none
     # The resolver for concurrent writes. If set, the store keeps version vectors; if empty, the later stamp wins.
     resolver: str = ""
     copy_of: int = 0  # identifies the store of another cluster that it was copied from; 0 if it was created here
@@ -178,7 +178,7 @@ class StoreLimits(msgspec.Struct, frozen=True):
 
 
 class StoreSharding(msgspec.Struct, frozen=True):
-    """The choices that determine whether a store of level ``async`` is to be unsharded, and where."""
+    """The choices that determine whether a store is to be unsharded, and where."""
 
     name: str
     mode: Sharding | None = None  # None for the cluster's default
@@ -276,7 +276,7 @@ class LossKind(StrEnum):
 
 
 class Loss(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Slots of ``async`` stores that have lost data, or may have (`hypercache.cluster_state.losses`)."""
+    """Slots of stores that have lost data, or may have (`hypercache.cluster_state.losses`)."""
 
     kind: LossKind
     stores: tuple[str, ...]
@@ -344,12 +344,13 @@ class Remote(msgspec.Struct, frozen=True):
 class Definitions(msgspec.Struct, frozen=True):
     """The part of its source's cluster state that a standby copies."""
 
-    stores: tuple[StoreDefinition, ...] = ()
+    stores: tuple[StoreDefinition, ...] = ()  # each with the level ``async``, because 0.7.0 copies no other
     sharding: tuple[StoreSharding, ...] = ()
     databases: tuple[tuple[int, str], ...] = ()
     libraries: tuple[Library, ...] = ()
     metadata: tuple[PluginMetadata, ...] = ()
     database_limits: tuple[StoreLimits, ...] = ()
+    async_stores: tuple[str, ...] = ()  # the named and numbered stores that have chosen that level. The others have the default
 
 
 class Import(msgspec.Struct, frozen=True):
@@ -407,7 +408,7 @@ class ControlState(msgspec.Struct, frozen=True):
     any_slot_takers: tuple[int, ...] = ()  # the members whose current boots apply the changes of non-members, sorted
     past_failovers: Mapping[int, PastFailover] = {}  # by the id of the failed node; none below feature level 5
     # These seven are empty below feature level 6.
-    used_stores: tuple[str, ...] = ()  # the ``async`` stores that have held a key, sorted
+    used_stores: tuple[str, ...] = ()  # the stores that have held a key, sorted; none of level ``raft``
     losses: tuple[Loss, ...] = ()  # oldest first
     awaited_copies: tuple[Loss, ...] = ()  # each until its holder is in sync or has left the ring
     unrelated_losses: Mapping[str, int] = {}  # by remote, how many of `data_losses` concerned none of its stores
@@ -417,6 +418,10 @@ class ControlState(msgspec.Struct, frozen=True):
     database_limits: Mapping[str, StoreLimits] = {}  # of numbered stores, by name; empty below feature level 7
     user_sources: bytes = b""  # the record of the members' users files and passwords, opaque here; empty below feature level 8
     databases_count: int = 0  # the highest `resp.databases` that a member has reported; 0 below feature level 8
+    # These three are sorted, and empty below feature level 8.
+    async_databases: tuple[str, ...] = ()  # the numbered stores that have chosen that level
+    unmerged_stores: tuple[str, ...] = ()  # see `hypercache.cluster_state.old_logs.old_quorum`
+    unmerged_nodes: tuple[int, ...] = ()
 
     def name_of(self, node_id: int) -> str:
         """Return a node's name, or "node <id>" if it has none."""
@@ -445,9 +450,15 @@ class ControlState(msgspec.Struct, frozen=True):
         return all(each.capabilities & capability for each in self.members.values() if each.extended)
 
     @property
-    def has_quorum(self) -> bool:
-        """Whether there are stores of level quorum."""
-        return any(store.level is Level.QUORUM for store in self.stores.values())
+    def default_level(self) -> Level:
+        """The level of the stores that have chosen none."""
+        return Level.QUORUM if self.feature_level >= COMMITS_LEVEL else Level.ASYNC
+
+    def level_of(self, store: str) -> Level:
+        """Return the level of a named or numbered store."""
+        if store in self.stores:
+            return self.stores[store].level
+        return Level.ASYNC if store in self.async_databases else self.default_level
 
     def replicas_of(self, store: str) -> int:
         """Return a store's replica count."""
@@ -514,6 +525,9 @@ class _Stored(msgspec.Struct, frozen=True):
     database_limits: tuple[StoreLimits, ...] = ()
     user_sources: bytes = b""
     databases_count: int = 0
+    async_databases: tuple[str, ...] = ()
+    unmerged_stores: tuple[str, ...] = ()
+    unmerged_nodes: tuple[int, ...] = ()
 
 
 def encode_state(state: ControlState) -> bytes:
@@ -560,6 +574,9 @@ def encode_state(state: ControlState) -> bytes:
             database_limits=tuple(state.database_limits[name] for name in sorted(state.database_limits)),
             user_sources=state.user_sources,
             databases_count=state.databases_count,
+            async_databases=state.async_databases,
+            unmerged_stores=state.unmerged_stores,
+            unmerged_nodes=state.unmerged_nodes,
         )
     )
 
@@ -611,4 +628,7 @@ def decode_state(data: bytes) -> ControlState:
         database_limits={each.name: each for each in stored.database_limits},
         user_sources=stored.user_sources,
         databases_count=stored.databases_count,
+        async_databases=stored.async_databases,
+        unmerged_stores=stored.unmerged_stores,
+        unmerged_nodes=stored.unmerged_nodes,
     )

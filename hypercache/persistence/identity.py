@@ -107,6 +107,7 @@ class Identity:
         self.clustered = stored.clustered if stored else False  # whether the cluster has ever had another member
         # The cluster's committed feature level, as far as this node has seen it; 0 for none.
         self.feature_level = (stored.feature_level or 0) if stored else 0
+        self.lowest_level = LOWEST_LEVEL  # see `hypercache.cluster_state.feature_level.lowest_level`; it is not saved
         # If a duplicate of this node runs on a copy of the directory and takes precedence, where that was detected; else empty.
         self.duplicate = ""
         self.forked = False  # whether this node's own cluster has turned out to be a duplicate of an existing one
@@ -175,8 +176,8 @@ class Identity:
 
     @property
     def needs_raise(self) -> bool:
-        """Whether an older release has left the directory in a cluster below `LOWEST_LEVEL`."""
-        return bool(self.cluster_id) and self.feature_level < LOWEST_LEVEL
+        """Whether an older release has left the directory in a cluster below `lowest_level`."""
+        return bool(self.cluster_id) and self.feature_level < self.lowest_level
 
     @property
     def write_refusal(self) -> str:

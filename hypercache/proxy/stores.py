@@ -6,7 +6,7 @@ import msgspec
 
 from hypercache.cluster.clients.member_commands import member_facts
 from hypercache.cluster_state.sharding import sharding_of
-from hypercache.raft_stores.named_stores import await_switch, database_limits, request_of, sharding_facts
+from hypercache.raft_stores.named_stores import await_switch, database_limits, follow_levels, request_of, sharding_facts
 from hypercache.raft_stores.state_waiters import StateWaiters
 from hypercache.raft_stores.stores import dropped_log
 from hypercache.resp.acl.account import NODE, Account
@@ -124,6 +124,10 @@ class ProxyStores:
         """Drop a store, and call ``done`` with the reply once this proxy has seen the change."""
         self._change([b"hypercache.store", b"drop", name.encode()], lambda state: name not in state.stores, done)
 
+    def set_level(self, name: str, level: str, done: Done) -> None:
+        """Change a store's level, and call ``done`` with the reply. The node sends it once this proxy has seen the change."""
+        self._client.request([b"hypercache.store", b"set", name.encode(), b"LEVEL", level.encode()], done)
+
     def set_limits(self, request: LimitsRequest, done: Done) -> None:
         """Change a store's limits, and call ``done`` with the reply. The node sends it once this proxy has seen the change."""
         command = [b"hypercache.store", b"set", request.name.encode()]
@@ -142,7 +146,7 @@ class ProxyStores:
         self._change(command, lambda state: sharding_of(state, name).mode == mode, done)
 
     def sharding_of(self, name: str) -> ShardingFacts | None:
-        """Return how a store is sharded; None unless it has level ``async``."""
+        """Return how a store is sharded; None if it does not exist or has level ``raft``."""
         return sharding_facts(self._client.state, name)
 
     def await_switch(self, name: str, done: Done) -> None:
@@ -155,7 +159,7 @@ class ProxyStores:
         self._change([b"hypercache.store", *arguments], lambda state: state.databases.get(number, "") == name, done)
 
     def recover(self, name: str, done: Done) -> None:
-        """Recover a store from its remaining replicas, accepting data loss, and call ``done`` with the reply."""
+        """End a store's wait for its holders, or the report of its loss, and call ``done`` with the reply."""
         self._client.request([b"hypercache.store", b"recover", name.encode(), b"ACCEPT-LOSS"], done)
 
     def _change(self, command: list[bytes], predicate: Callable[[ControlState], bool], done: Done) -> None:
@@ -193,14 +197,13 @@ class ProxyStores:
                 self._keyspace.define(
                     name, maxmemory=0, policy=NO_EVICTION, ttl_ms=0, level=str(each.level), replicas=each.replicas
                 )
+        follow_levels(self._keyspace, before, after)
         return changed
 
 
 def _is_same(one: StoreDefinition, other: StoreDefinition | None) -> bool:
-    """Return whether two definitions differ at most in their limits, which do not concern a proxy."""
-    return other is not None and one == msgspec.structs.replace(
-        other, maxmemory=one.maxmemory, eviction=one.eviction, ttl_ms=one.ttl_ms
-    )
+    """Return whether two definitions describe the same store. Its level and limits may have changed."""
+    return other is not None and one.created_index == other.created_index
 
 
 class ProxyMembers:

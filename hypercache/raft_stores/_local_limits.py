@@ -3,6 +3,7 @@
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from hypercache.cluster_state.old_logs import old_quorum
 from hypercache.cluster_state.remotes import covers
 from hypercache.cluster_state.sharding import is_numbered
 from hypercache.cluster_state.state import ControlState, Level, Role
@@ -17,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class LocalLimits:
-    """Keeps MAXMEMORY, EVICTION and TTL of the ``async`` and ``quorum`` stores current.
+    """Keeps MAXMEMORY, EVICTION and TTL of the ``async`` and ``quorum`` stores current, and the tombstones of unmerged stores.
 
     A starting node replays past limits, and a lower one would evict keys. So the limits of ``recovered``, the last state in its
     log, apply until ``is_replayed`` is true for a state.
@@ -35,6 +36,9 @@ class LocalLimits:
         self._recovered = recovered
         self._is_replayed = is_replayed
         self._databases: set[str] = set()  # the numbered stores that have been given limits
+        if recovered is not None:
+            # Before the stores are loaded.
+            keyspace.created.subscribe(lambda store: _pin_tombstones(store, self._recovered or ControlState()))
 
     def start(self) -> None:
         """Apply the recovered limits, because a single node serves before its replay. Call it once the stores are loaded."""
@@ -53,7 +57,7 @@ class LocalLimits:
         """Apply a new cluster state, whose stores must be defined already (`ClusterMachine.on_control`)."""
         if self._recovered is not None and self._is_replayed(after):
             self._recovered = None
-        elif before.stores is after.stores and before.database_limits is after.database_limits and before.remotes is after.remotes:
+        elif _inputs_of(before) == _inputs_of(after):
             return
         self._apply(after)
 
@@ -69,6 +73,7 @@ class LocalLimits:
     def _set(self, store: Store | None, state: ControlState) -> None:
         if store is None:
             return
+        _pin_tombstones(store, state)
         limits, policy = state.limits_of(store.name), None
         # If this node lacks the plug-in of a policy, its default one applies.
         with suppress(ConfigurationError):
@@ -76,6 +81,15 @@ class LocalLimits:
         # Only the source enforces MAXMEMORY. A copy needs a little more, or has fewer nodes.
         maxmemory = 0 if _is_copy(state, store.name) else limits.maxmemory
         self._keyspace.set_limits(store, maxmemory=maxmemory, policy=policy, ttl_ms=limits.ttl_ms)
+
+
+def _inputs_of(state: ControlState) -> tuple[object, ...]:
+    return state.stores, state.database_limits, state.remotes, state.unmerged_stores
+
+
+def _pin_tombstones(store: Store, state: ControlState) -> None:
+    """Only a tombstone keeps a deleted key from returning in the merge (`hypercache.cluster_state.old_logs.old_quorum`)."""
+    store.pin_tombstones(is_pinned=store.name in state.unmerged_stores or store.name in old_quorum.stores(state))
 
 
 def _is_copy(state: ControlState, name: str) -> bool:

@@ -8,7 +8,6 @@ from functools import cache
 from typing import TYPE_CHECKING, Final
 
 import msgspec
-from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from hypercache.changes.version_vectors import LaterStamp
@@ -17,14 +16,14 @@ from hypercache.cluster_state.commands import (
     Command,
     CreateStore,
     DropStore,
-    EmptyStore,
     MapDatabase,
+    SetLevel,
     SetSharding,
     SetStoreLimits,
     decode_outcome,
     proposal,
 )
-from hypercache.cluster_state.sharding import is_async, is_numbered, is_switched, mode_of
+from hypercache.cluster_state.sharding import is_numbered, is_ring_store, is_switched, mode_of
 from hypercache.cluster_state.state import ControlState, Level, Sharding, StoreDefinition
 from hypercache.errors import CommandError, ConfigurationError, MalformedMessageError, NotLeaderError
 from hypercache.limits import JOIN_TIMEOUT_SECONDS, READY_POLL_SECONDS, SHARDING_SWITCH_SECONDS
@@ -47,7 +46,6 @@ from hypercache.store import EvictionPolicy, Keyspace, Store, policy_named
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from twisted.internet.defer import Deferred
     from twisted.internet.interfaces import IReactorTime
     from twisted.python.failure import Failure
 
@@ -72,7 +70,6 @@ class ClusterStores:
         policies: Mapping[str, EvictionPolicy],
         clock: IReactorTime,
         resolver_registry: ConflictResolvers | None = None,
-        boots_committed: Callable[[], Deferred[None]] | None = None,
         *,
         barrier: Barrier | None = None,
     ) -> None:
@@ -83,8 +80,6 @@ class ClusterStores:
         self._machine = machine
         self._keyspace = keyspace
         self._policies = policies
-        # Fires when a quorum store may be created: the boots of recently started nodes are committed.
-        self._boots_committed = boots_committed or (lambda: deferLater(clock, 0))
         self.waiters = StateWaiters(lambda: machine.control.state, clock)
         keyspace.logged = machine.stores.stores
 
@@ -105,20 +100,24 @@ class ClusterStores:
             if refusal:
                 self._clock.callLater(0, done, error(f"ERR {refusal}"))
                 return
+        # Below feature level 8, an entry with the level `quorum` would create a store that this release cannot serve.
+        has_default_level = request.level in ("", Level.QUORUM)
         command = CreateStore(
             request.name,
-            request.level,
+            Level.ASYNC if has_default_level else request.level,
             request.replicas,
             request.maxmemory,
             eviction,
             request.ttl_ms,
             resolver,
             Sharding(request.sharding) if request.sharding else None,
+            has_default_level=has_default_level,
         )
-        if request.level == Level.QUORUM:
-            self._propose_for_quorum(command, done)
-        else:
-            self._clock.callLater(0, self._propose, command, done)
+        self._clock.callLater(0, self._propose, command, done)
+
+    def set_level(self, name: str, level: str, done: Callable[[bytes], None]) -> None:
+        """Change a store's level. ``done`` is called later with the reply."""
+        self._clock.callLater(0, self._propose, SetLevel(name, level), done)
 
     def set_limits(self, request: LimitsRequest, done: Callable[[bytes], None]) -> None:
         """Change a store's limits. ``done`` is called later with the reply."""
@@ -153,7 +152,7 @@ class ClusterStores:
         self._clock.callLater(0, self._propose, SetSharding(name, Sharding(mode)), done)
 
     def sharding_of(self, name: str) -> ShardingFacts | None:
-        """Return how a store is sharded; None unless it has level ``async``."""
+        """Return how a store is sharded; None if it does not exist or has level ``raft``."""
         return sharding_facts(self._machine.control.state, name)
 
     def await_switch(self, name: str, done: Callable[[bytes], None]) -> None:
@@ -202,23 +201,19 @@ class ClusterStores:
 
         self._log.propose(proposal(command)).addCallbacks(lambda result: done(_reply(result)), refused)
 
-    def _propose_for_quorum(self, command: Command, done: Callable[[bytes], None]) -> None:
-        self._boots_committed().addCallbacks(lambda _: self._propose(command, done), lambda _: done(error(NO_LEADER)))
-
     def recover(self, name: str, done: Callable[[bytes], None]) -> None:
-        """Accept a store's surviving data as complete. ``done`` is called later with the reply."""
-        self._propose_for_quorum(AcceptLoss(name), done)
-
-    def empty(self, name: str, done: Callable[[bytes], None]) -> None:
-        """Empty a quorum store. ``done`` is called later with the reply."""
-        self._propose_for_quorum(EmptyStore(name), done)
+        """End a store's wait for its holders, or the report of its loss. ``done`` is called later with the reply."""
+        self._clock.callLater(0, self._propose, AcceptLoss(name), done)
 
     # Applying the log
 
     def changed(self, before: ControlState, after: ControlState) -> None:
-        """Create and drop the stores other than raft stores to match their definitions (`ClusterMachine.on_control`)."""
-        if before.stores is after.stores:
-            return
+        """Make the stores other than raft stores match their definitions and levels (`ClusterMachine.on_control`)."""
+        if before.stores is not after.stores:
+            self._create_and_drop(before, after)
+        follow_levels(self._keyspace, before, after)
+
+    def _create_and_drop(self, before: ControlState, after: ControlState) -> None:
         for name, definition in before.stores.items():
             if definition.level != Level.RAFT and not _is_same(after.stores.get(name), definition):
                 self._keyspace.drop(name, dropped_log(name), created=definition.created_index)
@@ -251,6 +246,13 @@ class ClusterStores:
             _log.error("there are too many stores for {name}; a restart frees those that were dropped", name=name)
 
 
+def follow_levels(keyspace: Keyspace, before: ControlState, after: ControlState) -> None:
+    """Give the stores of a node or a proxy the levels of a new cluster state."""
+    inputs = [(each.cluster_id, each.feature_level, each.async_databases) for each in (before, after)]
+    if inputs[0] != inputs[1] or before.stores is not after.stores:
+        keyspace.set_levels(lambda name: str(after.level_of(name)))
+
+
 def await_switch(waiters: StateWaiters, name: str, done: Callable[[bytes], None], barrier: Barrier | None = None) -> None:
     """Call ``done`` with OK once no switch of a store's sharding is due on any live member, or with an error after a timeout."""
 
@@ -267,8 +269,8 @@ def await_switch(waiters: StateWaiters, name: str, done: Callable[[bytes], None]
 
 
 def sharding_facts(state: ControlState, name: str) -> ShardingFacts | None:
-    """Return how a store is sharded; None unless it has level ``async``."""
-    if not is_async(state, name):
+    """Return how a store is sharded; None if it does not exist or has level ``raft``."""
+    if not is_ring_store(state, name):
         return None
     return ShardingFacts(mode_of(state, name), name in state.layout.unsharded)
 
@@ -309,7 +311,7 @@ def _min_maxmemory() -> int:
 
 
 def _is_same(one: StoreDefinition | None, other: StoreDefinition) -> bool:
-    """Return True if two definitions describe the same store. Accepting a loss does not create a new store."""
+    """Return True if two definitions describe the same store. Its level and limits may have changed."""
     return one is not None and one.created_index == other.created_index
 
 

@@ -96,7 +96,7 @@ class Pairing:
         for name in remote.stores:
             if name not in state.stores and not is_numbered(name):
                 raise RemoteError(f"no such store: {name!r}")
-            if name in state.stores and (reason := obstacle(state.stores[name])):
+            if name in state.stores and (reason := obstacle(state, state.stores[name])):
                 raise RemoteError(reason)
 
     def _check_tier(self, side: str) -> None:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from hypercache.cluster_state._holders import ring_stores_in_use
 from hypercache.cluster_state.plans import target_layout_of, target_of
-from hypercache.cluster_state.sharding import anchor_slot, is_async
+from hypercache.cluster_state.sharding import anchor_slot, is_ring_store
 from hypercache.cluster_state.state import Layout, Loss, LossKind
 from hypercache.limits import VNODES_COUNT
 from hypercache.listeners import Listeners
@@ -88,7 +88,7 @@ class RingView:
         target_layout = target_layout_of(state)
         # A store that was dropped stays in the layout until the next plan.
         names = sorted({*state.layout.unsharded, *target_layout.unsharded})
-        replicas = {name: state.replicas_of(name) for name in names if is_async(state, name)}
+        replicas = {name: state.replicas_of(name) for name in names if is_ring_store(state, name)}
         own = state.members.get(self.own_id)
         is_outdated = own is not None and own.boot != self._boot
         # Below level 6, the restart of a node that was not in sync is recorded without a new ring version.

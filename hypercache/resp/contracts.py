@@ -341,6 +341,9 @@ class NamedStores(Protocol):
     def drop(self, name: str, done: Callable[[bytes], None]) -> None:
         """Drop a store. ``done`` is called later with the reply."""
 
+    def set_level(self, name: str, level: str, done: Callable[[bytes], None]) -> None:
+        """Change a store's level. ``done`` is called later with the reply, once the live members have applied it."""
+
     def set_limits(self, request: LimitsRequest, done: Callable[[bytes], None]) -> None:
         """Change a store's limits. ``done`` is called later with the reply, once the live members have applied them."""
 
@@ -351,7 +354,7 @@ class NamedStores(Protocol):
         """Choose whether a store is sharded. ``done`` is called later with the reply, possibly before the switch has ended."""
 
     def sharding_of(self, name: str) -> ShardingFacts | None:
-        """Return how a store is sharded; None unless it has level ``async``."""
+        """Return how a store is sharded; None if it does not exist or has level ``raft``."""
 
     def await_switch(self, name: str, done: Callable[[bytes], None]) -> None:
         """Call ``done``, now or later, with OK once no switch of a store's sharding is due, or with an error after a timeout."""
@@ -360,7 +363,7 @@ class NamedStores(Protocol):
         """Map a database number to a store, or remove its mapping if ``name`` is empty. ``done`` is called later with the reply."""
 
     def recover(self, name: str, done: Callable[[bytes], None]) -> None:
-        """Accept a store's surviving data as complete. ``done`` is called later with the reply."""
+        """End a store's wait for its holders, or the report of its loss. ``done`` is called later with the reply."""
 
     def find(self, name: str, done: Callable[[bytes | None], None]) -> None:
         """Catch up with the cluster's store definitions. ``done`` is called later with None or an error reply."""
@@ -601,6 +604,7 @@ class KeyspaceLike(Protocol):
     peak_bytes: int
     events: Any
     before_advance: Callable[[], None]
+    level_of: Callable[[str], str]
 
     @property
     def policy(self) -> Any: ...

@@ -4,8 +4,6 @@ from typing import Final
 
 import msgspec
 
-from hypercache.levels import ASYNC
-
 LATER_STAMP: Final = "later-stamp"
 VERSION_VECTOR: Final = "version-vector"
 DEFAULT_EVICTION: Final = "default"  # a numbered store follows each node's `memory.policy`
@@ -16,7 +14,7 @@ class StoreRequest(msgspec.Struct, frozen=True):
     """The definition of a new store."""
 
     name: str
-    level: str = ASYNC  # consistency level: ``async``, ``quorum`` or ``raft``
+    level: str = ""  # consistency level: ``async``, ``quorum`` or ``raft``; empty for the cluster's default
     replicas: int = 0  # copies of each key; 0 for the cluster's default
     maxmemory: int = 0  # the store's memory limit in bytes; 0 for none
     eviction: str = "none"
@@ -49,7 +47,7 @@ class StoreFacts(msgspec.Struct, frozen=True):
 
 
 class ShardingFacts(msgspec.Struct, frozen=True):
-    """How a store of level ``async`` is sharded."""
+    """How a store other than a raft store is sharded."""
 
     mode: str  # its own mode or, if it has none, the cluster's default
     unsharded: bool

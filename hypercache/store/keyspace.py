@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.levels import ASYNC
+from hypercache.levels import QUORUM
 from hypercache.limits import DATABASES_COUNT, EVICTION_SAMPLES_COUNT, STORES_MAX_COUNT, TOMBSTONES_MAX_COUNT
 from hypercache.listeners import Listeners
 from hypercache.store._limits import EVICTION_STEPS_PER_MS_COUNT, OPERATION_LOGS_MAX_BYTES
@@ -57,6 +57,7 @@ class Keyspace(MemoryLimits):
         self.packing = packing or Packing()  # the node's limits of the compact encodings, which CONFIG SET changes in place
         self.created: Listeners[[Store]] = Listeners()  # called with each new local store
         self.defined: Listeners[[]] = Listeners()  # called when a store has got another level or number of replicas
+        self.level_of: Callable[[str], str] = lambda name: QUORUM  # returns the level of a store by name (`set_levels`)
         self.databases = databases  # number of databases available to SELECT
         self.mapped: Mapping[int, str] = {}  # the named stores that take the place of databases, by number
         self._mapped_numbers: Mapping[str, int] = {}  # the lowest number of each
@@ -105,6 +106,7 @@ class Keyspace(MemoryLimits):
             tombstone_ttl_ms=self._tombstone_ttl_ms,
             memory=self.memory,
         )
+        store.level = self.level_of(name)
         store.alone, store.importing, store.packing = self._alone, self._importing, self.packing
         if self._owned_of is not None:
             store.owned = self._owned_of(store)
@@ -138,7 +140,7 @@ class Keyspace(MemoryLimits):
         policy: EvictionPolicy,
         ttl_ms: int,
         floor: int = 0,
-        level: str = ASYNC,
+        level: str = QUORUM,
         replicas: int = 0,
         conflict_resolver: Any = None,
         created: int = 0,
@@ -177,6 +179,15 @@ class Keyspace(MemoryLimits):
         if store.policy is not policy:
             store.policy = policy
         return True
+
+    def set_levels(self, level_of: Callable[[str], str]) -> None:
+        """Set the levels of all current and future stores by name."""
+        self.level_of = level_of
+        changed = [store for store in self.stores.values() if store.level != level_of(store.name)]
+        for store in changed:
+            store.level = level_of(store.name)
+        if changed:
+            self.defined()
 
     def drop(self, name: str, log: Any, *, created: int = 0) -> None:
         """Empty a store and hide it. ``log`` replies to clients that still have it selected.

@@ -184,7 +184,8 @@ def maintain(store: Store, out_of_time: Callable[[], bool], *, expires: bool = T
     store._tombstones.collect_settled(out_of_time)
     if store._tombstones.used_bytes and (store.forgets or store.floor):
         # The floor of a flush replaces the tombstones below it, also for a member that is offline.
-        aged = (store.now_ms - store._tombstones.ttl_ms) << MS_SHIFT if store.forgets else 0
+        forgets = store.forgets and not store._tombstones.is_pinned
+        aged = (store.now_ms - store._tombstones.ttl_ms) << MS_SHIFT if forgets else 0
         store._tombstones.collect(max(store.floor, aged), out_of_time)
     if expires and store.soonest <= store.now_ms and not store.keeps_expired:
         _expire_cycle(store, out_of_time)

@@ -590,6 +590,10 @@ class Store:
             stamp = tombstones.floors[slot]
         return stamp if stamp > self.floor else 0
 
+    def pin_tombstones(self, *, is_pinned: bool) -> None:
+        """Keep all tombstones that a replica may lack, also old ones, beyond their limit and in a full memory; or end that."""
+        self._tombstones.is_pinned = is_pinned
+
     def follow_queue(self, is_queued: Callable[[bytes], bool]) -> None:
         """Define `is_queued`. No limit drops such a key's tombstone, without which a new primary could not discard the deletion."""
         self._tombstones.is_needed = is_queued

@@ -73,6 +73,7 @@ class Tombstones:
         "evicted",
         "floors",
         "is_needed",
+        "is_pinned",
         "latest_lost",
         "limit",
         "lost",
@@ -96,6 +97,7 @@ class Tombstones:
         # Whether a slot's oldest tombstones become its floor near the limit, or are just dropped. False with a storage tier, where
         # a key that is missing from memory may still exist.
         self.raises_floors = True
+        self.is_pinned = False  # whether only `settle` and a flush remove tombstones, and neither their age nor a limit
         self.is_needed: Callable[[bytes], bool] | None = None  # returns whether a tombstone stays even beyond the limits
         self.evicted: set[bytes] = set()  # keys that were evicted rather than deleted; the storage tier has them
         # Expired keys whose event the primary may not have published (`hypercache.store.expiry_events`): the record's stamp, and
@@ -201,7 +203,7 @@ class Tombstones:
         self.used_bytes += stamps.__sizeof__() - before + len(key) + _ORDER_BYTES
         # Limit the steps: many stale entries may precede the oldest live one.
         for _ in range(_STEP_COUNT):
-            if self.count <= self.limit:
+            if self.count <= self.limit or self.is_pinned:
                 break
             self._drop_oldest()
         if self.count > self._near:
@@ -355,7 +357,7 @@ class Tombstones:
         entries = len(self._aged) + len(self._recent)
         for _ in range(_STEP_COUNT):
             order = self._aged or self._recent
-            if not order:
+            if not order or self.is_pinned:
                 break
             if order[0][0] in unreplicated if order[0][0] in self.evicted else evicted:
                 break

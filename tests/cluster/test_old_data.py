@@ -13,7 +13,7 @@ from hypercache.cluster_state.feature_level import Announcement, raise_of_old_da
 from hypercache.cluster_state.state import ControlState, FailoverRecord, Member, NodeKind, RingMember
 from hypercache.errors import NotLeaderError
 from hypercache.releases import FEATURE_LEVEL, LOWEST_LEVEL, UPGRADE_PATH
-from tests.cluster.loaded import ALWAYS, LEVELS, ask, key_of, not_ready, send, wait_ready
+from tests.cluster.loaded import ALWAYS, ask, key_of, not_ready, send, wait_ready
 from tests.cluster.test_consensus import cluster, leader_of, outcome_of
 from tests.cluster.test_feature_level import held_by
 
@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from tests.cluster.network import Network
     from tests.cluster.nodes import Node
 
+LEVELS = ("async", "raft")  # `test_old_quorum` has the third
 OLD_LEVEL = LOWEST_LEVEL - 1
 OLD = {"feature_level": OLD_LEVEL}
 PREVIOUS = {"feature_level": LOWEST_LEVEL}
@@ -32,12 +33,7 @@ PREVIOUS = {"feature_level": LOWEST_LEVEL}
 def older_release() -> Iterator[None]:
     """Let nodes run at `OLD_LEVEL`."""
     with pytest.MonkeyPatch.context() as patch:
-        for module in (
-            "persistence.identity",
-            "cluster.nodes.membership",
-            "cluster.control.observer",
-            "cluster.control.control_plane",
-        ):
+        for module in ("persistence.identity", "cluster.nodes.membership", "cluster_state.feature_level"):
             patch.setattr(f"hypercache.{module}.LOWEST_LEVEL", OLD_LEVEL)
         yield
 

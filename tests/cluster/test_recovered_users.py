@@ -12,6 +12,8 @@ from hypercache.cluster_state.commands import (
     ChangeUsers,
     CopyFromRemote,
     CreateStore,
+    FoundCluster,
+    RaiseFeatureLevel,
     UserChange,
     proposal,
 )
@@ -22,6 +24,7 @@ from hypercache.raft.sessions import Sessions
 from hypercache.raft_stores.snapshot_chunks import frame
 from hypercache.scripting.libraries import Library
 from hypercache.wire.messages import LogEntry, Propose
+from tests.cluster_state.plane import node
 
 if TYPE_CHECKING:
     from hypercache.cluster_state.commands import Command
@@ -62,3 +65,14 @@ def test_definitions_of_a_standby_follow_the_deletion_of_its_own_library() -> No
     entries = [entry(1, ChangeLibraries(drop=("lib",))), entry(2, copy)]
     state = last_state(storage, Recovered(HardState(), SnapshotMeta(7, 1, Configuration((1,))), entries))
     assert state.remotes["dr"].copied_libraries == ("lib",)
+
+
+def test_stores_follow_the_rules_of_the_level_at_their_place_in_the_log() -> None:
+    def stores_after(*commands: Command) -> set[str]:
+        entries = [entry(number, each) for number, each in enumerate((*commands, CreateStore("cache", "quorum", eviction="lru")))]
+        storage: Any = None
+        return set(last_state(storage, Recovered(HardState(), SnapshotMeta(0, 0, Configuration((1,))), entries)).stores)
+
+    old, new = (FoundCluster(1, node(1), feature_level=level) for level in (7, 8))
+    assert stores_after(old) == stores_after(old, new) == set()
+    assert stores_after(new) == stores_after(old, RaiseFeatureLevel(8, ((1, 1, 0),))) == {"cache"}

@@ -68,7 +68,6 @@ def test_bad_options_change_nothing() -> None:
         ((1, "TTL", 1, "SHARDING", "on"), "either MAXMEMORY, EVICTION and TTL, or SHARDING"),
         (("locks", "REPLICAS", 1), "either MAXMEMORY"),
         (("locks", "EVICTION", "default"), "unknown eviction policy"),
-        (("locks", "TTL", 1, "EVICTION", "lru"), "evicts nothing"),
     ):
         assert cause in str(cluster.ask(1, STORE, "SET", *arguments))
     assert (cluster.state.stores, cluster.state.database_limits) == (before.stores, {})

@@ -129,7 +129,7 @@ def test_a_store_that_is_created_again_does_not_inherit_its_sharding() -> None:
         ("SET nothing SHARDING off", "ERR no such store"),
         ("SET db2 SHARDING off", "ERR DB index is out of range"),
         ("CREATE s SHARDING maybe", "ERR SHARDING is on or off"),
-        ("CREATE s LEVEL quorum SHARDING off", "ERR only a store of level async"),
+        ("CREATE s LEVEL raft SHARDING on", "ERR a store of level raft is never sharded"),
     ],
 )
 def test_invalid_choices_are_refused(command: str, error: str) -> None:

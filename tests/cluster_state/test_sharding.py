@@ -36,7 +36,9 @@ def modes_after_raise(plane: Plane, *names: str) -> list[Sharding]:
     return [mode_of(plane.state, name) for name in names]
 
 
-@pytest.mark.parametrize(("level", "sharding", "unsharded"), [(8, OFF, ("db1", "default", "new")), (8, ON, ()), (7, OFF, ())])
+@pytest.mark.parametrize(
+    ("level", "sharding", "unsharded"), [(8, OFF, ("db1", "default", "new", "safe")), (8, ON, ()), (7, OFF, ())]
+)
 def test_a_new_cluster_and_a_new_store_have_their_layout_at_once_from_level_8(
     level: int, sharding: Sharding, unsharded: tuple[str, ...]
 ) -> None:

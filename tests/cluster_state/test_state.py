@@ -136,6 +136,9 @@ def test_a_snapshot_holds_all_of_the_state() -> None:
         imports=(Import("old:6379", 9, {"id": 14}, "has not finished", "10.0.0.1", 6379, -1, 5, b"lineage"),),
         user_sources=b"record",
         databases_count=32,
+        async_databases=("db1",),
+        unmerged_stores=("locks",),
+        unmerged_nodes=(2,),
     )
     # Every field is set, so that a lost one is detected.
     assert all(getattr(state, field) for field in state.__struct_fields__)

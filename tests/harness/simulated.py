@@ -3,6 +3,8 @@
 from itertools import count
 from typing import TYPE_CHECKING, Any
 
+from hypercache.cluster_state.commands import SetLevel
+from hypercache.cluster_state.sharding import numbered_stores
 from hypercache.slots import slot_of
 from hypercache.testing.cluster.process import SimulatedProxy
 from hypercache.testing.cluster.world import SHARDED, World
@@ -56,6 +58,7 @@ class SimulatedCluster(Cluster):
 
     ``settings`` are ``section.key=value``, and ``ahead`` has each node's clock offset in seconds. A node that is stopped or killed
     keeps its keys only with ``durable``. ``sharded`` adds ``cluster.sharding=on``; without it the nodes have the default.
+    ``level`` is that of the numbered databases; without it they have the default.
     """
 
     def __init__(
@@ -66,9 +69,14 @@ class SimulatedCluster(Cluster):
         ahead: Sequence[float] = (),
         plugins: Plugins | None = None,
         sharded: bool = True,
+        level: str = "",
     ) -> None:
         settings = (SHARDED, *settings) if sharded else settings
         self.world = World(1, [vnodes] * size, ahead or [0.0] * size, ("resp.databases=2", *settings), plugins)
+        for name in numbered_stores(self.world.settings.resp.databases) if level else ():
+            self.world.log.append(SetLevel(name, level))
+            assert self.state.level_of(name) == level
+        self.world.founded = self.world.log.last
         self.world.start()
         self.run(1.0)
 

@@ -222,7 +222,6 @@ def test_select_accepts_numbers_and_names_of_numbered_stores() -> None:
         (("create", "s", "maxmemory", 64), b"-ERR MAXMEMORY is 64 bytes, and a store with a single key takes"),
         (("create", "s", "ttl", -1), b"-ERR value is out of range"),
         (("create", "s", "level", "best"), b"-ERR a store's level is one of"),
-        (("create", "s", "level", "quorum", "eviction", "lru"), b"-ERR a store of level quorum evicts nothing"),
         (("create", "s", "level", "raft", "replicas", 2), b"-ERR a store of level raft is replicated to every member"),
         (("create", "s", "eviction", "best"), b"-ERR unknown eviction policy 'best'"),
         (("create", "s", "conflict", "best"), b"-ERR CONFLICT is later-stamp or version-vector"),
@@ -230,10 +229,6 @@ def test_select_accepts_numbers_and_names_of_numbered_stores() -> None:
         (
             ("create", "s", "conflict", "version-vector", "resolver", "best"),
             b"-ERR unknown conflict resolver 'best'; there are: later-stamp",
-        ),
-        (
-            ("create", "s", "level", "quorum", "conflict", "version-vector"),
-            b"-ERR a store of level quorum has no",
         ),
         (("create", "s", "level", "raft", "conflict", "version-vector"), b"-ERR a store of level raft has no"),
         (("create", "db3"), b"-ERR the name 'db3' belongs to a built-in store"),

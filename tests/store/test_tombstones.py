@@ -304,3 +304,13 @@ def test_a_collection_does_not_outlast_what_the_replicas_had_confirmed(reset: st
         bury(buried, key, stamp_at(1))
     buried.collect_settled(never)
     assert buried.count == len(keys)
+
+
+def test_pinned_tombstones_outlast_their_limit_and_a_full_memory() -> None:
+    tombstones = Tombstones(2, 1000)
+    tombstones.is_pinned = True
+    for stamp, key in enumerate((b"a", b"b", b"c"), 1):
+        tombstones.bury(slot_of(key), key, stamp)
+    assert (tombstones.drop_some(), tombstones.count) == (False, 3)
+    tombstones.is_pinned = False
+    assert tombstones.drop_some()

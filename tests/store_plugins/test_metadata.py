@@ -195,7 +195,7 @@ def test_a_restarted_node_shows_only_the_last_entries(net: Network, size: int) -
     assert state(node).seen == [ENTRY]
     for number in range(2, size + 1):
         start(net, number)
-    net.until(lambda: node.control.boot_barrier.all_known())
+    net.until(lambda: node.control.are_boots_committed())
     assert change(node, b"v", b"w") is True
     assert state(node).seen == [ENTRY, {b"n": b"w"}]
 

@@ -7,7 +7,7 @@ from twisted.internet.defer import Deferred, ensureDeferred
 
 from hypercache.cluster.clients._limits import SENTINEL_REFERRAL_WAIT_SECONDS
 from hypercache.cluster_state.commands import SetAnchor, decode_outcome, proposal
-from hypercache.cluster_state.sharding import anchor_slot, is_async, sharding_of
+from hypercache.cluster_state.sharding import anchor_slot, is_ring_store, sharding_of
 from hypercache.limits import SHARDING_SWITCH_SECONDS
 from hypercache.raft_stores.gateway import UNKNOWN, refusal_line
 from hypercache.raft_stores.state_waiters import StateWaiters
@@ -126,8 +126,8 @@ class MonitoredCluster:
     async def _fail_over(self, store: str) -> bytes:
         """Give the store another anchor slot. The plan that follows hands it over like any other, without losing writes."""
         state = self._control.state
-        if not is_async(state, store):
-            return error(f"ERR only a store of level async has a primary to move; any node serves '{store}'")
+        if not is_ring_store(state, store):
+            return error(f"ERR a store of level raft has no primary to move; any node serves '{store}'")
         if self.primary(store) is None:
             return error("NOQUORUM this node does not reach a majority of the voters")
         if sharding_of(state, store).anchor not in (None, self._ring.anchor_of(store)):
@@ -168,7 +168,7 @@ class MonitoredCluster:
         return node == self.own_id or (received is not None and self._clock.seconds() - received <= self._silence)
 
     def _view(self, store: str) -> View:
-        return self._ring.view.of(store) if is_async(self._control.state, store) else self._ring.view
+        return self._ring.view.of(store) if is_ring_store(self._control.state, store) else self._ring.view
 
     def _holders(self, store: str) -> Collection[int]:
         return self._view(store).holders(self._ring.anchor_of(store), self._control.state.replicas_of(store))

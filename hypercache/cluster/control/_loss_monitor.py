@@ -8,11 +8,11 @@ from msgspec.structs import replace
 from twisted.logger import Logger
 
 from hypercache.admin._losses import LossMessage, loss_messages
-from hypercache.cluster_state._holders import async_stores, by_holders
+from hypercache.cluster_state._holders import by_holders, ring_stores
 from hypercache.cluster_state._loss_findings import Returning, found_on_return
 from hypercache.cluster_state.commands import ReportKeys
 from hypercache.cluster_state.losses import are_losses_estimated
-from hypercache.cluster_state.sharding import is_async
+from hypercache.cluster_state.sharding import is_ring_store
 from hypercache.cluster_state.state import LossKind
 from hypercache.limits import LOSS_REPORT_SECONDS, LOSS_WARNING_SECONDS
 from hypercache.listeners import Listeners
@@ -120,7 +120,7 @@ class LossMonitor:
         """Return the command that records the stores with their first keys, if there are any."""
         state = self._state()
         filled = (name for name, store in self._keyspace.stores.items() if store.count)
-        names = sorted(name for name in filled if name not in state.used_stores and is_async(state, name))
+        names = sorted(name for name in filled if name not in state.used_stores and is_ring_store(state, name))
         return ReportKeys(tuple(names)) if names else None
 
     def maintain(self) -> None:
@@ -134,7 +134,7 @@ class LossMonitor:
 
     def _groups(self, state: ControlState) -> dict[Holders, list[str]]:
         view = self._ring.view
-        return by_holders(state, async_stores(state, self._keyspace.databases), lambda name: view.of(name).table)
+        return by_holders(state, ring_stores(state, self._keyspace.databases), lambda name: view.of(name).table)
 
     # Reports to the operator
 
@@ -164,7 +164,7 @@ class LossMonitor:
                 log("{text}; {advice}", text=each.text, advice=each.advice)
 
     def stats(self) -> dict[str, dict[str, Any]]:
-        """Return the section ``losses`` of `/stats`: what each ``async`` store has lost, and which nodes it waits for."""
+        """Return the section ``losses`` of `/stats`: what each store has lost, and which nodes it waits for."""
         state, oldest_ms = self._state(), (self._wall() - LOSS_REPORT_SECONDS) * 1000
         by_store: dict[str, list[Loss]] = {name: [] for name in self._keyspace.stores}
         for each in state.losses if self._mode != "storage" else ():
@@ -175,7 +175,7 @@ class LossMonitor:
                 for name in set(each.stores).intersection(state.used_stores):
                     by_store.setdefault(name, []).append(each)
         view = self._ring.view
-        names = (name for name in sorted({*by_store, *view.waits}) if is_async(state, name))
+        names = (name for name in sorted({*by_store, *view.waits}) if is_ring_store(state, name))
         return {name: _row(state, by_store.get(name, []), self._expected) | _waiting_row(view, name) for name in names}
 
 

@@ -14,7 +14,6 @@ from hypercache.cluster._limits import RAFT_ANSWER_SECONDS
 from hypercache.cluster.control._log_files import LogFiles, must_rejoin
 from hypercache.cluster.control._retirement import Retirement
 from hypercache.cluster.control._succession import Succession
-from hypercache.cluster.control.boot_barrier import BootBarrier
 from hypercache.cluster.control.data_plane import DataPlane
 from hypercache.cluster.control.departure import Departure
 from hypercache.cluster.control.leader_log import LeaderLog, log_removal
@@ -29,7 +28,7 @@ from hypercache.cluster.nodes.failure_detector import FailureDetector
 from hypercache.cluster.nodes.handlers import leave_handler, plan_handler
 from hypercache.cluster.nodes.history import founding_wait
 from hypercache.cluster_state.commands import AddMember, FoundCluster
-from hypercache.cluster_state.feature_level import absent_nodes, level_refusal
+from hypercache.cluster_state.feature_level import absent_nodes, holding_members, level_refusal, lowest_level
 from hypercache.cluster_state.leader_actions import Policy
 from hypercache.cluster_state.members import former_selves
 from hypercache.cluster_state.plans import reported_view
@@ -45,7 +44,7 @@ from hypercache.raft import Raft
 from hypercache.raft_driver.driver import Consensus, ConsensusLimits
 from hypercache.raft_driver.links import SENDERS, Links, RaftHandler
 from hypercache.raft_driver.settings import raft_options
-from hypercache.releases import LOWEST_LEVEL
+from hypercache.releases import FEATURE_LEVEL
 from hypercache.slots import Placement
 from hypercache.wire import Message, NodeType
 from hypercache.wire.messages import ClosedPorts, ClusterState, PlanReport, Suspicion
@@ -135,7 +134,6 @@ class ControlPlane:
         )
         self._retirement = Retirement(identity.node_id, lambda: self.state, self._is_reporting_in_sync, clock)
         self._state_pusher = StatePusher(lambda: self.state, self._member_links, clock)
-        self.boot_barrier = BootBarrier(identity, lambda: self.state, self._member_links, clock)
         # Fires when this node has decided whether to found its cluster (`founding_wait`).
         self.founding_decided: Deferred[None] = Deferred()
         self._founding: Any = None
@@ -211,7 +209,6 @@ class ControlPlane:
         self._end_founding_wait()
         self._state_pusher.stop()
         self._departure.stop()
-        self.boot_barrier.stop()
         if self._level_raise is not None:
             self._level_raise.stop()
         if self._reconciler is not None:
@@ -261,7 +258,7 @@ class ControlPlane:
             plugins=self.store_plugins,
             data=self.data,
             # Until a member's restart is committed it looks in sync, and this node may have compared with an empty copy.
-            is_in_sync=lambda: self.boot_barrier.all_known() and self.data.is_in_sync(),
+            is_in_sync=lambda: self.are_boots_committed() and self.data.is_in_sync(),
             is_fit=lambda: not self._retirement.is_stepping_back and self.data.is_fit(),
             is_indexing=lambda: self.is_indexing(),
             is_drained=lambda: self._drained,
@@ -293,9 +290,16 @@ class ControlPlane:
             announced=membership.announcements,
             obstacle=self.raise_obstacle,
             done=reconciler.start,
+            interrupt=self._interrupt_for_raise,
             clock=self._clock,
         )
         self._level_raise.start()
+
+    def _interrupt_for_raise(self) -> None:
+        assert self._reconciler is not None, "the group has started"
+        assert self._membership is not None
+        self._reconciler.stop()
+        self._membership.drop_old_releases()
 
     def _open_group(self) -> Consensus:
         """Create the Raft driver from the recovered log."""
@@ -408,6 +412,13 @@ class ControlPlane:
         known = self.state.members.get(self._identity.node_id)
         return known is not None and known.boot == self._identity.boot and known.is_in_sync
 
+    def are_boots_committed(self) -> bool:
+        """Return whether the cluster state has the current boot of this node and of every linked member."""
+        members, own = self.state.members, self.state.members.get(self._identity.node_id)
+        if own is None or own.boot != self._identity.boot:
+            return False
+        return all(members[link.node_id].boot >= link.boot for link in self._member_links() if link.node_id in members)
+
     def step_back(self) -> Deferred[bool]:
         """Hand this node's primary roles to other nodes before shutdown.
 
@@ -441,7 +452,7 @@ class ControlPlane:
     def propose(self, data: bytes, admit: Callable[[], Verdict] | None = None, *, is_removal: bool = False) -> Deferred[bytes]:
         """Propose an entry (`Consensus.propose`). Fails with NotLeaderError if the node is in no Raft group.
 
-        So does all but the removal of a member while the cluster is below `LOWEST_LEVEL`: the old release may read the log again.
+        So does all but the removal of a member while the cluster is below its lowest level: the old release may read the log again.
         """
         if self.consensus is None or (self._identity.needs_raise and not is_removal):
             return fail(NotLeaderError(0))
@@ -460,8 +471,10 @@ class ControlPlane:
         return {} if self._membership is None else self._membership.announcements()
 
     def raise_obstacle(self) -> str:
-        """Return what a cluster below `LOWEST_LEVEL` waits for."""
+        """Return what a cluster below its lowest level waits for."""
         absent = absent_nodes(self.state, self.announcements())
+        if not absent and (holding := holding_members(self.state, self.announcements())):
+            return f"node {self.state.format_nodes(*holding)} to start without cluster.max_feature_level: there is a quorum store"
         if not absent:
             return "the Raft log"
         return (
@@ -471,10 +484,12 @@ class ControlPlane:
         )
 
     def _check_pushed_level(self, link: PeerLink, message: ClusterState) -> None:
-        """Look at a member's state only until the log has shown that the cluster has `LOWEST_LEVEL`."""
+        """Look at a member's state only if it is later than this node's, and the cluster may have older members."""
         assert self._membership is not None, "it has a link"
-        if self.state.feature_level < LOWEST_LEVEL and decode_state(message.state).feature_level < LOWEST_LEVEL:
-            self._membership.refuse_old_cluster(link.node_id)
+        if self.state.feature_level < FEATURE_LEVEL and message.version > self.state.version:
+            state = decode_state(message.state)
+            if state.feature_level < lowest_level(state):
+                self._membership.refuse_old_cluster(link.node_id, lowest_level(state))
 
     def _linked_members(self) -> list[AddMember]:
         return self.admission.describe_members(self._member_links())
@@ -492,6 +507,8 @@ class ControlPlane:
             self._failed(StorageError(refusal))
             return
         self._refuse_reused_boot()
+        if self._level_raise is not None:
+            self._level_raise.follow(state)
         self._state_pusher.changed()
         if self.consensus is not None:
             # Announce the commit at once: commands on moving slots wait while nodes use different rings, and the client that made
@@ -515,7 +532,6 @@ class ControlPlane:
         membership.state_changed(state, before.members.keys() - state.members.keys())
         self._changed()
         self.admission.settle(state)
-        self.boot_barrier.changed()
         self._departure.check()
         if self._settings.node.replace_former_self and self._replacing is None:
             self._replacing = self._clock.callLater(0, self._remove_former_selves)
@@ -544,7 +560,7 @@ class ControlPlane:
 
     def report_fitness(self) -> None:
         """Report a change of `DataPlane.is_fit` without waiting for the next heartbeat."""
-        if self._reconciler is not None:
+        if self._reconciler is not None and not self._identity.needs_raise:
             self._reconciler.propose_own_update()
 
     def report_progress(self) -> None:

@@ -1,4 +1,4 @@
-"""Raises a cluster whose data directories are below `LOWEST_LEVEL` (docs/internals/formats.md).
+"""Raises a cluster that is below the lowest level at which this release serves it (docs/internals/formats.md).
 
 Until then a node only takes part in Raft. Its reconciler does not run, so the cluster state records neither its restart nor a
 failure. To the stores, the whole old log is a replay that precedes an ordinary restart of all nodes.
@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 from twisted.logger import Logger
 
 from hypercache.cluster_state.commands import proposal
-from hypercache.cluster_state.feature_level import raise_of_old_data
+from hypercache.cluster_state.feature_level import lowest_level, raise_of_old_data
 from hypercache.errors import HyperCacheError
 from hypercache.net.reactor.periodic import PeriodicTask
 
@@ -29,7 +29,11 @@ _CHECK_SECONDS: Final = 0.02
 
 
 class LevelRaise:
-    """Proposes the raise while this node leads. Calls ``done`` once the data directory has the level, at once if it has."""
+    """Proposes the raise while this node leads.
+
+    Calls ``done`` once the data directory has the level, at once if it has. Calls ``interrupt`` if a raise becomes necessary later,
+    because an older member has created a `quorum` store, or this node's log lacked one. ``done`` then follows again.
+    """
 
     def __init__(
         self,
@@ -40,6 +44,7 @@ class LevelRaise:
         announced: Callable[[], Mapping[int, Announcement]],
         obstacle: Callable[[], str],
         done: Callable[[], None],
+        interrupt: Callable[[], None],
         clock: IReactorTime,
     ) -> None:
         self._identity = identity
@@ -49,6 +54,8 @@ class LevelRaise:
         self._obstacle = obstacle  # returns what the raise waits for
         self._logged = ""
         self._done = done
+        self._interrupt = interrupt
+        self._is_done = False
         self._periodic = PeriodicTask(self._check, clock)
 
     def start(self) -> None:
@@ -56,17 +63,33 @@ class LevelRaise:
         if self._identity.needs_raise:
             self._periodic.start(_CHECK_SECONDS)
         else:
-            self._done()
+            self._end()
+
+    def follow(self, state: ControlState) -> None:
+        """Follow a change of the cluster state. One that lacks this boot is replayed, and its stores may have been dropped."""
+        own = state.members.get(self._identity.node_id)
+        if own is not None and own.boot == self._identity.boot:
+            self._identity.lowest_level = lowest_level(state)
+            if self._identity.needs_raise:
+                self._periodic.start(_CHECK_SECONDS, now=False)
 
     def stop(self) -> None:
         """Stop the periodic check."""
         self._periodic.stop()
 
+    def _end(self) -> None:
+        self.stop()
+        if not self._is_done:
+            self._is_done = True
+            self._done()
+
     def _check(self) -> Deferred[object] | None:
         if not self._identity.needs_raise:
-            self.stop()
-            self._done()
+            self._end()
             return None
+        if self._is_done:
+            self._is_done = False
+            self._interrupt()
         if (obstacle := self._obstacle()) != self._logged:
             self._logged = obstacle
             _log.info("the raise of the feature level waits for {obstacle}", obstacle=obstacle)
@@ -74,6 +97,7 @@ class LevelRaise:
         # Until an entry of this term is applied, the state may lack members.
         if not self._consensus.leads or raft.log.term_of(raft.log.applied) != raft.term:
             return None
+        self._identity.lowest_level = lowest_level(self._state())
         command = raise_of_old_data(self._state(), self._announced())
         if command is None:
             return None

@@ -11,11 +11,11 @@ from twisted.logger import Logger
 
 from hypercache.cluster.control.leader_log import log_removal
 from hypercache.cluster.nodes.members import is_intact_member
+from hypercache.cluster_state.feature_level import lowest_level
 from hypercache.cluster_state.state import ControlState, MemberState, NodeKind, decode_state
 from hypercache.errors import MalformedMessageError
 from hypercache.listeners import Listeners
 from hypercache.net.peers.handlers import OneWayHandler
-from hypercache.releases import LOWEST_LEVEL
 from hypercache.wire import Status
 from hypercache.wire.messages import ClusterState, NodeJoinRequest, NodeJoinResponse
 
@@ -68,9 +68,9 @@ class ClusterObserver:
                 node=self.state.format_nodes(sender),
             )
             return
-        if state.feature_level < LOWEST_LEVEL:
+        if state.feature_level < lowest_level(state):
             if self._membership is not None:
-                self._membership.refuse_old_cluster(sender)
+                self._membership.refuse_old_cluster(sender, lowest_level(state))
             return
         before, self.state = self.state, state
         if self._membership is not None:

@@ -100,9 +100,7 @@ class PlanReports:
         if state.plan is None or target is None:
             is_done = is_report_due(state, self._node_id) and not self._has_former_slots()
             return PlanProgress(0, member.boot, view=state.ring_version) if is_done else None
-        # With quorum stores, nodes that lose slots report too: they are primaries until the plan ends.
-        reporters = (*target, *state.ring) if state.has_quorum else target
-        if all(each.node_id != self._node_id for each in reporters):
+        if all(each.node_id != self._node_id for each in target):
             return None
         stats = self.stats(state.plan.index)
         self.has_reported = True

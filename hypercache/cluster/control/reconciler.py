@@ -173,6 +173,7 @@ class Reconciler:
         for timer in (self._scheduled, self._extra_check):
             if timer is not None and timer.active():
                 timer.cancel()
+        self._scheduled = self._extra_check = None
 
     def schedule_check(self) -> None:
         """Schedule a check, because the cluster state or the leader has changed."""

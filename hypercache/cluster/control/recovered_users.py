@@ -5,11 +5,14 @@ come back during that time, a mapped database must not select its former store, 
 """
 
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
-from hypercache.cluster_state.apply import apply_encoded
-from hypercache.cluster_state.commands import AddMember, FoundCluster, RemoveMember, decode_command
+from msgspec.structs import replace
+
+from hypercache.cluster_state.apply import apply
+from hypercache.cluster_state.commands import AddMember, FoundCluster, RaiseFeatureLevel, RemoveMember, decode_command
 from hypercache.cluster_state.entries import EntryKind, split_entry
+from hypercache.cluster_state.feature_level import at_level
 from hypercache.cluster_state.machine import ControlMachine
 from hypercache.cluster_state.state import ControlState
 from hypercache.errors import MalformedMessageError
@@ -23,22 +26,36 @@ if TYPE_CHECKING:
 
     from hypercache.persistence.raft.log import RaftStorage, Recovered
 
+_WORDS: Final = (b"User", b"Store", b"Database", b"Metadata", b"Remote", b"Libraries", b"FoundCluster", b"RaiseFeatureLevel")
+"""The tags of the relevant commands contain these words, so nearly all other entries are skipped without decoding."""
+
 
 def last_state(storage: RaftStorage, recovered: Recovered) -> ControlState:
     """Return those parts of the state after the snapshot and all later entries, committed or not. Raises MalformedMessageError."""
     state = _snapshot_state(storage, recovered)
     seen: set[tuple[int, int]] = set()  # a retried proposal may be in the log twice
     for entry in recovered.entries:
-        # The tags of the relevant commands contain these words, so this skips decoding nearly all other entries.
-        if entry.type == EntryType.DATA and any(
-            word in entry.data for word in (b"User", b"Store", b"Database", b"Metadata", b"Remote", b"Libraries")
-        ):
+        if entry.type == EntryType.DATA and any(word in entry.data for word in _WORDS):
             proposed = proposal_of(entry.data)
             _, _, kind, rest_of_entry = split_entry(proposed.data)
             if kind == EntryKind.CONTROL and (proposed.client_id, proposed.sequence) not in seen:
                 seen.add((proposed.client_id, proposed.sequence))
-                state = apply_encoded(state, rest_of_entry, 0, 0).state
+                state = _applied(state, rest_of_entry)
     return state
+
+
+def _applied(state: ControlState, data: bytes) -> ControlState:
+    """Apply an entry to a state that lacks the members. The rules of the stores depend on the level, so each raise counts."""
+    try:
+        command = decode_command(data)
+    except MalformedMessageError:
+        return state
+    if isinstance(command, FoundCluster):
+        # A founder repeats the command until it is applied, and only the first one sets the level.
+        return state if state.cluster_id else replace(state, cluster_id=command.cluster_id, feature_level=command.feature_level)
+    if isinstance(command, RaiseFeatureLevel):
+        return at_level(state, max(state.feature_level, command.level))
+    return apply(state, command, 0, 0).state
 
 
 def last_addresses(storage: RaftStorage, recovered: Recovered) -> dict[int, str]:

@@ -35,7 +35,7 @@ from hypercache.net.addresses import ANYWHERE, format_address, parse_address
 from hypercache.net.dialer import DUPLICATE_LINK
 from hypercache.net.peers.handshake import supports_our_version
 from hypercache.net.peers.shutdown import SHUTTING_DOWN
-from hypercache.releases import FEATURE_LEVEL, LOWEST_LEVEL, UPGRADE_PATH, describe_level
+from hypercache.releases import FEATURE_LEVEL, LOWEST_LEVEL, UPGRADE_PATH, describe_level, upgrade_path
 from hypercache.wire import Capability, ErrorCode, NodeType, Status
 from hypercache.wire.header import BASE_VERSION, HIGHEST_VERSION
 from hypercache.wire.messages import (
@@ -404,19 +404,23 @@ class Membership:
             self.identity.record_feature_level(level)
         except ConfigurationError as error:
             _log.error("{reason}", reason=str(error))
+        self.drop_old_releases()
+
+    def drop_old_releases(self) -> None:
+        """Close the links that the level of the data directory rules out."""
         for link in self.links():
             if refusal := self._refuse_old_release(link):
                 link.lose(refusal)
 
-    def refuse_old_cluster(self, node_id: int) -> None:
-        """Handle a member's cluster state below `LOWEST_LEVEL`. Hello does not show that another member holds the cluster there.
+    def refuse_old_cluster(self, node_id: int, lowest_level: int) -> None:
+        """Handle a member's cluster state below its lowest level. Hello does not show that a member holds the cluster there.
 
         A member of this release with such a state does not serve, and is about to raise the level.
         """
         link = self.link_to(node_id)
         if link is not None and link.greeting is not None and announcement_of(link.greeting).level < FEATURE_LEVEL:
-            self._log_refusal(link, UPGRADE_PATH)
-            link.lose(UPGRADE_PATH)
+            self._log_refusal(link, upgrade_path(lowest_level))
+            link.lose(upgrade_path(lowest_level))
 
     def _remove(self, node_id: int) -> None:
         member = self._members.pop(node_id, None)
@@ -520,7 +524,7 @@ class Membership:
         announced, identity = announcement_of(greeting), self.identity
         if identity.needs_raise:
             # The previous release would serve and replicate at the old level.
-            return UPGRADE_PATH if announced.level < FEATURE_LEVEL else ""
+            return upgrade_path(identity.lowest_level) if announced.level < FEATURE_LEVEL else ""
         if not identity.cluster_id and announced.allowed < LOWEST_LEVEL:
             return UPGRADE_PATH
         if greeting.node_type == NodeType.STORAGE and not announced.capabilities & TYPES_BIT:

@@ -10,9 +10,9 @@ from msgspec.structs import replace
 from hypercache.cluster_state.commands import Code, CreateStore, RecordUse, SetDefaultSharding, SetSharding
 from hypercache.cluster_state.effects import Effect, refused
 from hypercache.cluster_state.sharding import (
-    is_async,
     is_held_by_all,
     is_numbered,
+    is_ring_store,
     is_supported,
     mode_of,
     numbered_stores,
@@ -69,7 +69,7 @@ def end(state: ControlState) -> ControlState:
     for name in sorted({*state.sharding, *state.stores, *numbered_stores(STORES_MAX_COUNT)}):
         known = sharding_of(state, name)
         mode = known.mode
-        if is_async(state, name) and mode_of(state, name) is Sharding.AUTO:
+        if is_ring_store(state, name) and mode_of(state, name) is Sharding.AUTO:
             chosen = Sharding.ON if _stays_sharded(state, name) else Sharding.OFF
             # An unsharded store gets a mode of its own, so that a later change of the default does not shard it.
             mode = chosen if chosen is not default or name in state.layout.unsharded else None

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING
 
 from twisted.logger import Logger
 
-from hypercache.cluster_state.sharding import is_async
+from hypercache.cluster_state.old_logs import old_quorum
+from hypercache.cluster_state.sharding import is_ring_store
 from hypercache.listeners import Listeners
 from hypercache.releases import COPY_HISTORIES_LEVEL
 from hypercache.replication._copies.epochs import Epochs
@@ -290,6 +291,9 @@ class Copies:
         if state.feature_level < COPY_HISTORIES_LEVEL:
             # An old log is being replayed, in which an earlier node had this id and boot number.
             return False
+        if old_quorum.stores(state):
+            # The raise that marks them as unmerged is due.
+            return False
         self._committed = committed
         self.step_downs.follow(committed)
         tables = self._startup.load_tables(state, own, committed.version)
@@ -316,13 +320,13 @@ class Copies:
         special = {*named, *self._ring.view.stores, *self._groups.separate_stores}
         self._split_off(special)
         for name in self.stores.keys() - {OTHER_STORES}:
-            if not is_async(state, name) or (name not in special and self.stores[name].table.entries == shared.table.entries):
+            if not is_ring_store(state, name) or (name not in special and self.stores[name].table.entries == shared.table.entries):
                 del self.stores[name]
 
     def _split_off(self, names: Iterable[str]) -> None:
         """Give those of some stores an entry that have none. A member has one if their history differs there."""
         self._check_sharing()
-        added = {name for name in names if name and not self.entry_of(name) and is_async(self._state(), name)}
+        added = {name for name in names if name and not self.entry_of(name) and is_ring_store(self._state(), name)}
         for name in sorted(added) if self.stores else ():
             shared = self.stores[OTHER_STORES]
             each = self.stores[name] = StoreCopies(shared.table, self._placement(name))

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from hypercache.cluster_state.old_logs.old_quorum import unmerged_at
 from hypercache.releases import COPY_HISTORIES_LEVEL
 from hypercache.replication._copies.epochs import Epochs
 from hypercache.replication._copies.rule import UNKNOWN_EPOCH, Copy
@@ -62,12 +63,16 @@ class StartingData:
     def load_tables(self, state: ControlState, own: Member, version: int) -> dict[str, SlotCopies]:
         """Return the saved tables that are still valid, and always one for `OTHER_STORES`. ``version`` is the committed ring's."""
         tables = {OTHER_STORES: SlotCopies()}
-        if self.files is not None:
-            saved = load_tables(self.files, state, version)
-            tables |= saved
-            if saved and own.synced_until:
-                # The tables cover all data. Where they have no history, an earlier boot has written to an empty copy on its own.
-                self._unknown = {}
+        saved = {} if self.files is None else load_tables(self.files, state, version)
+        tables |= saved
+        has_history = any(copy.history for table in saved.values() for copy in table.entries)
+        for name in unmerged_at(state, own.node_id):
+            # No failover of the other stores has covered its writes. With intact files, an empty slot is a copy too.
+            slots = ALL_SLOTS if has_history else self._unknown.get(name, 0)
+            tables[name] = SlotCopies().updated(slots, lambda _: Copy(Epochs.of(UNKNOWN_EPOCH)))
+        if saved and own.synced_until:
+            # The tables cover all data. Where they have no history, an earlier boot has written to an empty copy on its own.
+            self._unknown = {}
         return tables
 
     def begin(self, copies: StoreCopies, stores: list[str], state: ControlState, own: Member) -> None:

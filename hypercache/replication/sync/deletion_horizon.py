@@ -8,7 +8,7 @@ dropping slots starts a compaction.
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from hypercache.cluster_state.former_rings import FORMER_RINGS_LEVEL, has_base_peers
-from hypercache.cluster_state.sharding import anchor_slot, is_async
+from hypercache.cluster_state.sharding import anchor_slot, is_ring_store
 from hypercache.limits import CLOCK_SKEW_MAX_SECONDS, TOMBSTONE_SETTLE_SECONDS
 from hypercache.ring import SlotTable
 
@@ -98,7 +98,7 @@ class DeletionHorizon:
         state, tables = self._state(), self._tables.setdefault(former.version, {})
         if None not in tables:
             tables[None] = SlotTable.of(former.ring, former.length, state.placement)
-        anchor = anchor_slot(former.layout, store) if store in former.layout.unsharded and is_async(state, store) else None
+        anchor = anchor_slot(former.layout, store) if store in former.layout.unsharded and is_ring_store(state, store) else None
         if anchor is not None and anchor not in tables:
             tables[anchor] = tables[None].anchored_at(anchor, former.length)
         return tables[anchor]

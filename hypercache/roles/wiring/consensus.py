@@ -9,6 +9,7 @@ from hypercache.cluster.clients.member_commands import MemberCommands
 from hypercache.cluster.control.control_plane import ControlPlane
 from hypercache.cluster.control.features import FeatureGate
 from hypercache.cluster.control.replay import ReplayFilter
+from hypercache.cluster_state.feature_level import lowest_level
 from hypercache.errors import StorageError
 from hypercache.listeners import Listeners
 from hypercache.persistence.directory_probe import LOG_DIRECTORY
@@ -94,12 +95,12 @@ class RaftWiring:
         self.log = log = ConfirmedLog(control, reactor, settings.cluster.heartbeat)
         self.barrier = log.barrier
         resolver_registry = ConflictResolvers(resolvers, reactor, tiered=settings.persistence.mode == "storage")
-        self.stores = ClusterStores(
-            log, machine, keyspace, policies, reactor, resolver_registry, control.boot_barrier.known, barrier=self.barrier
-        )
+        self.stores = ClusterStores(log, machine, keyspace, policies, reactor, resolver_registry, barrier=self.barrier)
         self.members = MemberCommands(control, reactor, log)
         self.libraries = ClusterLibraries(log, machine, reactor)
         self.recovered = recovered = control.last_state()
+        if recovered is not None:
+            identity.lowest_level = lowest_level(recovered)
         self.limits = LocalLimits(keyspace, policies, recovered, self._is_replayed)
         self.users = ClusterUsers(log, machine, reactor, self._is_replayed)
         self._start_hold: StartHold | None = None

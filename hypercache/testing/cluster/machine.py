@@ -31,6 +31,7 @@ class MemoryIdentity(msgspec.Struct):
     duplicate: str = ""
     forked: bool = False
     feature_level: int = 0
+    lowest_level: int = 0
     needs_raise: bool = False
     write_refusal: str = ""
     removal: Removal | None = None

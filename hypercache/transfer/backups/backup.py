@@ -113,6 +113,8 @@ def _write_backup(
                 writer.field(STORE_FIELD, name.encode())
             if isinstance(store, int) and info.get(b"sharding") in (b"on", b"off"):
                 writer.field(DATABASE_FIELD, b"SET %d SHARDING %b" % (store, info[b"sharding"]))
+            if b"default_level" in info and (isinstance(store, int) or name in (*named, numbered_store(0))):
+                writer.field(DATABASE_FIELD, b"SET %b LEVEL %b" % (str(store).encode(), info[b"level"]))
             for data in chain([first], pieces):
                 writer.write(data)
             if name not in named and b"maxmemory" in info and (isinstance(store, int) or name == numbered_store(0)):

@@ -58,13 +58,16 @@ def store_info(server: Connection, name: str) -> dict[bytes, Any]:
 
 
 def store_definition(server: Connection, name: str) -> list[bytes]:
-    """Return the arguments of HYPERCACHE.STORE CREATE for an existing store."""
+    """Return the arguments of HYPERCACHE.STORE CREATE for an existing store. They name no level but ``raft``, which is fixed."""
     reply = server.call("HYPERCACHE.STORE", "INFO", name)
     fields = {
         field: b"%d" % value if isinstance(value, int) else value for field, value in zip(reply[::2], reply[1::2], strict=True)
     }
-    if fields[b"level"] != b"async":
-        fields.pop(b"sharding", None)
+    if fields[b"level"] == b"quorum":
+        # Up to 0.7.0, such a store is sharded without a mode.
+        fields.setdefault(b"sharding", b"on")
+    if fields[b"level"] != b"raft":
+        del fields[b"level"]
     given = [option for option in _STORE_OPTIONS if fields.get(option) not in (None, b"", b"0")]
     return [name.encode(), *(each for option in given for each in (option.upper(), fields[option]))]
 

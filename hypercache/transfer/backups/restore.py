@@ -77,7 +77,7 @@ def restore(path: Location, target: Connection, report: Report, *, merge: bool, 
             elif entry.name == STORE_FIELD:
                 _restore_store(entry.value.split(), loader, existing)
             elif entry.name == DATABASE_FIELD:
-                _restore_database(entry.value.split(), loader)
+                _restore_database(entry.value.split(), loader, existing)
             elif entry.name == METADATA_FIELD:
                 _restore_metadata(_metadata_in(entry), loader)
             elif entry.name == USER_FIELD:
@@ -123,7 +123,7 @@ def _catalog(file: BinaryIO, name: str, report: Report) -> tuple[dict[str, int],
         elif entry.name == USER_FIELD:
             report.counts["users"] += 1
         elif entry.name == METADATA_FIELD:
-            keys.setdefault(_store_of(_metadata_in(entry)), 0)
+            keys.setdefault(_store_of(_metadata_in(entry)[0]), 0)
             report.counts[METADATA_ENTRIES] += 1
         elif entry.name == DATABASE_FIELD and entry.value.startswith(b"MAP "):
             _, number, target = entry.value.decode().split()
@@ -158,11 +158,11 @@ def _entries_of(stores: set[str], entries: Iterator[Entry]) -> Iterator[Entry]:
                 yield Field(STORE_FIELD, store.encode()) if isinstance(entry, Database) else entry
         elif isinstance(entry, Field) and entry.name == METADATA_FIELD:
             words = _metadata_in(entry)
-            if (name := _store_of(words)) in stores:
+            if (name := _store_of(words[0])) in stores:
                 yield Field(METADATA_FIELD, pack(name.encode(), *words[1:]))
         elif isinstance(entry, Field):
             words = entry.value.split()
-            if entry.name == DATABASE_FIELD and words[0] == b"SET" and (name := numbered_store(int(words[1]))) in stores:
+            if entry.name == DATABASE_FIELD and words[0] == b"SET" and (name := _store_of(words[1])) in stores:
                 yield Field(DATABASE_FIELD, b" ".join([words[0], name.encode(), *words[2:]]))
             elif entry.name == DATABASE_FIELD and words[0] == b"USED" and words[1].decode() in stores:
                 yield entry
@@ -175,8 +175,8 @@ def _metadata_in(field: Field) -> list[bytes]:
     return list(CommandParser().parse(field.value)[0])
 
 
-def _store_of(metadata: list[bytes]) -> str:
-    return numbered_store(int(metadata[0])) if metadata[0].isdigit() else metadata[0].decode()
+def _store_of(word: bytes) -> str:
+    return numbered_store(int(word)) if word.isdigit() else word.decode()
 
 
 def _restore_metadata(metadata: list[bytes], loader: Loader) -> None:
@@ -193,9 +193,7 @@ def _restore_store(definition: list[bytes], loader: Loader, existing: list[str])
     if NUMBERED_STORE.fullmatch(name):
         loader.select(name)
         return
-    if definition[-2:] == [b"SHARDING", b"auto"]:
-        # A mode of releases up to 0.7.0.
-        definition = [*definition[:-1], b"off"]
+    definition = _upgraded(definition)
     if name not in existing:
         target.call("HYPERCACHE.STORE", "CREATE", *definition)
     elif store_definition(target, name) != definition:
@@ -206,6 +204,17 @@ def _restore_store(definition: list[bytes], loader: Loader, existing: list[str])
     loader.select(name)
 
 
+def _upgraded(definition: list[bytes]) -> list[bytes]:
+    """Return a definition of 0.7.0 or earlier as the upgrade would change it. Only those name these levels and that mode."""
+    if definition[1:3] == [b"LEVEL", b"quorum"]:
+        return [definition[0], *definition[3:], b"SHARDING", b"on"]
+    if definition[1:3] == [b"LEVEL", b"async"]:
+        definition = [definition[0], *definition[3:]]
+    if definition[-2:] == [b"SHARDING", b"auto"]:
+        return [*definition[:-1], b"off"]
+    return definition
+
+
 def _keys_without_deadline(entry: Entry) -> list[bytes]:
     if isinstance(entry, KeyCommands):
         commands = CommandParser().parse(entry.commands)
@@ -213,11 +222,15 @@ def _keys_without_deadline(entry: Entry) -> list[bytes]:
     return [entry.name] if isinstance(entry, Key) and not entry.deadline else []
 
 
-def _restore_database(arguments: list[bytes], loader: Loader) -> None:
+def _restore_database(arguments: list[bytes], loader: Loader, existing: list[str]) -> None:
     loader.flush()
     if arguments[0] == b"USED":
         # Up to 0.7.0: a store in mode `auto` whose clients used cross-slot commands.
         arguments = [b"SET", arguments[1], b"SHARDING", b"off"]
+    if arguments[2] == b"LEVEL" and (name := arguments[1].decode()) in existing:
+        if store_info(loader.target, name).get(b"level") != arguments[3]:
+            loader.report.notes.append(f"store {name} already exists and keeps its level; the backup has {arguments[3].decode()}")
+        return
     # A raft store has no mode, and neither has a database that the target lacks.
     if arguments[2] == b"SHARDING" and store_info(loader.target, arguments[1].decode()).get(b"sharding", b"off") == arguments[3]:
         return

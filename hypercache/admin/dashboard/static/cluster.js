@@ -29,7 +29,7 @@ export function storesOf(cluster) {
   return [...names].map((name) => {
     const total = (field) => sum(parts, (part) => part.get(name)?.[field]);
     const fields = ["keys", "primary_keys", "bytes", "hits", "misses", "expired", "evicted", "unsharded"];
-    const definition = definitionsOf(cluster).find((store) => store.name === name) ?? { name, level: "async" };
+    const definition = definitionsOf(cluster).find((store) => store.name === name) ?? { name, level: cluster.default_level };
     return { ...definition, ...Object.fromEntries(fields.map((field) => [field, total(field)])) };
   });
 }

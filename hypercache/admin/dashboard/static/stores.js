@@ -11,7 +11,7 @@ export function storesPage() {
     key: (store) => store.name,
     columns: [
       textColumn("Name", (store) => store.name, (name) => html("strong", {}, name)),
-      textColumn("Level", (store) => store.level, (level) => badge(level, level === "async" ? "plain" : "info")),
+      textColumn("Level", (store) => store.level, (level) => badge(level, level === "quorum" ? "plain" : "info")),
       textColumn("Sharded", (store) => (store.unsharded || store.level === "raft" ? "no" : "yes")),
       numberColumn("Replicas", (store) => store.copies, count),
       numberColumn("Keys", (store) => store.primary_keys, count),

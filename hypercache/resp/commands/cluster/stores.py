@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 from hypercache.errors import CommandError
 from hypercache.levels import ASYNC, QUORUM, RAFT, SHARDING_LEVEL_ERROR
 from hypercache.limits import STORE_NAME_MAX_BYTES
+from hypercache.releases import COMMITS_LEVEL, describe_level
 from hypercache.resp.arguments import INT64_MAX, SYNTAX_ERROR, parse_int
 from hypercache.resp.definitions import (
     LATER_STAMP,
@@ -37,7 +38,6 @@ _STRING_OPTIONS: Final = {
     b"RESOLVER": "resolver",
     b"SHARDING": "sharding",
 }
-_FIXED_SHARDING: Final = ((QUORUM, "on"), (RAFT, "off"))
 _NUMBER_OPTIONS: Final = {b"REPLICAS": "replicas", b"MAXMEMORY": "maxmemory", b"TTL": "ttl_ms"}
 _LIMITS: Final = frozenset(("maxmemory", "eviction", "ttl_ms"))
 
@@ -84,6 +84,19 @@ def _check_mode(mode: str) -> None:
         raise CommandError("ERR SHARDING is on or off")
 
 
+def _has_quorum_level(session: Session) -> bool:
+    """Return whether the cluster has the level ``quorum``, which is then its default."""
+    return session.server.cluster.feature_level() >= COMMITS_LEVEL
+
+
+def _require_quorum_level(session: Session, subject: str) -> None:
+    if not _has_quorum_level(session):
+        raise CommandError(
+            f"ERR {subject} requires {describe_level(COMMITS_LEVEL)}, at which all async stores become quorum; "
+            "hypercache status shows what holds the cluster back"
+        )
+
+
 def _then_await_switch(session: Session, name: str, change: Callable[[Callable[[bytes], None]], None]) -> None:
     """Make a change, and reply when the switch that it causes has ended. A proxy waits for that itself."""
     stores = _stores(session)
@@ -121,7 +134,7 @@ def _request(args: list[bytes]) -> StoreRequest:
     values = _options(args)
     request = StoreRequest(_name(args[2]), **values)  # type: ignore[arg-type]
     # The state machine must not refuse this: an old log may have such an entry.
-    if request.sharding and request.level != ASYNC and (request.level, request.sharding) not in _FIXED_SHARDING:
+    if request.level == RAFT and request.sharding == "on":
         raise CommandError(f"ERR {SHARDING_LEVEL_ERROR}")
     if request.conflict not in (LATER_STAMP, VERSION_VECTOR):
         raise CommandError(f"ERR CONFLICT is {LATER_STAMP} or {VERSION_VECTOR}")
@@ -143,6 +156,8 @@ _command = partial(command, group=_GROUP, since="7.0.0")
 def create(session: Session, args: list[bytes]) -> None:
     """Create a store: ``CREATE name [option value …]``. The usage text lists the options."""
     request = _request(args)
+    if request.level == QUORUM:
+        _require_quorum_level(session, "LEVEL quorum")
     _then_await_switch(session, request.name, partial(_stores(session).create, request))
 
 
@@ -150,7 +165,7 @@ def create(session: Session, args: list[bytes]) -> None:
     "hypercache.store|set",
     -5,
     _ADMIN,
-    "Changes a store's memory limit, eviction policy, default TTL or sharding.",
+    "Changes a store's level, memory limit, eviction policy, default TTL or sharding.",
     complexity="One Raft commit; data moves in the background",
 )
 def set_(session: Session, args: list[bytes]) -> None:
@@ -160,8 +175,11 @@ def set_(session: Session, args: list[bytes]) -> None:
         session.later = partial(stores.set_limits, LimitsRequest(name, **values))  # type: ignore[arg-type]
     elif values.keys() == {"sharding"}:
         _then_await_switch(session, name, partial(stores.set_sharding, name, str(values["sharding"])))
+    elif values.keys() == {"level"}:
+        _require_quorum_level(session, "a change of LEVEL")
+        session.later = partial(stores.set_level, name, str(values["level"]))
     else:
-        raise CommandError(f"{SYNTAX_ERROR}: SET changes either MAXMEMORY, EVICTION and TTL, or SHARDING")
+        raise CommandError(f"{SYNTAX_ERROR}: SET changes either MAXMEMORY, EVICTION and TTL, or SHARDING, or LEVEL")
 
 
 @_command(
@@ -213,7 +231,7 @@ def unmap(session: Session, args: list[bytes]) -> None:
     complexity="One Raft commit; data moves in the background",
 )
 def recover(session: Session, args: list[bytes]) -> None:
-    """Accept the surviving replicas of a quorum store as complete: ``RECOVER name ACCEPT-LOSS``."""
+    """End a store's wait for its holders, or the report of its loss: ``RECOVER name ACCEPT-LOSS``."""
     if args[3].upper() != b"ACCEPT-LOSS":
         raise CommandError("ERR acknowledged writes may be lost; confirm with HYPERCACHE.STORE RECOVER <name> ACCEPT-LOSS")
     session.later = partial(_stores(session).recover, _name(args[2]))
@@ -231,13 +249,21 @@ def info(session: Session, args: list[bytes]) -> bytes:
     sharding = stores.sharding_of(name)
     for facts in stores.all():
         if facts.request.name == name:
-            return _info_reply(session.resp, facts, sharding)
+            return _info_reply(session, facts, sharding)
     if sharding is None:
         raise CommandError(f"ERR no such store '{name}'")
-    fields: dict[str, int | str | bytes] = {"name": name, "level": ASYNC, **_sharding_fields(sharding)}
+    fields: dict[str, int | str | bytes] = {"name": name}
+    fields |= _level_fields(session, session.keyspace.level_of(name)) | _sharding_fields(sharding)
     if (limits := stores.database_limits(name)) is not None:
         fields |= _limit_fields(limits)
     return described(session.resp, fields)
+
+
+def _level_fields(session: Session, level: str) -> dict[str, int | str | bytes]:
+    """Return a store's level, and the default if the store has opted out of it. A backup records only such a choice."""
+    if level == ASYNC and _has_quorum_level(session):
+        return {"level": level, "default_level": QUORUM}
+    return {"level": level}
 
 
 def _limit_fields(request: StoreRequest) -> dict[str, int | str | bytes]:
@@ -248,13 +274,13 @@ def _sharding_fields(sharding: ShardingFacts) -> dict[str, int | str | bytes]:
     return {"sharding": sharding.mode, "unsharded": sharding.unsharded}
 
 
-def _info_reply(resp: int, facts: StoreFacts, sharding: ShardingFacts | None) -> bytes:
+def _info_reply(session: Session, facts: StoreFacts, sharding: ShardingFacts | None) -> bytes:
     request = facts.request
     return described(
-        resp,
+        session.resp,
         {
             "name": request.name,
-            "level": request.level,
+            **_level_fields(session, request.level),
             "replicas": request.replicas,
             **_limit_fields(request),
             "conflict": request.conflict,
@@ -285,11 +311,13 @@ store = container(
     since="7.0.0",
     cluster_wide=True,
     usage=(
-        "CREATE <name> [LEVEL async|quorum|raft] [REPLICAS <n>] [MAXMEMORY <bytes>] [EVICTION <policy>] [TTL <milliseconds>]",
+        "CREATE <name> [LEVEL quorum|async|raft] [REPLICAS <n>] [MAXMEMORY <bytes>] [EVICTION <policy>] [TTL <milliseconds>]",
         "    [CONFLICT later-stamp|version-vector [RESOLVER <name>]] [SHARDING on|off]",
-        "    Create a store on every member.",
+        "    Create a store on every member. The default level is quorum.",
         "SET <name> [MAXMEMORY <bytes>] [EVICTION <policy>] [TTL <milliseconds>]",
         "    Change the limits of a named store or a numbered database, on every member. 0 removes a limit or a TTL.",
+        "SET <name> LEVEL quorum|async",
+        "    Reply to writes after the replicas have them (quorum), or before (async).",
         "SET <name> SHARDING on|off",
         "    Spread a store over the nodes (on), or give it one primary (off).",
         "DROP <name>",
@@ -299,8 +327,7 @@ store = container(
         "UNMAP <number>",
         "    Remove the mapping of a database number.",
         "RECOVER <name> ACCEPT-LOSS",
-        "    Resume a quorum store that has lost too many replicas, using the surviving data.",
-        "    For an async store, clear the report of a loss.",
+        "    Serve the slots that wait for a node, without its writes. If none waits, clear the report of a loss.",
         "LIST",
         "    Return the names of the stores.",
         "INFO <name>",

@@ -70,7 +70,7 @@ def copy_of(store: Store | None, key: bytes, now_ms: int) -> Copy | None:
 
 
 def _not_copied(world: World) -> set[str]:
-    return {name for name, store in world.log.state.stores.items() if store.level is not Level.ASYNC}
+    return {name for name, store in world.log.state.stores.items() if store.level is Level.RAFT}
 
 
 def _definitions(world: World) -> dict[str, Any]:
