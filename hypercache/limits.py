@@ -238,8 +238,6 @@ SUSPICION_PAUSE_SECONDS: Final = 1.0
 STALL_SECONDS: Final = SUSPICION_PAUSE_SECONDS
 # How long it then holds confirmations while it is marked down, or lacks the link to a live member.
 REJOIN_MAX_SECONDS: Final = 3.0
-# Commands that began longer ago than this may have been in progress during a stall.
-REPLY_DELAY_MS: Final = 250
 # A node whose reactor is late reports to be busy this often, and for this long.
 BUSY_INTERVAL_SECONDS: Final = 0.25
 BUSY_TIMEOUT_SECONDS: Final = 10.0

@@ -54,8 +54,6 @@ SUSPICION_REPORT_SECONDS: Final = 3.0
 # How long a node waits for a leader to confirm its view after a stall, and how often it retries. Held commands time out later.
 STALL_CONFIRM_SECONDS: Final = 4.0
 STALL_CONFIRM_RETRY_SECONDS: Final = 0.1
-# How long the replies to commands that may have been in progress during a stall (`REPLY_DELAY_MS`) wait for the replicas.
-REPLY_ACKS_SECONDS: Final = 2.0
 
 BUSY_KEEPALIVE_SECONDS: Final = 60
 PLAN_REPORT_SECONDS: Final = 3.0

@@ -21,6 +21,7 @@ from libc.string cimport memchr, memcmp, memcpy, memmove, memset, strlen
 from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Mapping, Sequence
+from functools import partial
 from operator import itemgetter
 from os import getenv, urandom
 from random import Random
@@ -145,6 +146,8 @@ include "engine/sources.pxi"
 include "engine/tls.pxi"
 include "engine/system_clocks.pxi"
 include "engine/output_gate.pxi"
+include "engine/reply_dependencies.pxi"
+include "engine/held_replies.pxi"
 include "engine/client_connection.pxi"
 include "engine/event_loop.pxi"
 include "engine/cycle_clock.pxi"

@@ -4,8 +4,6 @@ from typing import Final
 
 from hypercache.limits import MIB
 
-# How long a reply that is synced to disk also waits for a replica, while large changes are in transit.
-BULK_WAIT_SECONDS: Final = 60.0
 # A node keeps the positions of a WAIT for its next query for this long, and for this many WAITs. Beyond that it captures new ones.
 WAIT_CAPTURE_SECONDS: Final = 10.0
 WAIT_CAPTURES_MAX_COUNT: Final = 4096

@@ -9,7 +9,7 @@ from collections import OrderedDict
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.replication._limits import BULK_WAIT_SECONDS, WAIT_CAPTURE_SECONDS, WAIT_CAPTURES_MAX_COUNT
+from hypercache.replication._limits import WAIT_CAPTURE_SECONDS, WAIT_CAPTURES_MAX_COUNT
 from hypercache.replication.write_history import WriteHistory
 
 if TYPE_CHECKING:
@@ -25,9 +25,6 @@ if TYPE_CHECKING:
 
 _COUNTS_MAX_COUNT: Final = 1024
 """The cache of replica counts is emptied at this size."""
-_NOT_REPLICATED: Final = (
-    "UNKNOWN no replica has the write, and another node may serve the key by now; it may or may not have happened"
-)
 
 
 class ReplicaAcks(WriteHistory):
@@ -144,19 +141,6 @@ class ReplicaAcks(WriteHistory):
         """Return the result of `count` once all nodes that are in sync have the writes."""
         return self._min_replicas(store, self._ring.view.live - {self.own_id})
 
-    def watch(self) -> Callable[[], bool]:
-        """Send all changes so far. Return a function that tells whether the connected members have acknowledged them."""
-        watches: list[AckWatch] = []
-
-        def are_acknowledged() -> bool:
-            if not watches:
-                if self._changes.script_suspended():
-                    return False
-                watches.extend(self._replicator.watch_acks())
-            return all(each.peer.link is None or each.is_in_sync() for each in watches)
-
-        return are_acknowledged
-
     def _capture(self, token: Hashable) -> list[AckWatch]:
         """Return the watches of a token. A member that was not known at its first use gets a new one."""
         captures, now = self._captures, self._clock.seconds()
@@ -188,33 +172,6 @@ class ReplicaAcks(WriteHistory):
             else:
                 is_final = False
         return frozenset(nodes), is_final
-
-    def after_bulk(self, store: Any, done: Callable[[str | None], None]) -> None:
-        """Call ``done`` at once or, if large changes are in transit, when a replica has all writes so far.
-
-        A failover discards what no replica has, even from this node's disk, and a large value takes seconds to arrive. ``done``
-        gets an error reply if no replica has the writes and this node may have been replaced.
-        """
-        replicator = self._replicator
-        if not replicator.has_bulk():
-            done(None)
-            return
-        for feed in replicator.feeds.values():
-            feed.prompt()
-        positions = replicator.queued_positions()
-
-        def confirmed() -> frozenset[int]:
-            feeds = replicator.feeds.items()
-            return frozenset(node for node, feed in feeds if node in positions and feed.window.last_confirmed >= positions[node])
-
-        def on_end() -> None:
-            committed = replicator.ring.view
-            is_replaced = self._is_fenced(store.name) or committed.own_id not in committed.live
-            done(_NOT_REPLICATED if is_replaced and not confirmed() else None)
-
-        self._progress.wait(
-            lambda: self._min_replicas(store, confirmed()) or not replicator.delivering_to(positions), on_end, BULK_WAIT_SECONDS
-        )
 
     def _min_replicas(self, store: Any, in_sync: frozenset[int]) -> int:
         """Return the minimum, over this node's slots, of the number of other replicas that are in ``in_sync``."""

@@ -44,7 +44,6 @@ if TYPE_CHECKING:
         Libraries,
         Metadata,
         NamedStores,
-        ReplyFence,
         Router,
     )
     from hypercache.resp.execution.blocking import KeyWatcher
@@ -63,7 +62,6 @@ class Services(TypedDict, total=False):
     libraries: Libraries
     metadata: Metadata
     barrier: Barrier
-    reply_fence: ReplyFence
     router: Router
     topology: Topology
     near: NearReads
@@ -148,7 +146,6 @@ class ServerContext:
             topology=services.get("topology"),
             libraries=services.get("libraries"),
             metadata=services.get("metadata"),
-            reply_fence=services.get("reply_fence"),
             near=services.get("near"),
         )
 

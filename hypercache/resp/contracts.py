@@ -261,19 +261,6 @@ class Barrier(Protocol):
         """Like `wait`. The members also wait for the last commands of the importers that they have disconnected."""
 
 
-class ReplyFence(Protocol):
-    """Confirms replies after a stall or a long script. Implemented by `hypercache.cluster.fences.reply_fence.ReplyFence`."""
-
-    def script_ended(self, seconds: float) -> None:
-        """Note the end of a script that was suspended for ``seconds``."""
-
-    def is_in_doubt(self, session: Session, since_ms: int) -> bool:
-        """Return whether the replies to commands that began at a time, in Unix milliseconds, must be confirmed."""
-
-    def confirm(self, since_ms: int, done: Callable[[bool], None]) -> None:
-        """Call ``done`` later, with whether those replies may be sent. If not, the outcome of the commands is unknown."""
-
-
 class ClusterReports(Protocol):
     """Gathers the reports of all members."""
 
@@ -484,6 +471,7 @@ class StoreLike(Protocol):
 
     name: str
     level: str
+    table: Any
     dirty: Any
     awaited: Any
     events: Any

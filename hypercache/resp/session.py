@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from hypercache.core._compiled import ReplyDependencies
 from hypercache.resp.acl.account import NODE
 from hypercache.resp.client_writes import ClientWrites
 
@@ -52,6 +53,7 @@ class Session:
         "connected_ms",
         "copied_ms",
         "current_request",
+        "dependencies",
         "draft",
         "find_client",
         "foreign",
@@ -88,7 +90,6 @@ class Session:
         "resp",
         "scripted",
         "seen",
-        "selected_ms",
         "server",
         "store",
         "subject",
@@ -109,6 +110,7 @@ class Session:
         self.connected_ms = self.last_ms = now_ms
         copies = server.cluster.copies
         self.writes = ClientWrites(None if copies is None else copies.written)
+        self.dependencies = ReplyDependencies()  # what its replies wait for (`hypercache.resp.execution.dependencies`)
         # The `FailureHistory.now_ms` of the client's last WAIT and WAITAOF on `writes.store`.
         self.copied_ms = self.synced_ms = self.writes.began_ms
         # `waited_ns`: how long the next commands waited for the Raft log's read barrier.
@@ -176,7 +178,6 @@ class Session:
     def use_database(self, number: int, store: StoreLike) -> None:
         """Select the store of a database number. ``number`` is -1 if the client named the store."""
         self.store: StoreLike = store  # the selected store, with the members of `Store`
-        self.selected_ms = self.last_ms  # when the store was selected, in Unix milliseconds
         self.mapped_number = number if number in self.keyspace.mapped else -1  # the number, if it is mapped to a named store
 
     @property

@@ -13,7 +13,7 @@ import msgspec
 from hypercache.errors import CommandError
 from hypercache.resp._limits import ASYNC_COMMAND_TIMEOUT_SECONDS
 from hypercache.resp.metadata.categories import categories_of
-from hypercache.resp.metadata.traits import FOLLOWS_WRITES, IS_SHARE_QUERY, MAY_PUBLISH, SEES_QUEUES, Trait
+from hypercache.resp.metadata.traits import FOLLOWS_WRITES, IS_SHARE_QUERY, MAY_PUBLISH, SEES_QUEUES, SKIP_COMMIT, Trait
 from hypercache.resp.replies import NIL2, NIL3, Pieces, help_lines, null_array
 from hypercache.resp.session import Session
 from hypercache.resp.stats.histogram import Durations
@@ -248,6 +248,7 @@ class Command(msgspec.Struct):
     takes_data: bool = False  # whether it may remove data that blocked clients wait for
     adapt_reply: Callable[[Session, bytes], bytes] | None = None
     may_write: bool = False
+    uses_data: bool = False  # whether its reply depends on a store (`hypercache.resp.execution.dependencies`)
 
     def __post_init__(self) -> None:
         # A plug-in may pass malformed keys; the plug-in loader reports that.
@@ -277,7 +278,7 @@ class Command(msgspec.Struct):
         self._apply_traits()
         if self.cluster_wide:
             for each in self.subcommands.values():
-                each.cluster_wide = True
+                each.cluster_wide, each.uses_data = True, False
 
     def _apply_traits(self) -> None:
         reads_queue = "readonly" in self.flags and self.group in ("list", "sorted-set")
@@ -285,6 +286,7 @@ class Command(msgspec.Struct):
         self.may_publish = self.runs_script or MAY_PUBLISH in self.traits
         self.follows_writes = self.runs_script or FOLLOWS_WRITES in self.traits
         self.may_write = "write" in self.flags or (self.runs_script and "readonly" not in self.flags)
+        self.uses_data = not (self.touches_session or self.cluster_wide or SKIP_COMMIT in self.traits)
 
     def fresh(self) -> Command:
         """Return a copy with its own counters, set to zero."""

@@ -44,7 +44,7 @@ from hypercache.routing.outside.handler import OutsideWrites
 from hypercache.storage_tier.loading.loaders import loader_named
 from hypercache.storage_tier.loading.read_through import OriginSource
 from hypercache.storage_tier.write_behind._replica_gate import ReplicaGate
-from hypercache.store import Keyspace, Store
+from hypercache.store import Keyspace
 from hypercache.store_plugins.host import StorePlugins
 from hypercache.store_plugins.throttle import WriteThrottle
 from hypercache.wire import Capability
@@ -110,17 +110,14 @@ class NodeParts:
 def assemble_node(env: NodeEnvironment) -> NodeParts:
     """Build a node. Raises ConfigurationError if the settings conflict, and StorageError if its files are unusable."""
 
-    # Each part is built from the earlier ones. These three requests go to later ones, and are made only by a running node.
-    def after_bulk(store: Store, done: Callable[[str | None], None]) -> None:
-        cluster.routing.replica_acks.after_bulk(store, done)
-
+    # Each part is built from the earlier ones. These two requests go to later ones, and are made only by a running node.
     def close_clients() -> Deferred[None]:
         return ensureDeferred(drain.close_clients())
 
     def write_from_outside(context: PeerContext, message: ReplicateData) -> ReplicateResponse | Deferred[ReplicateResponse]:
         return outside_writes.handle(context, message)
 
-    data = _build_data(env, PeerLinks(), ControlMachine(), after_bulk)
+    data = _build_data(env, PeerLinks(), ControlMachine())
     cluster = _build_cluster(env, data, close_clients, write_from_outside)
     server = _build_server(env, data, cluster)
     outside_writes = OutsideWrites(server.clients)
@@ -211,16 +208,11 @@ def _services(
     yield Step("founding", lambda: consensus.control.founding_decided)
 
 
-def _build_data(
-    env: NodeEnvironment,
-    links: PeerLinks,
-    applied: ControlMachine,
-    after_bulk: Callable[[Store, Callable[[str | None], None]], None],
-) -> DataParts:
+def _build_data(env: NodeEnvironment, links: PeerLinks, applied: ControlMachine) -> DataParts:
     settings, identity = env.settings, env.identity
     keyspace = make_keyspace(settings, identity.node_id, env.policies, env.rng, int(env.wall() * 1000))
     changes = Changes(keyspace, env.reactor)
-    persistence = env.persistence(keyspace, changes, after_bulk)
+    persistence = env.persistence(keyspace, changes)
     sharding = ShardingWiring(
         settings,
         identity,

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from hypercache.roles.wiring.ports import Ports
     from hypercache.storage_tier.write_behind.queue import QueueFile
     from hypercache.storage_tier.write_behind.service import QueueJournal
-    from hypercache.store import EvictionPolicy, Keyspace, Store
+    from hypercache.store import EvictionPolicy, Keyspace
 
 
 class Environment(Protocol):
@@ -91,10 +91,8 @@ class NodeEnvironment(Environment, Protocol):
 
     machine_boot: str  # differs after each start of the machine; empty if that cannot be known
 
-    def persistence(
-        self, keyspace: Keyspace, changes: Changes, replicated: Callable[[Store, Callable[[str | None], None]], None]
-    ) -> StorePersistence:
-        """Build the persistence of the stores. ``replicated`` is as in `hypercache.persistence.stores.fsync_guard.LogGuard`."""
+    def persistence(self, keyspace: Keyspace, changes: Changes) -> StorePersistence:
+        """Build the persistence of the stores."""
 
     def queue_file(self) -> QueueFile:
         """Return the unopened file of the write-behind queue."""

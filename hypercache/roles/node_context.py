@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from hypercache.config import Settings
     from hypercache.net.reactor.interfaces import IReactor
     from hypercache.raft_stores.machine import ClusterMachine
-    from hypercache.store import Keyspace, Store
+    from hypercache.store import Keyspace
 
 _log = Logger()
 
@@ -42,9 +42,7 @@ class NodeContext(RoleContext):
         self._stop = stop
         self.machine_boot = read_machine_boot()
 
-    def persistence(
-        self, keyspace: Keyspace, changes: Changes, replicated: Callable[[Store, Callable[[str | None], None]], None]
-    ) -> LocalPersistence:
+    def persistence(self, keyspace: Keyspace, changes: Changes) -> LocalPersistence:
         """Keep the stores in the data directory."""
         return LocalPersistence(
             self.settings.persistence,
@@ -56,7 +54,6 @@ class NodeContext(RoleContext):
             failed=_exit_on_failure,
             stop=self._stop,
             machine_boot=self.machine_boot,
-            replicated=replicated,
             before_writing=self.identity.record_boot,
         )
 

@@ -8,13 +8,13 @@ from zope.interface import implementer
 
 from hypercache.core.handlers import CommandFastPath
 from hypercache.interfaces import IMessageHandler
-from hypercache.limits import FORWARD_REPLIES_BYTES, FORWARD_TIMEOUT_SECONDS, LARGE_REPLY_BYTES, MIB, REPLY_DELAY_MS
+from hypercache.limits import FORWARD_REPLIES_BYTES, FORWARD_TIMEOUT_SECONDS, LARGE_REPLY_BYTES, MIB
 from hypercache.raft_stores.gateway import NO_LEADER
 from hypercache.resp import RequestParser, Session, engine_for
 from hypercache.resp.commands.cluster import near_get as nearness
 from hypercache.resp.commands.cluster import shard_queries as shares
 from hypercache.resp.commands.cluster.referral import master_names, referral, writer
-from hypercache.resp.execution.failover import REPLACED_MEANWHILE, SLOT_LOST
+from hypercache.resp.execution.failover import SLOT_LOST
 from hypercache.resp.reply_scanner import fitting
 from hypercache.resp.table import CommandTable
 from hypercache.routing._origins import OriginFinder
@@ -28,7 +28,7 @@ from hypercache.wire import ErrorCode
 from hypercache.wire._lost_requests import split_lost_request
 from hypercache.wire.codes import CommandFlag
 from hypercache.wire.extension import REPLY_HEAD_BYTES
-from hypercache.wire.messages import Command, CommandReply, GenericError
+from hypercache.wire.messages import GIVEN_UP, Command, CommandReply, GenericError
 from hypercache.wire.positions import POSITION_BYTES, with_position
 
 if TYPE_CHECKING:
@@ -36,6 +36,7 @@ if TYPE_CHECKING:
 
     from twisted.internet.interfaces import IReactorTime
 
+    from hypercache.core._compiled import CommitWait
     from hypercache.net.peers.factory import PeerContext
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.replication.stream._begun_requests import BegunRequests
@@ -413,22 +414,26 @@ class _CommandRunner:
         return self._respond(reply)
 
     def _respond(self, reply: CommandReply) -> CommandReply | Deferred[Any]:
-        """Release the runner, and return the response or a Deferred for it if the commands must be confirmed."""
-        since_ms, copies = self._since_ms, self.session.server.cluster.copies
+        """Release the runner, and return the response or a Deferred for it if it waits for a commit."""
+        wait, copies = self.session.dependencies.take(), self.session.server.cluster.copies
         link: Any = self.session.origin_link
         if copies is not None and link is not None and link.reports_positions and len(reply.replies) <= _POSITIONED_MAX_BYTES:
             reply = CommandReply(with_position(reply.replies, copies.written.position()))
         self.handler.release_runner(self)
-        if self.handler.now_ms() - since_ms <= REPLY_DELAY_MS:
-            return reply
-        fence = self.session.server.cluster.reply_fence
-        if fence is None or not fence.is_in_doubt(self.session, since_ms):
-            return reply
-        response: Deferred[Any] = Deferred()
-        # After this error, the sender repeats reads and reports the outcome of writes as unknown.
-        unknown = GenericError(ErrorCode.INTERNAL_ERROR, 0, REPLACED_MEANWHILE)
-        fence.confirm(since_ms, lambda is_confirmed: response.callback(reply if is_confirmed else unknown))
-        return response
+        return reply if wait is None else _held(reply, wait, link)
+
+
+def _held(reply: CommandReply, wait: CommitWait, link: PeerLink) -> Deferred[Any]:
+    response: Deferred[Any] = Deferred()
+
+    def release(is_committed: bool) -> None:
+        link.held_count -= 1
+        response.callback(reply if is_committed else GIVEN_UP)
+
+    # The link must go on reading, because it may carry the ack that the response waits for.
+    link.held_count += 1
+    wait.hold(release)
+    return response
 
 
 def _serve_and_keep(runner: _CommandRunner, commands: bytes, link: PeerLink, number: int) -> CommandReply | Deferred[CommandReply]:

@@ -43,7 +43,6 @@ class Event(Enum):
     STOPPING = "stopping"  # it has begun to close its clients, because it shuts down or leaves the cluster
     # These two set no reason. They concern only the commands that were in progress.
     REPLACED = "replaced"  # it has applied a state in which it is marked down
-    LONG_SCRIPT_ENDED = "long script ended"  # the script's writes were not replicated for as long as a stall
 
 
 class StoreKind(Enum):

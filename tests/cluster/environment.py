@@ -113,7 +113,7 @@ class NetworkEnvironment:
             **parts,
         )
 
-    def persistence(self, keyspace: Keyspace, changes: Changes, replicated: Any) -> LocalPersistence:
+    def persistence(self, keyspace: Keyspace, changes: Changes) -> LocalPersistence:
         return LocalPersistence(
             self.settings.persistence,
             self.identity,
@@ -124,7 +124,6 @@ class NetworkEnvironment:
             failed=self._node.failures.append,
             stop=self._node.kill,
             machine_boot=self.machine_boot,
-            replicated=replicated,
             wall=self.wall,
             timer=self.timer,
             make_disk=self.stores_disk.open,

@@ -28,6 +28,7 @@ EXPECTED = {
     "AUDITED": "migrate swapdb script|flush script|kill "
     + " ".join(f"function|{name}" for name in ("load", "delete", "flush", "restore", "kill")),
     "SKIP_AUDIT": "replconf role hypercache.snapshot|read",
+    "SKIP_COMMIT": "lolwut hypercache.copied hypercache.durable hypercache.fsync hypercache.received hypercache.continuity",
     "WAITS": "wait waitaof",
     "ASKS_REMOTE": " ".join(f"hypercache.remote|{name}" for name in ("add", "status", "count", "promote", "resume", "remove")),
     "SEES_QUEUES": "exists type hypercache.batch",

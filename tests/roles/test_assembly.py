@@ -80,7 +80,6 @@ async def test_a_node_loads_before_it_joins_and_drains_before_it_leaves(tmp_path
         "replication.stream.replicator:RingReplicator.flush",
         "cluster.control.control_plane:ControlPlane.resign",
         "cluster.serving.view_monitor:ViewMonitor.stop",
-        "cluster.fences.reply_fence:ReplyFence.stop",
         "cluster.control.control_plane:ControlPlane.stop",
         "roles.wiring.cluster_port:ClusterPort.leave",
         "roles.wiring.ports:Ports.close cluster",

@@ -71,9 +71,6 @@ class Caller:
     def changed(self) -> None:
         """Ignore change notifications."""
 
-    def replies_delayed(self, since_ms: int) -> bool:
-        return False
-
     def failed(self, error: Exception) -> None:
         raise error
 

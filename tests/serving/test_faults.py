@@ -8,7 +8,6 @@ from twisted.internet.task import deferLater
 
 from hypercache.limits import STALL_SECONDS
 from hypercache.replication.stream._limits import SCRIPT_SENDS_BURST_COUNT
-from hypercache.resp.session import internal_session
 from hypercache.serving import Event
 from tests.harness.simulated import SimulatedCluster
 
@@ -216,13 +215,3 @@ def test_a_resumed_node_is_not_ready_until_it_has_rejoined():
     assert "has stalled" in cluster.node(3).sharding.no_quorum_reason(has_leader=True)
     cluster.wait_ready(3)
     assert cluster.node(3).sharding.serving.texts() == {}
-
-
-def test_the_reply_to_a_raft_write_needs_no_confirmation_after_a_stall():
-    cluster, _, _ = freeze_during([INCREMENT])
-    node, began = cluster.node(1), cluster.node(1).now_ms()
-    sessions = [internal_session(node.server, node.keyspace.named(name), began - 1) for name in ("jobs", "default")]
-    cluster.run(1.1)
-    cluster.resume(1)
-    cluster.run(0.1)
-    assert [node.server.cluster.reply_fence.is_in_doubt(each, began) for each in sessions] == [False, True]

@@ -59,7 +59,7 @@ def test_no_event_clears_a_permanent_reason(event):
 
 def test_every_event_but_two_sets_or_clears_a_reason():
     used = {event for reason in REASONS for event in (*reason.set_by, *reason.cleared_by)}
-    assert set(Event) - used == {Event.REPLACED, Event.LONG_SCRIPT_ENDED}
+    assert set(Event) - used == {Event.REPLACED}
 
 
 def test_a_refusal_precedes_a_hold_which_still_applies():

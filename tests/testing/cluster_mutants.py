@@ -9,7 +9,6 @@ from twisted.internet.defer import succeed
 from hypercache.changes import message_builder
 from hypercache.cluster.clients.barrier import ClusterBarrier
 from hypercache.cluster.control.control_plane import ControlPlane
-from hypercache.cluster.fences.reply_fence import ReplyFence
 from hypercache.cluster.links.busy_connections import BusyConnections
 from hypercache.cluster.links.late_requests import LateRequests
 from hypercache.cluster.serving.majority_contact import MajorityContact
@@ -19,6 +18,7 @@ from hypercache.proxy.any_node import AnyNode
 from hypercache.proxy.stall_monitor import StallMonitor
 from hypercache.raft_stores.read_barrier import ReadBarrier
 from hypercache.replication._copies import starting_data
+from hypercache.replication.commits import Committer
 from hypercache.replication.stream._ring_member import RingMember
 from hypercache.replication.stream.feed import Feed
 from hypercache.replication.stream.inbound import InboundStreams
@@ -144,13 +144,8 @@ def a_forwarded_script_times_out() -> list[Any]:
 
 
 @mutant
-def a_replaced_primary_acknowledges_a_slow_command() -> list[Any]:
-    return [patch.object(ReplyFence, "is_in_doubt", lambda *given: False)]
-
-
-@mutant
-def a_replaced_primary_acknowledges_a_long_script() -> list[Any]:
-    return [patch.object(ReplyFence, "script_ended", lambda *given: None)]
+def replies_wait_for_no_commit() -> list[Any]:
+    return [patch.object(Committer, "_prepare", lambda *given: frozenset())]
 
 
 @mutant

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 import hiredis
+from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from hypercache.admin.dashboard._limits import DASHBOARD_COMMAND_SECONDS
@@ -13,6 +14,7 @@ from hypercache.limits import DATABASES_COUNT
 from hypercache.resp import RequestParser, Session
 from hypercache.resp.acl.visibility import Subject, may_see
 from hypercache.resp.execution.engine import Engine
+from hypercache.resp.execution.failover import NOT_COMMITTED
 from hypercache.resp.replies import bulks
 from hypercache.store.keyspace import store_name
 
@@ -89,7 +91,13 @@ class UserCommands:
                     raise reply
                 if session.store.name != store:
                     raise CommandError(f"ERR the number of {store} is mapped to the store {session.store.name}")
-            return await self._exchange(engine, requests)
+            replies = await self._exchange(engine, requests)
+            if (wait := session.dependencies.take()) is not None:
+                committed: Deferred[bool] = Deferred()
+                wait.hold(committed.callback)
+                if not await committed:
+                    raise CommandError(f"ERR {NOT_COMMITTED}; a write may still take effect")
+            return replies
         finally:
             session.closing = True
             engine.close()

@@ -74,7 +74,7 @@ cdef bint select_store(Engine engine, Argument* number, OutputBuffer* out) excep
     if store is None:
         return False
     if store is not engine.store:
-        engine.session.store, engine.session.selected_ms = store, engine.last_ms
+        engine.session.store = store
         engine.refresh_store()
     add(out, b"+OK\r\n", 5)
     return True

@@ -2,21 +2,10 @@
 
 from cpython.memoryview cimport PyMemoryView_GET_BUFFER
 
-from hypercache.limits import REPLY_DELAY_MS
-
-cdef int64_t DELAY_MS = REPLY_DELAY_MS
-
 cdef enum:
     # Replies with more large strings or more bytes go to Python, which writes them a chunk at a time.
     LARGE_STRINGS_MAX_COUNT = 32
     LARGE_STRINGS_MAX_BYTES = 1 << 21
-
-
-cdef inline bint is_delayed(int64_t since_ms) noexcept:
-    """Return whether replies to commands that began at a Unix time may need a confirmation. The coarse clock costs 5 ns."""
-    cdef timespec now
-    clock_gettime(CLOCK_REALTIME_COARSE, &now)
-    return <int64_t>now.tv_sec * 1000 + now.tv_nsec // 1000000 - since_ms > DELAY_MS
 
 
 cdef class EventLoop
@@ -29,8 +18,8 @@ cdef class ClientConnection:
     Args:
         engine: runs its requests.
         protocol: the Python fallback. `served(rest)` gets unsent replies, `dataReceived(data)` gets input that did not run,
-            `replies_delayed(since_ms)`, `await_deliveries(since)` and `await_log()` may hold the output, and `failed(error)` gets
-            unexpected exceptions.
+            `await_deliveries(since)` and `await_log()` may hold the output, and `failed(error)` gets unexpected exceptions.
+            `HeldReplies.add` names further methods.
         tls: its TLS records; None without TLS.
     """
 
@@ -45,9 +34,7 @@ cdef class ClientConnection:
     # Its replies in the event loop's buffer.
     cdef const char* buffered
     cdef size_t buffered_size
-    # When the commands of its unsent replies began, in Unix milliseconds.
-    cdef int64_t since_ms
-    # Whether those commands may have caused notifications, and `FanOut.sent_count` before them.
+    # Whether the commands of its unsent replies may have caused notifications, and `FanOut.sent_count` before them.
     cdef bint may_have_notified
     cdef int64_t sent_before
     # `OutputGate.is_stalled` before them.
@@ -61,7 +48,7 @@ cdef class ClientConnection:
     def push(self, bytes message not None):
         """Send a push message. Anything that cannot be sent now goes to `protocol.push`."""
         self.release()
-        if self.is_open():
+        if self.is_open() and not self.engine.held.size:
             self.engine.core.sent += self.write(PyBytes_AS_STRING(message), PyBytes_GET_SIZE(message))
         else:
             self.protocol.push(message)
@@ -69,18 +56,33 @@ cdef class ClientConnection:
     cdef inline int release(self) except -1:
         """Send the buffered replies. Must precede any other use of the socket."""
         cdef size_t size
-        cdef bint is_held
         if self.buffered_size and self.may_have_notified:
             # If this client gets an invalidation too, a nested call sends the replies.
             self.engine.core.fan_out.send_invalidations()
         size = self.buffered_size
         if size:
             self.buffered_size = 0
-            is_held = self.await_deliveries() | self.await_log()
-            if (is_delayed(self.since_ms) and self.protocol.replies_delayed(self.since_ms)) or is_held:
+            if self.await_deliveries() | self.await_log():
                 self.protocol.push(PyBytes_FromStringAndSize(self.buffered, size))
             else:
                 self.engine.core.sent += self.write(self.buffered, size)
+        return 0
+
+    cdef int hold(self, OutputBuffer* out) except -1:
+        """Move the replies to the held output."""
+        cdef Engine engine = self.engine
+        cdef HeldOutput output
+        output = engine.held.append(engine.reply_chunks(out), engine.dependencies.pop(), self.protocol)
+        output.conn, output.was_stalled = self, self.was_stalled
+        engine.core.sent += output.size
+        out.size = 0
+        return 0
+
+    cdef int write_released(self, bytes data) except -1:
+        """Send output that was held. The rest of a partial write must not queue behind the output that still is."""
+        cdef ssize_t sent = self.send(PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data))
+        if not self.is_open():
+            self.protocol.released([data[sent:]])
         return 0
 
     cdef inline bint await_deliveries(self) except -1:

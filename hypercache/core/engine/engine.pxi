@@ -24,10 +24,13 @@ cdef class Engine:
     Attributes:
         stalled, waiting, has_yielded, behind, returns_chunks, shares_memory, message_number: as in
             `hypercache.resp.execution.engine.Engine`.
+        held: the client's output that waits for a commit.
     """
 
     cdef SharedState core
     cdef object session, python_engine, parser, store, router
+    cdef ReplyDependencies dependencies
+    cdef readonly HeldReplies held
     # 1 for each slot that this node serves; NULL if it serves all.
     cdef object owned
     cdef const uint8_t* owns
@@ -117,6 +120,7 @@ cdef class Engine:
         self.reply_estimates[0] = self.reply_estimates[1] = REPLY_ESTIMATE_FIRST_BYTES
         self.core = core
         self.session = session
+        self.dependencies, self.held = session.dependencies, HeldReplies()
         self.python_engine = other
         self.parser = parser
         self.sampler = other.sampler
@@ -177,7 +181,7 @@ cdef class Engine:
         self.python_engine.close()
 
     def note(self):
-        """Copy the command count, the last command and its time to the session."""
+        """Copy the command count, the last command and its time, and the writes to the session."""
         session = self.session
         if self.runs:
             if self.sampler is not None:
@@ -189,6 +193,7 @@ cdef class Engine:
             self.runs, self.last_op = 0, -1
         session.last_ms = max(session.last_ms, self.last_ms)
         self.report_writes()
+        self.report_pipeline()
 
     cdef inline int report_writes(self) except -1:
         """Tell the session that commands may have written here. Those that may still be running have no position."""
@@ -244,7 +249,7 @@ cdef class Engine:
         """Return the replies as a list in which each large string is a separate item: bytes, or a view of a very large one."""
         cdef list chunks = []
         cdef size_t pos = 0, end
-        for end, text in self.large_strings:
+        for end, text in self.large_strings or ():
             if end > pos:
                 chunks.append(PyBytes_FromStringAndSize(out.ptr + pos, end - pos))
             # A view keeps its whole response in memory, but a copy for each of many clients would take more.
@@ -292,7 +297,7 @@ cdef class Engine:
         self.large_bytes = 0
         if self.shares_memory:
             self.replies_max = min(self.own_replies_max, self.core.replies_share)
-        if size and not (self.waits or self.buffered_size):
+        if size and not (self.waits or self.buffered_size or self.held.size):
             # The client may have waited for the earlier replies.
             self.end_writes()
             self.begins_input, self.input_writes = True, False
@@ -618,7 +623,6 @@ cdef class Engine:
         self.core.record_batch_time()
         self.core.has_called = self.may_have_changed = True
         self.listed_offset = 0
-        self.report_pipeline()
         self.add_python_replies(self.python_engine.run(requests, self.last_ms, size), out)
         self.core.since_ns = monotonic_ns()
         return 0
@@ -1276,12 +1280,16 @@ cdef inline int run_in_core(Engine engine, Request* request, int count, OutputBu
         engine.core.ran_count += 1
         engine.last_op = request.op
         engine.runs += 1
+        if engine.table.commits is not None:
+            add_dependency(engine, request, True)
         if out.size + engine.large_bytes > engine.replies_max:
             engine.large = stops[0] = True
             engine.core.record_batch_time()
         return 1
     else:
         ran = 1 if push_for_waiters(engine, request, out) or engine.call(request, out) else 0
+    if ran and engine.table.commits is not None:
+        add_dependency(engine, request, False)
     if ran and engine.must_stop():
         stops[0] = True
     return ran

@@ -592,12 +592,10 @@ cdef class EventLoop:
                 conn.release()
             now_ms = wall_ms()
             conn.was_stalled = self.gate.is_stalled
-            conn.since_ms = engine.last_ms if engine.waits else now_ms
             conn.sent_before = fan_out.sent_count
             engine.run(data, size, now_ms, &out)
-            if is_delayed(conn.since_ms):
-                # If it holds the output, Python serves the connection from now on.
-                conn.protocol.replies_delayed(conn.since_ms)
+            if (out.size or engine.large_strings is not None) and (engine.dependencies.must_wait() or engine.held.size):
+                conn.hold(&out)
             has_changes = fan_out.note_changes(engine)
             conn.may_have_notified = has_changes or fan_out.sent_count != conn.sent_before
             is_buffered = self.serving and 0 < out.size <= READ_BYTES and engine.large_strings is None and not engine.must_stop()
@@ -633,6 +631,7 @@ cdef class EventLoop:
                 <size_t>sent < out.size
                 or engine.closing
                 or engine.large
+                or engine.held.size > HELD_FAST_PATH_BYTES
                 # A WAIT stays in the input until its count arrives.
                 or (engine.waits and (pending is None or engine.buffered_size > (READ_BYTES if pending.replicas else 0)))
             ):

@@ -540,6 +540,7 @@ cdef bint start_pending_batch(Engine engine, const char* base, size_t size, Requ
         # That holds only for these requests.
         status = PARSE_INCOMPLETE
     queue.busy += 1
+    engine.dependencies.begin_deferred()
     # The saved large strings belong to earlier replies.
     engine.large_strings = None
     try:
@@ -870,6 +871,8 @@ cdef int run_local(Engine engine, Request* request, OutputBuffer* out) except -1
             engine.add_reply_data(text, out)
         if type(reply) is bytes and PyBytes_AS_STRING(reply)[0] == c"-":
             core.server.stats.count_error(core.entries[request.op], reply)
+    elif engine.table.commits is not None:
+        add_dependency(engine, request, True)
     return 0
 
 
@@ -885,6 +888,7 @@ cdef bint finish_pending_batch(Engine engine, OutputBuffer* out) except -1:
     if pending.missing:
         return False
     engine.pending = None
+    engine.dependencies.end_deferred()
     if pending.writes and core.fan_out.is_tracked:
         # Their invalidations have preceded the replies, and this node may have redirected some to a third one.
         engine.may_have_changed = True

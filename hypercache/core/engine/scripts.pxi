@@ -547,6 +547,8 @@ cdef int run_scripts(Engine caller, Request* requests, int count, OutputBuffer* 
         caller.runs += count
     if found is not None:
         # The script was suspended, so its reply is delivered as a deferred reply.
+        if count and caller.table.commits is not None:
+            add_dependency(caller, requests, True)
         scheduler.leave(caller.session)
         caller.add_python_replies(
             caller.python_engine.defer_reply(caller.list_of(&requests[count]), monotonic_ns() - core.since_ns), out

@@ -41,6 +41,8 @@ cdef class ScriptBatch
 cdef class Transaction
 cdef class FanOut
 cdef class GlobSet
+cdef class ReplyDependencies
+cdef class HeldReplies
 
 
 @cython.final
@@ -93,6 +95,8 @@ cdef class SharedState:
     # Whether it only reads its keys, and whether it may access keys that its arguments do not name.
     cdef bint[COMMANDS_MAX_COUNT] only_reads, reaches_keys
     cdef bint[COMMANDS_MAX_COUNT] has_keys, is_readonly
+    # `Command.uses_data`, and whether it is a built-in pop that always may block.
+    cdef bint[COMMANDS_MAX_COUNT] uses_data, pops
     # Whether the core may run it at the local replica (`replica_reads.pxi`).
     cdef bint[COMMANDS_MAX_COUNT] runs_at_replica
     # Whether it is one of `CONNECTION_COMMANDS`, and whether it may authenticate.
@@ -283,6 +287,8 @@ cdef class SharedState:
         self.names_database[op] = entry.databases is not None and not entry.touches_session
         self.has_slot[op], self.sees_queues[op] = entry.only_key > 0, entry.sees_queues
         self.blocks[op], self.deletes[op] = entry.blocks is not None, entry.deletes
+        self.uses_data[op] = entry.uses_data
+        self.pops[op] = entry.built_in and self.writes[op] and self.blocks[op] and not entry.blocks.optional
         # PFCOUNT is not a write but is not allowed in read-only scripts. A script that has published must not be restarted.
         self.in_scripts[op] = "noscript" not in entry.flags and entry.name not in ("pfcount", "publish")
         if entry.touches_session and op >= OPS_COUNT and entry.name != "time":

@@ -223,12 +223,12 @@ cdef inline int report_copies(ForwardedBatch batch, int64_t count) except -1:
     return 0
 
 
-cdef inline int add_position(PeerConnection conn, Engine engine) except -1:
+cdef inline int add_position(PeerConnection conn, uint64_t position) except -1:
     """Begin the replies to forwarded commands with the position that covers their writes, if the sender has asked for that."""
     cdef uint8_t* ptr
-    if conn.peer.reports_positions and engine.core.position is not None:
+    if conn.peer.reports_positions and position:
         ptr = <uint8_t*>reserve(&conn.out, POSITION_BYTES)
         ptr[0] = 0
-        hc_put64(ptr + 1, engine.core.position_of(engine.table))
+        hc_put64(ptr + 1, position)
         conn.out.size += POSITION_BYTES
     return 0

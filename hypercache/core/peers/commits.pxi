@@ -67,15 +67,22 @@ cdef class Commits:
         """Return the position for output that may reflect any key of a table."""
         if table.commits is None:
             return 0
-        if not table.awaits_commit:
-            return self.with_lease(0)
-        return self.with_lease(self.next_position() if table.dirty else max(table.write_position, self.flush_position))
+        return self.with_lease(self.written_in(table))
 
     cpdef uint64_t position_for_all(self) except? 0:
         """Return the position for output that may reflect any key of any store."""
+        return self.with_lease(self.written_in_all())
+
+    cdef inline uint64_t written_in(self, Table table) except? 0:
+        """Like `written_at`, for any key of a table."""
+        if not table.awaits_commit:
+            return 0
+        return self.next_position() if table.dirty else max(table.write_position, self.flush_position)
+
+    cdef uint64_t written_in_all(self) except? 0:
         cdef uint64_t position = 0
         for store in self.stores.values():
-            position = max(position, self.position_for(<Table?>store.table))
+            position = max(position, self.written_in(<Table?>store.table))
         return position
 
     cdef inline uint64_t written_at(self, Table table, const char* key, size_t size, uint32_t slot) except? 0:

@@ -451,7 +451,7 @@ cdef bint handle_command(PeerConnection conn, Frame* frame) except -1:
     cdef FanOut fan_out
     cdef int64_t sent_count
     cdef size_t head, slice_size
-    cdef bint fits
+    cdef bint fits, is_complete
     # The header is the store name's length, the RESP version and flags.
     if frame.flags != IS_NUMBERED or frame.size < 3 or ptr[2] & ~KEEP_REPLY or conn.peer.is_late:
         return False
@@ -478,11 +478,8 @@ cdef bint handle_command(PeerConnection conn, Frame* frame) except -1:
         if fan_out.note_changes(engine):
             fan_out.send_invalidations()
         # Python delays the response until the notifications of the commands have arrived.
-        if fits and not engine.stalled and fan_out.sent_count == sent_count and not is_delayed(conn.now_ms):
-            conn.begin(COMMAND_REPLY, IS_NUMBERED | IS_REPLY, frame.exchange)
-            add_position(conn, engine)
-            conn.end_with(out.ptr, out.size)
-            executor.keep_reply(frame.exchange, &out)
+        is_complete = fits and not engine.stalled and fan_out.sent_count == sent_count
+        if is_complete and respond_or_hold(conn, executor, frame.exchange, &out):
             if out.size > LARGE_REPLIES_BYTES and conn.fast_path_only:
                 conn.send(True)
             # Replies count against the budget until they are written.
@@ -521,8 +518,7 @@ cdef int respond_in_python(
     cdef Engine engine = executor.engine
     # The response may be ready at once and must follow the earlier ones.
     conn.send(False)
-    chunks = engine.reply_chunks(out) if engine.large_strings is not None else [PyBytes_FromStringAndSize(out.ptr, out.size)]
-    response = executor.runner.answer(b"".join(chunks), sent_count)
+    response = executor.runner.answer(b"".join(engine.reply_chunks(out)), sent_count)
     if executor.keeps_reply:
         executor.reply_keeper.keep_response(exchange, response)
     conn.link.answer(response, COMMAND, exchange)

@@ -18,7 +18,7 @@ from hypercache.net.peers.pending_requests import RequestBatch, report_sink
 from hypercache.net.reactor.direct_send import event_loop_of
 from hypercache.net.tls.transport import direct_socket
 from hypercache.wire import Extension
-from hypercache.wire.messages import DONE, CommandReply
+from hypercache.wire.messages import DONE, GIVEN_UP, CommandReply
 
 if TYPE_CHECKING:
     from hypercache.net.peers.protocol import PeerLink
@@ -39,6 +39,7 @@ class FastPath:
 
     REPLY: Final = CommandReply
     TAKEN: Final = DONE
+    GIVEN_UP: Final = GIVEN_UP
     RUN: Final = RequestBatch
 
     __slots__ = ("_decoder", "_event_loop", "_factory", "conn", "peer", "responder", "tls")

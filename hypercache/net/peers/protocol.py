@@ -99,7 +99,7 @@ class PeerLink(SendingLink):
         reassembler: reassembles fragmented messages.
         declarations: the peer's versions of the custom messages.
         sealer, unsealer: sign each write, and verify received bytes before they are decoded; None without seals.
-        held_count: the pending requests that are throttled. They do not pause reading, which would hold up Raft and replication.
+        held_count: the pending requests that are throttled or await a commit. They do not pause reading, which would delay acks.
         reading: the socket is being read. False while back pressure pauses reading.
         reads_when_backlogged: a send backlog does not pause reading. If it did so on both sides, neither would ever read again.
         ended: received frames are no longer handled.

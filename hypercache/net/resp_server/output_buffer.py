@@ -99,11 +99,6 @@ class OutputBuffer:
         return len(self._waiting) + len(self._held or ())
 
     @property
-    def is_backlogged(self) -> bool:
-        """Whether so much is buffered that reading should pause."""
-        return self.waiting_bytes > self._limits.output_pause
-
-    @property
     def is_idle(self) -> bool:
         """Whether everything has been sent, so that the next reply may be written directly to the socket."""
         return not (self.blocked or self._waiting or self._held or self._closing) and getattr(self._transport, "is_drained", False)

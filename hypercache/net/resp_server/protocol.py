@@ -8,9 +8,6 @@ from twisted.internet.protocol import Protocol
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from hypercache.limits import (
-    REPLY_DELAY_MS,
-)
 from hypercache.net._limits import LAST_REPLIES_SECONDS, READ_CHUNK_BYTES
 from hypercache.net.reactor.close import hang_up
 from hypercache.net.reactor.direct_send import event_loop_of, socket_under
@@ -22,12 +19,13 @@ from hypercache.net.tls.transport import direct_socket
 from hypercache.resp import RequestParser, Session, engine_for
 from hypercache.resp.acl.account import NODE
 from hypercache.resp.execution._reserved import TOO_MANY_CLIENTS
-from hypercache.resp.execution.failover import NOT_LOGGED, REPLACED_MEANWHILE, as_unknown
+from hypercache.resp.execution.failover import NOT_COMMITTED, NOT_LOGGED, as_given_up, as_unknown, closes_for_given_up
 from hypercache.resp.replies import error
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
+    from hypercache.core._compiled import CommitWait, HeldReplies
     from hypercache.net.resp_server.factory import ClientFactory
 
 _log = Logger()
@@ -58,6 +56,7 @@ class ClientProtocol(Protocol):
         self._parser = RequestParser(value_max_bytes=limits.value_max, buffer_max_bytes=limits.query_buffer)
         self._engine = engine_for(self.session, factory.table, self._parser, self._ready, shares_memory=True)
         self._engine.returns_chunks = True
+        self._held: HeldReplies = self._engine.held  # the output that waits for a commit, before it enters `_replies`
         # The replies from other nodes that wait for the rest of their batch.
         self._collected_bytes = 0
         self._reading = True
@@ -74,8 +73,6 @@ class ClientProtocol(Protocol):
         self._conn: Any = None
         self._socket: Any = None
         self._has_read = False
-        # When the commands began whose replies the engine waits for, in Unix milliseconds; 0 if the session has that time.
-        self._waiting_since_ms = 0
         self._addresses = ("?:0", "?:0")
         self._producer: OutputProducer | None = None
 
@@ -116,6 +113,8 @@ class ClientProtocol(Protocol):
         self._conn = self._compiled_connection(transport)
         if self._conn is not None:
             self.session.push = self._conn.push
+        if self._socket is not None:
+            self._socket.readConnectionLost = self._on_eof
 
     def _compiled_connection(self, transport: Any) -> Any:
         """Return the connection object for the compiled event loop; None if there is no loop or the socket is wrapped."""
@@ -133,9 +132,11 @@ class ClientProtocol(Protocol):
             self._served = False
             # Lets commands that are still running for this client stop.
             self.session.closing = True
-            self._restore_eof()
+            if self._socket is not None:
+                del self._socket.readConnectionLost
             self._conn = self._socket = None
             self._engine.close()
+            self._held.drop()
             self._backlog.clear()
             # Break the reference cycles.
             self.session.push, self.session.await_deliveries = _discard_push, id
@@ -175,8 +176,6 @@ class ClientProtocol(Protocol):
     def _feed(self, data: bytes) -> None:
         factory = self.factory
         now_ms = int(factory.wall() * 1000)
-        # A blocked or paused command has not run yet.
-        since_ms = self._unanswered_since() if self._engine.stalled and not self._reads_ahead else now_ms
         if self.session.is_finishing:
             self._engine.finish()
         channels = factory.server.channels
@@ -187,21 +186,49 @@ class ClientProtocol(Protocol):
             factory.gate.open()
             if factory.gate.is_cut_off(was_stalled):
                 self.await_log()
+        factory.python_sent_bytes += len(replies) if isinstance(replies, bytes) else sum(map(len, replies))
+        if replies and (wait := self.session.dependencies.take()) is not None:
+            self._hold(replies, wait)
+            replies = b""
         if channels.is_tracked:
             channels.send_invalidations()
         if channels.sent_count != sent_count:
             self.await_deliveries(sent_count)
-        if factory.wall() * 1000 - since_ms > REPLY_DELAY_MS:
-            self.replies_delayed(since_ms)
-        factory.python_sent_bytes += len(replies) if isinstance(replies, bytes) else sum(map(len, replies))
         self.served(replies)
 
-    def _unanswered_since(self) -> int:
-        """Return when the stalled commands began, in Unix milliseconds. Input that only queues behind them does not change it."""
+    def _write(self, output: bytes | list[bytes]) -> None:
+        if self._held.size:
+            self._hold(output, None)
+        else:
+            self._replies.write(output)
+
+    def _hold(self, output: bytes | list[bytes], wait: CommitWait | None) -> None:
+        has_backlog, limit = bool(self._held.size), self.factory.limits.output_max
+        self._held.add([output] if isinstance(output, bytes) else output, wait, self)
+        if wait is not None:
+            self._collected_bytes = 0
+        if has_backlog and self._output_bytes > limit:
+            self._disconnect(f"over {limit} bytes of replies are pending")
+
+    def released(self, chunks: list[bytes]) -> None:
+        """Write output that has waited for a commit, and continue."""
+        if self._served and not self._is_aborted:
+            self.refresh_session()
+            self._replies.write(chunks)
+            self._on_writable()
+
+    def given_up(self, output: bytes, wait: CommitWait) -> bytes:
+        """Return what replaces the output whose wait has failed. It is empty if the connection closes instead."""
+        self.refresh_session()
+        if not self._may_discard(NOT_COMMITTED):
+            return b""
         self._engine.note()
-        since_ms = self._waiting_since_ms or self.session.last_ms
-        self._waiting_since_ms = since_ms if self._engine.waiting else 0
-        return since_ms
+        errors, is_stalled = as_given_up(self.session, output, wait), self._engine.stalled
+        # A stalled command may be a write that is under way.
+        if is_stalled or not closes_for_given_up(self.session, errors, wait, is_last=not self._held.size):
+            return errors
+        self._held.drop()
+        return b""
 
     def await_deliveries(self, since: int) -> bool:
         """Hold the output until other nodes have the notifications after a `Channels.sent_count`. Return whether it is held.
@@ -213,26 +240,21 @@ class ClientProtocol(Protocol):
             return False
         self.refresh_session()
         self._deliveries_count += 1
-        if self._socket is not None:
-            self._socket.readConnectionLost = self._on_eof
         remote.after_delivery(None, partial(self._delivered, self._replies.hold()), since)
         return True
 
     def _delivered(self, hold: Hold) -> None:
         self._deliveries_count -= 1
         if self._served:
-            if not self._deliveries_count:
-                self._restore_eof()
             self._replies.release(hold)
             self._resume()
 
     def _on_eof(self, reason: Failure) -> None:
         """Put off an EOF until the held replies are written, because the client may have closed only its own direction."""
-        self._stop_reading()
-
-    def _restore_eof(self) -> None:
-        if self._socket is not None:
-            vars(self._socket).pop("readConnectionLost", None)
+        if self._deliveries_count or self._held.size:
+            self._stop_reading()
+        else:
+            type(self._socket).readConnectionLost(self._socket, reason)
 
     def await_log(self) -> None:
         """Hold the output until the stalled log has the changes so far. If the disk is full, the outcomes are unknown."""
@@ -241,44 +263,30 @@ class ClientProtocol(Protocol):
             log.wait(partial(self._logged, self._begin_hold()))
 
     def _logged(self, hold: Hold, error: str | None) -> None:
-        if error is not None:
-            self._discard_replies(hold, NOT_LOGGED)
+        if error is not None and self._may_discard(NOT_LOGGED):
+            unknown = partial(as_unknown, reason=NOT_LOGGED)
+            self._replies.rewrite(hold, unknown)
+            self._held.rewrite(unknown)
         self._release_output(hold)
 
-    def replies_delayed(self, since_ms: int) -> bool:
-        """Hold the output if a failover may have discarded the commands that began at a time. Return whether it is held."""
-        fence = self.factory.server.cluster.reply_fence
-        if fence is None or not self._served or not fence.is_in_doubt(self.session, since_ms):
-            return False
-        fence.confirm(since_ms, partial(self._confirmed, self._begin_hold()))
-        return True
-
-    def _confirmed(self, hold: Hold, is_confirmed: bool) -> None:
-        if not is_confirmed:
-            self._discard_replies(hold, REPLACED_MEANWHILE)
-        self._release_output(hold)
-
-    def _discard_replies(self, hold: Hold, reason: str) -> None:
-        """Replace the replies since a hold began with the error for an unknown outcome."""
+    def _may_discard(self, reason: str) -> bool:
+        """Log that replies are discarded. Return whether errors can replace them; if not, abort the connection."""
         if not self._served:
-            return
+            return False
         self.factory.failover_log.warn(
             "discarding the replies to client {address}: {error}", address=self._addresses[0], error=reason
         )
         if self.session.in_subscriber_mode or self._producer is not None:
             # Its messages look like replies, and it sends no writes.
             self.abort()
-        else:
-            self._replies.rewrite(hold, partial(as_unknown, reason=reason))
+        return not self._is_aborted
 
     def served(self, replies: bytes | list[bytes]) -> None:
         """Write the replies of executed commands, then close, wait, pause or continue as the new state requires."""
         self._reads_ahead = False
-        if self._waiting_since_ms and not self._engine.stalled:
-            self._waiting_since_ms = 0
         if replies:
             self._collected_bytes = 0
-            self._replies.write(replies)
+            self._write(replies)
         self.factory.after_feed()
         if self.session.closing:
             if self.session.foreign:
@@ -292,7 +300,7 @@ class ClientProtocol(Protocol):
             self._close()
         elif self._engine.stalled and not self._engine.has_yielded:
             self._wait()
-        elif self._replies.waiting_bytes and self._is_backlogged:
+        elif self._is_backlogged:
             self._pause()
         elif self._engine.stalled:
             self._continue_soon()
@@ -301,14 +309,20 @@ class ClientProtocol(Protocol):
 
     @property
     def _is_backlogged(self) -> bool:
-        return self._replies.is_backlogged or self._replies.waiting_bytes > self.factory.memory.pause_bytes
+        size = self._output_bytes
+        return size > self.factory.limits.output_pause or size > self.factory.memory.pause_bytes
+
+    @property
+    def _output_bytes(self) -> int:
+        return self._replies.waiting_bytes + self._held.size
 
     def _pause(self) -> None:
         """Run no further commands until the client has read more replies.
 
         Many clients send a whole pipeline before they read. So a pause for lack of memory takes some more input, which is smaller.
         """
-        self._reads_ahead = not self._replies.is_backlogged and len(self._backlog) < self.factory.memory.pause_bytes
+        lacks_memory = self._output_bytes <= self.factory.limits.output_pause
+        self._reads_ahead = lacks_memory and len(self._backlog) < self.factory.memory.pause_bytes
         if self._reads_ahead:
             self._start_reading()
         else:
@@ -351,7 +365,7 @@ class ClientProtocol(Protocol):
         """Send an error, and close the connection."""
         if not self.session.closing:
             self.refresh_session()
-            self._replies.write(error(line))
+            self._write(error(line))
             self._close()
 
     def _enter_fast_path(self) -> None:
@@ -368,7 +382,7 @@ class ClientProtocol(Protocol):
     def push(self, message: bytes) -> None:
         """Send a push message through the Python path."""
         self.factory.python_sent_bytes += len(message)
-        self._replies.write(message)
+        self._write(message)
         if not (self.session.closing or self._engine.stalled):
             self._enter_fast_path()
 
@@ -381,7 +395,7 @@ class ClientProtocol(Protocol):
     @property
     def is_writable(self) -> bool:
         """Whether all output has been passed to the transport, and that accepts more."""
-        return not (self._replies.blocked or self._replies.waiting_bytes or self.session.closing or self.session.is_finishing)
+        return not (self._replies.blocked or self._output_bytes or self.session.closing or self.session.is_finishing)
 
     def _on_writable(self) -> None:
         self._resume()
@@ -448,6 +462,10 @@ class ClientProtocol(Protocol):
         self._conn = None
         if self._is_aborted:
             return
+        if self._held.size:
+            # `released` continues.
+            self._stop_reading()
+            return
         if self._replies and socket_under(self.transport) is None:
             # Without a lingering close, an EOF would discard the replies.
             self._stop_reading()
@@ -467,7 +485,7 @@ class ClientProtocol(Protocol):
         if self.session.closing:
             self._close()
             return
-        if self._engine.stalled and not self._replies.blocked:
+        if self._engine.stalled and not (self._replies.blocked or (self._held.size and self._is_backlogged)):
             self._feed(b"")
         if self._backlog and self._may_run():
             self._run_backlog()
@@ -515,7 +533,7 @@ class ClientProtocol(Protocol):
             "fd": socket.fileno() if socket is not None else -1,
             "qbuf": self.buffers[0],
             "oll": len(self._replies),
-            "omem": self._replies.waiting_bytes,
+            "omem": self._output_bytes,
             "tot-mem": self.used_bytes,
             "events": "r" if self._reading else "",
         }
@@ -523,14 +541,16 @@ class ClientProtocol(Protocol):
     @property
     def buffers(self) -> tuple[int, int]:
         """The sizes of the input buffer and the output buffer, in bytes."""
-        return self._engine.buffered_bytes + len(self._backlog), self._replies.waiting_bytes
+        return self._engine.buffered_bytes + len(self._backlog), self._output_bytes
 
     @staticmethod
     def buffers_of(clients: Iterable[ClientProtocol]) -> list[tuple[int, int]]:
         """Return the `buffers` of each client."""
         # INFO calls this twice. Most clients have empty buffers, and testing for that here saves a call and a tuple for each.
         return [
-            client.buffers if client._engine.buffered_bytes or client._backlog or client._replies.waiting_bytes else (0, 0)
+            client.buffers
+            if client._engine.buffered_bytes or client._backlog or client._replies.waiting_bytes or client._held.size
+            else (0, 0)
             for client in clients
         ]
 
@@ -539,7 +559,7 @@ class ClientProtocol(Protocol):
         """The memory that counts towards ``maxmemory-clients``."""
         if not self._engine.stalled:
             self._collected_bytes = 0
-        buffered: int = self._engine.buffered_bytes + len(self._backlog) + self._replies.waiting_bytes + self._collected_bytes
+        buffered: int = self._engine.buffered_bytes + len(self._backlog) + self._output_bytes + self._collected_bytes
         return buffered + session_bytes(self.session)
 
     @property
@@ -579,6 +599,7 @@ class ClientProtocol(Protocol):
     def abort(self) -> None:
         """Close the connection immediately, and discard its unsent replies."""
         self.session.closing = self._is_aborted = True
+        self._held.drop()
         self._replies.drop()
         hang_up(self.transport)
         # Unregister now, so that the next command no longer sees this client.
@@ -636,7 +657,7 @@ class ClientProtocol(Protocol):
 
     def is_idle_since(self, moment_ms: float) -> bool:
         """Return whether the client waits for no reply and has sent no command since ``moment_ms``."""
-        is_waiting = self.session.blocked is not None or self._engine.waiting or self._producer is not None
+        is_waiting = self.session.blocked is not None or self._engine.waiting or self._producer is not None or self._held.size
         return self.session.last_ms < moment_ms and not is_waiting
 
 

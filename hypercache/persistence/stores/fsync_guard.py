@@ -1,6 +1,5 @@
 """Delays replies until their writes are on disk, for ``fsync = always``, and rejects writes if the disk is full."""
 
-from functools import partial
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
@@ -12,29 +11,17 @@ if TYPE_CHECKING:
     from hypercache.resp.table import Command
     from hypercache.store import Store
 
-    Done = Callable[[str | None], None]
-
 MISCONF: Final = "MISCONF the log of the stores cannot be written, the disk is full: the command was not run"
 """Error reply for a write that arrives while the disk is full."""
 
 
 class LogGuard:
-    """Holds the replies to a store's writes until they are on disk (`hypercache.resp.contracts.Guard`).
+    """Holds the replies to a store's writes until they are on disk (`hypercache.resp.contracts.Guard`)."""
 
-    ``replicated(store, done)`` then releases them (`hypercache.replication.wait.ReplicaAcks.after_bulk`); None to do so at once.
-    """
+    __slots__ = ("_floors", "_log", "_store", "_stores")
 
-    __slots__ = ("_floors", "_log", "_replicated", "_store", "_stores")
-
-    def __init__(
-        self,
-        log: StoreLog,
-        stores: Callable[[], Iterable[Store]],
-        store: Store,
-        replicated: Callable[[Store, Done], None] | None = None,
-    ) -> None:
+    def __init__(self, log: StoreLog, stores: Callable[[], Iterable[Store]], store: Store) -> None:
         self._log = log
-        self._replicated = replicated
         self._stores = stores
         self._store = store
         self._floors = self._sum_of_floors()
@@ -48,14 +35,8 @@ class LogGuard:
             floors, self._floors = self._floors, self._sum_of_floors()
             if floors == self._floors:
                 return False
-        self._log.wait(partial(self._written, done))
+        self._log.wait(done)
         return True
-
-    def _written(self, done: Done, error: str | None) -> None:
-        if error is None and self._replicated is not None:
-            self._replicated(self._store, done)
-        else:
-            done(error)
 
     def _sum_of_floors(self) -> int:
         return sum(store.floor for store in self._stores())

@@ -585,6 +585,7 @@ class WaitQueues:
             if reply not in client.empty_replies:
                 client.tried(reply)
                 return True
+            client.session.dependencies.forget_deferred()
         lane.streak = 0
         queue.make_idle(lane)
         return queue.has_due_lanes or queue.has_changed

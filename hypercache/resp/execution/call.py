@@ -4,6 +4,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import CommandError
+from hypercache.resp.execution.dependencies import depend_on_command
 from hypercache.resp.execution.failover import must_not_repeat
 from hypercache.resp.execution.import_source import call_as_importer
 from hypercache.resp.execution.read_only import refusal_for, writes_selected_store
@@ -50,13 +51,15 @@ def call(session: Session, entry: Command, request: list[bytes], *, followed: bo
         return explain(session, entry, CommandError(refusal_for(session.store, entry, request)))
     if session.tracking is not None and not followed:
         return session.tracking.follow(session, entry, request, partial(call, followed=True))
-    observed = session.server.monitor
+    observed, store = session.server.monitor, session.store
     began = observed.timer()
     try:
         reply = call_as_importer(session, entry, request) if session.import_source else entry.function(session, request)
     except Exception as failure:  # noqa: BLE001 - a bug in one command must not crash the connection or the node
         reply = explain(session, entry, failure)
     took = observed.took_ns = observed.timer() - began
+    if store.log is None and store.table.commits is not None:
+        depend_on_command(session, store, entry, request)
     if reply is None and note_suspended(session, entry, request):
         return None
     if took >= observed.slow_ns and SKIP_SLOWLOG not in entry.traits and not _will_wait(entry, request, reply):

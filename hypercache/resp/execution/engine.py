@@ -11,6 +11,7 @@ from hypercache.resp.execution._limits import FORWARD_REPLIES_SLICE_BYTES, REPLI
 from hypercache.resp.execution.call import note_if_large, note_suspended
 from hypercache.resp.execution.confirmation import confirmed
 from hypercache.resp.execution.deferred_reply import PendingBatch, together
+from hypercache.resp.execution.dependencies import depend_on_command
 from hypercache.resp.execution.executor import Executor
 from hypercache.resp.execution.failover import (
     closes_connection,
@@ -293,6 +294,7 @@ class Engine(Executor):
         entry.calls += 1
         self._session.server.monitor.took_ns = took_ns
         note_suspended(self._session, entry, request)
+        depend_on_command(self._session, self._session.store, entry, request)
         replies: list[bytes] = []
         self.stalled_requests = [request]
         if self._submit():
@@ -562,6 +564,7 @@ class Engine(Executor):
     def _new_batch(self, entries: list[Command], log: StoreLog | None, *, writes: bool) -> PendingBatch:
         """Create the record for a batch that is being submitted."""
         session = self._session
+        session.dependencies.begin_deferred()
         if session.tracking is not None:
             # The invalidations of these commands follow their replies, as in Redis.
             session.tracking.waits = WAITS not in entries[0].traits
@@ -586,6 +589,7 @@ class Engine(Executor):
             return False
         self._awaited = None
         session, server = self._session, self._session.server
+        session.dependencies.end_deferred()
         outcome, count, took_ns = run.outcome, len(run.entries), server.monitor.timer() - run.since_ns
         if took_ns >= server.monitor.slow_ns and (run.is_routed or run.log is not None) and run.entries[-1].blocks is None:
             server.monitor.note_cluster_wait(run.since_ms + took_ns // 1_000_000, took_ns)

@@ -17,6 +17,7 @@ from hypercache.resp.replies import error
 from hypercache.resp.reply_scanner import split_all_replies
 
 if TYPE_CHECKING:
+    from hypercache.core._compiled import CommitWait
     from hypercache.resp.session import Session
     from hypercache.resp.table import Command
 
@@ -28,8 +29,8 @@ SLOT_LOST: Final = "TRYAGAIN another node serves the key by now"
 STALE_READS: Final = frozenset((error(NO_LEASE), error(SLOT_LOST)))
 """The replies to reads that ran on a node which was no longer the primary. Such a read is routed again."""
 
-REPLACED_MEANWHILE: Final = "a failover may have replaced this node during a slow command or a stall"
-"""Why the replies that `hypercache.resp.contracts.ReplyFence` cannot confirm are replaced with errors."""
+NOT_COMMITTED: Final = "the replicas have not confirmed this node as their primary"
+"""Why the replies whose `CommitWait` has failed are replaced with errors."""
 
 NOT_LOGGED: Final = "the log of the stores cannot be written"
 """Why the replies to the commands that ran just before the disk became full are replaced with errors."""
@@ -91,9 +92,30 @@ def must_not_repeat(entry: Command) -> bool:
 
 
 def as_unknown(output: bytes, reason: str) -> bytes:
-    """Replace each reply with the error for an unknown outcome. Pushes, and the replies to queued commands, stay."""
-    unknown = error(f"UNKNOWN {reason}; the command may or may not have happened")
-    return b"".join(each if each.startswith(b">") or each == b"+QUEUED\r\n" else unknown for each in split_all_replies(output))
+    """Replace each reply with the error for an unknown outcome."""
+    return _replaced(output, error(f"UNKNOWN {reason}; the command may or may not have happened"))
+
+
+def as_given_up(session: Session, output: bytes, wait: CommitWait) -> bytes:
+    """Replace the replies whose wait has failed. Reads fail as without a primary, unless a write may be among them."""
+    if wait.has_write or wait.has_pop or session.writes.pipeline_wrote:
+        return as_unknown(output, NOT_COMMITTED)
+    return _replaced(output, error(SLOT_LOST) if session.forwarded else _NO_PRIMARY)
+
+
+def closes_for_given_up(session: Session, errors: bytes, wait: CommitWait, *, is_last: bool) -> bool:
+    """Like `closes_connection`, for the result of `as_given_up`. ``is_last`` means that no later command has run."""
+    replies = [each for each in split_all_replies(errors) if not each.startswith(b">")]
+    is_sole_pop = wait.has_pop and not wait.has_write and is_last and len(replies) == 1
+    if is_sole_pop:
+        # The pop is the only write of its pipeline.
+        session.writes.begin_pipeline()
+    return bool(replies) and closes_connection(session, replies[-1], blocks=is_sole_pop)
+
+
+def _replaced(output: bytes, reply: bytes) -> bytes:
+    """Replace each reply. Pushes, and the replies to queued commands, stay."""
+    return b"".join(each if each.startswith(b">") or each == b"+QUEUED\r\n" else reply for each in split_all_replies(output))
 
 
 def must_reroute(reply: bytes) -> bool:

@@ -17,6 +17,7 @@ from hypercache.errors import CommandError
 from hypercache.limits import STEP_PAUSE_SECONDS
 from hypercache.resp.execution._limits import STEPS_PER_SLICE_MAX_COUNT
 from hypercache.resp.execution.call import INTERNAL_ERROR, note_if_large
+from hypercache.resp.execution.dependencies import depending
 from hypercache.resp.execution.import_source import visibility_of
 from hypercache.resp.execution.internal_request import submit
 from hypercache.resp.replies import Pieces, error
@@ -119,15 +120,14 @@ class StepScheduler:
             log.read(lambda failure: done(error(failure)) if failure is not None else self.go(session, walk, done))
         elif entry.everywhere and router is not None and (router.relays or router.owned(store) is not None):
             submit(session, request, done)
-        elif guard is not None:
+        else:
 
-            def on_reply(reply: bytes | Pieces) -> None:
-                if not guard.hold([entry], [request], lambda failure: done(reply if failure is None else error(failure))):
+            def on_reply(reply: bytes) -> None:
+                if guard is None or not guard.hold([entry], [request], lambda failure: done(error(failure) if failure else reply)):
                     done(reply)
 
-            self.go(session, entry.steps(session, request), on_reply)
-        else:
-            self.go(session, entry.steps(session, request), done)
+            start: Callable[[Done], None] = partial(self.go, session, entry.steps(session, request))
+            (depending(session, store, start, writes=entry.may_write) if entry.uses_data else start)(on_reply)
 
     def go(self, session: Session, walk: Walk, done: Done, timeout: float = 0.0, timeout_reply: bytes = b"") -> None:
         """Run a walk until it ends, its session closes, or a ``timeout`` other than 0 has passed.

@@ -53,7 +53,6 @@ class ScriptScheduler:
         # The frozen time that the work sees, and the end of its time slice (0 until it first checks the clock).
         self._began_ms = 0
         self._slice_end = 0.0
-        self._suspended_at = 0.0
         self._pause = 0.0  # seconds until suspended work resumes
         self._greenlet: Any = None
         self._suspended_session: Session | None = None
@@ -95,7 +94,7 @@ class ScriptScheduler:
 
     def leave(self, session: Session) -> None:
         """Record that the work is suspended, and defer its reply through `Session.later`."""
-        self._began_ms, self._suspended_at = session.keyspace.now_ms, self._clock.seconds()
+        self._began_ms = session.keyspace.now_ms
         self._set_suspended(suspended=True)
         self._resumption = self._clock.callLater(self._pause, self._resume)
         self._suspended_session, session.later = session, self._wait
@@ -177,8 +176,6 @@ class ScriptScheduler:
             self._server.admission.busy_primaries.script_continues()
             return
         self._server.admission.busy_primaries.script_ended()
-        if self._server.cluster.reply_fence is not None:
-            self._server.cluster.reply_fence.script_ended(self._clock.seconds() - self._suspended_at)
         self._set_suspended(suspended=False)
         # Before the reply, because the client's next script may be suspended at once.
         self._server.admission.read_only.apply_pending()

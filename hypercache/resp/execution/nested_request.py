@@ -1,9 +1,11 @@
 """Runs a command on behalf of another one, exactly like a client's request: checked, paused, routed and confirmed."""
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 from hypercache.resp.execution._limits import NESTED_REQUEST_POLL_SECONDS
 from hypercache.resp.execution.engine import Engine
+from hypercache.resp.execution.failover import as_given_up
 from hypercache.resp.parser import RequestParser
 from hypercache.resp.replies import error
 from hypercache.resp.session import Session, internal_session
@@ -11,6 +13,7 @@ from hypercache.resp.session import Session, internal_session
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from hypercache.core._compiled import CommitWait
     from hypercache.resp.contracts import StoreLike
     from hypercache.resp.table import CommandTable
 
@@ -61,10 +64,22 @@ class NestedRequest:
         if self._is_over:
             return
         if not engine.stalled:
-            self._is_over = True
+            self._is_busy = True
             engine.stop_waking()
             assert isinstance(reply, bytes), "the engine joins its replies"
             # A client's connection would be closed instead, because this node cannot serve it.
-            self._done(error(session.withheld_error) if session.withheld_error else reply)
+            reply = error(session.withheld_error) if session.withheld_error else reply
+            if (wait := session.dependencies.take()) is None:
+                self._end(reply)
+            else:
+                wait.hold(partial(self._released, reply, wait))
         elif not engine.waiting:
             steps.clock.callLater(NESTED_REQUEST_POLL_SECONDS if session.server.halts else 0, self._resume)
+
+    def _released(self, reply: bytes, wait: CommitWait, is_committed: bool) -> None:
+        self._end(reply if is_committed else as_given_up(self._session, reply, wait))
+
+    def _end(self, reply: bytes) -> None:
+        if not self._is_over:
+            self._is_over = True
+            self._done(reply)

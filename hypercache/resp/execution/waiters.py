@@ -193,7 +193,9 @@ class BlockedClient(Waiter):
             if self._done is None or self.session.closing:
                 self.waiting.call_soon(partial(put_back, self.session, self.entry, self.request, reply))
             self._finish(reply, is_served=True)
-        elif self.pending_reply is not None:
+            return
+        self.session.dependencies.forget_deferred()
+        if self.pending_reply is not None:
             self.end(self.pending_reply)
 
     def _finish(self, reply: bytes, *, is_served: bool) -> None:

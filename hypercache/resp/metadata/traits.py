@@ -59,6 +59,9 @@ SELECTS_STORE: Final = Trait("selects_store")
 SKIP_SLOWLOG: Final = Trait("skip_slowlog")
 """Never in the slow log, because its commands are logged individually or it contains a password."""
 
+SKIP_COMMIT: Final = Trait("skip_commit")
+"""Reveals no data despite the flag ``readonly``, so its reply waits for no commit and no lease."""
+
 AUDITED: Final = Trait("audited")
 """Is in the audit log, although it is not in the category ``@admin`` and flushes no store."""
 

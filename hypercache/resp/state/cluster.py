@@ -14,7 +14,6 @@ from hypercache.resp.contracts import (
     NamedStores,
     Overrides,
     RemoteClients,
-    ReplyFence,
 )
 from hypercache.resp.external_replicas import ExternalReplicas
 from hypercache.resp.remotes import Remotes
@@ -39,7 +38,6 @@ class ClusterServices(msgspec.Struct, kw_only=True):
     topology: Topology | None = None  # slot ownership
     libraries: Libraries | None = None
     metadata: Metadata | None = None
-    reply_fence: ReplyFence | None = None
     position: object = None  # the `hypercache.changes.position.StreamPosition`, for the compiled core
     near: NearReads | None = None  # sends invalidations to near caches
     external_replicas: ExternalReplicas | None = None  # serves PSYNC

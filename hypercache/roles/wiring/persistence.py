@@ -68,8 +68,7 @@ class LocalPersistence:
 
     ``failed`` is called when the disk has failed and the process must exit. ``wall`` returns Unix seconds, ``timer`` monotonic
     seconds. ``make_disk`` opens the data directory and the stores directory. ``make_journals`` returns the journals that write the
-    log and the snapshots. ``replicated`` is as in `LogGuard`. Raises ConfigurationError for a malformed setting, and StorageError
-    if saved data cannot be read.
+    log and the snapshots. Raises ConfigurationError for a malformed setting, and StorageError if saved data cannot be read.
     """
 
     def __init__(
@@ -84,7 +83,6 @@ class LocalPersistence:
         failed: Callable[[BaseException], None],
         stop: Callable[[], None],
         machine_boot: str,  # as in `SavedBoots`
-        replicated: Callable[[Store, Callable[[str | None], None]], None] | None = None,
         before_writing: Callable[[], None] = lambda: None,  # called once the stores are read
         wall: Callable[[], float] = time.time,
         timer: Callable[[], float] = time.perf_counter,
@@ -100,7 +98,6 @@ class LocalPersistence:
         self._gate = output_gate_of(reactor)
         self._failed = failed
         self._stop = stop
-        self._replicated = replicated
         self._before_writing = before_writing
         self._wall = wall
         self._timer = timer
@@ -317,7 +314,7 @@ class LocalPersistence:
             store.pressure = None
             return None
         store.pressure = full
-        return LogGuard(log, self._keyspace.kept, store, self._replicated)
+        return LogGuard(log, self._keyspace.kept, store)
 
     def _log_loaded(self, recovery: StoreRecovery) -> None:
         _log.info(

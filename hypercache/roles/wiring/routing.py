@@ -7,7 +7,6 @@ from hypercache.cluster.clients._deliveries import Deliveries
 from hypercache.cluster.clients.monitored import MonitoredCluster
 from hypercache.cluster.clients.topology import ClusterTopology
 from hypercache.cluster.control.old_fences import OldFences
-from hypercache.cluster.fences.reply_fence import ReplyFence
 from hypercache.cluster.links.late_requests import LateRequests
 from hypercache.cluster.serving._script_monitor import ScriptMonitor
 from hypercache.cluster.serving.gates import gate_commands, gate_confirmations
@@ -126,9 +125,6 @@ class RoutingWiring:
             grace_period=self._grace_period,
             may_run_again=replication.lost_writes.may_run_again,
         )
-        self.reply_fence = ReplyFence(
-            control, ring, self.view_monitor, busy, watch_acks=lambda: self.replica_acks.watch(), clock=reactor, wall=wall
-        )
         self._near = Invalidator(replication.changes, clock=reactor, view_of=ring.latest_view_of)
         self._filtering = Filtering(ring, clock=reactor, keyspace=keyspace, changes=replication.changes)
         # The INFO sections and the collaborators for the server context.
@@ -136,7 +132,6 @@ class RoutingWiring:
         self.services = Services(
             stores=stores,
             barrier=barrier,
-            reply_fence=self.reply_fence,
             router=self.router,
             topology=self._topology,
             near=self._near,
@@ -170,7 +165,6 @@ class RoutingWiring:
     def stop(self) -> None:
         """Stop confirming the view."""
         self.view_monitor.stop()
-        self.reply_fence.stop()
 
     def _has_kept_sending(self, since: float) -> bool:
         """Return whether no link has been silent since a time. Only on an idle node is each write sure to have been sent."""
@@ -182,7 +176,10 @@ class RoutingWiring:
 
     def _has_long_work(self) -> bool:
         steps = self._server.local.steps
-        return self._server.scheduler.suspended or self.reply_fence.is_confirming or (steps is not None and steps.is_running)
+        replication = self._sharding.replication
+        if replication.committer.commits.held and any(map(replication.replicator.lags, replication.replicator.peers)):
+            return True
+        return self._server.scheduler.suspended or (steps is not None and steps.is_running)
 
     def _send_before_script(self) -> bool:
         """Log and replicate the changes so far, because neither is possible while a script is suspended."""

@@ -99,7 +99,7 @@ class SimulatedEnvironment(MachineEnvironment):
     _host: Host
     machine_boot = ""  # `HostDisk` itself knows what a crash has lost
 
-    def persistence(self, keyspace: Keyspace, changes: Changes, replicated: object) -> SimulatedPersistence:
+    def persistence(self, keyspace: Keyspace, changes: Changes) -> SimulatedPersistence:
         """Keep the stores on the host's disk."""
         persistence = SimulatedPersistence(self._host, self._clock)
         if self.settings.persistence.mode == "storage":

@@ -3,7 +3,7 @@
 from typing import Final
 
 from hypercache.limits import SIGNATURE_BYTES
-from hypercache.wire.codes import Capability
+from hypercache.wire.codes import Capability, ErrorCode
 from hypercache.wire.kinds import count, entries, fixed, flag, length, short_text, text, u8, u16, u32, u64
 from hypercache.wire.schema import Message
 
@@ -213,3 +213,7 @@ class GenericError(Message, frozen=True, gc=False):
     error_code: int
     extra_data: int
     message: str
+
+
+GIVEN_UP: Final = GenericError(ErrorCode.INTERNAL_ERROR, 0, "its replicas have not confirmed it as their primary")
+"""The response to commands whose wait for a commit has failed. The sender repeats reads, and reports writes as unknown."""

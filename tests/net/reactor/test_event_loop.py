@@ -66,9 +66,6 @@ class Served:
     def changed(self) -> None:
         self.tellings += 1
 
-    def replies_delayed(self, since_ms: int) -> bool:
-        return False
-
     def failed(self, error: Exception) -> None:
         raise error
 

@@ -10,7 +10,6 @@ from hypercache.limits import DELTA_VALUE_MIN_BYTES, DRAIN_SECONDS
 from hypercache.raft_stores.command_replay import Replayer
 from hypercache.replication._limits import HANDOVER_MAX_SECONDS
 from hypercache.replication.stream.inbound import InboundStream, InboundStreams
-from hypercache.replication.wait import ReplicaAcks
 from hypercache.roles.process.step_down import deliver_bulk
 from tests.core.handing_over import receive_frames_in_python
 from tests.replication.test_ring import KEYS, ReplicaRing
@@ -248,41 +247,6 @@ def test_the_parts_of_an_abandoned_unit_are_dropped() -> None:
     assert list(stream._parts) == [15]
     streams.link_lost(1)
     assert not stream._parts
-
-
-def acks_of(pair: Pair, *, is_fenced: bool = False) -> ReplicaAcks:
-    replication = pair.writer.replication
-    return ReplicaAcks(
-        replication.changes, replication.anti_entropy, clock=pair.net.clock, voters=list, is_fenced=lambda _: is_fenced
-    )
-
-
-def test_a_durable_reply_waits_for_a_replica_only_while_large_changes_are_in_transit(net: Network) -> None:
-    pair = Pair(net, replication={"window_bytes": len(LARGE)})
-    transport = pair.writer.membership.links()[0].transport
-    transport.stuck = True
-    replies: list[str | None] = []
-    for value in (b"small", LARGE):
-        pair.store().put(b"k", value)
-        pair.commit()
-        acks_of(pair).after_bulk(pair.store(), replies.append)
-    net.run(1)
-    assert replies == [None]
-    transport.unstick()
-    net.until(lambda: len(replies) == 2, 1)
-    assert (replies, pair.reader.store().get(b"k")) == ([None, None], LARGE)
-
-
-@pytest.mark.parametrize("is_fenced", [False, True])
-def test_a_large_write_that_no_replica_gets_fails_if_the_node_may_be_replaced(net: Network, is_fenced: bool) -> None:
-    pair = Pair(net, replication={"window_bytes": len(LARGE)})
-    pair.writer.membership.links()[0].transport.stuck = True
-    replies: list[str | None] = []
-    pair.store().put(b"k", LARGE)
-    pair.commit()
-    acks_of(pair, is_fenced=is_fenced).after_bulk(pair.store(), replies.append)
-    pair.away(pair.reader)
-    assert [reply and reply.split()[0] for reply in replies] == ["UNKNOWN" if is_fenced else None]
 
 
 def trickle(pair: Pair, seconds: int) -> None:

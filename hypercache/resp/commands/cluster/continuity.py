@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from hypercache.errors import CommandError
+from hypercache.resp.metadata.traits import SKIP_COMMIT
 from hypercache.resp.replies import array, bulk, error
 from hypercache.resp.session import internal_session
 from hypercache.resp.state._write_watch import IMPORTER_PREFIX, WATCHDOG_NAME
@@ -117,7 +118,15 @@ def continuity(session: Session, args: list[bytes]) -> None:
     session.later = gather if router.relays else lambda done: _report_later(server, partial(gather, done))
 
 
-@command(_LOCAL, 1, "readonly stale", "Reports this node's continuity, for another node.", group="server", between_nodes=True)
+@command(
+    _LOCAL,
+    1,
+    "readonly stale",
+    "Reports this node's continuity, for another node.",
+    group="server",
+    between_nodes=True,
+    traits={SKIP_COMMIT},
+)
 def local_continuity(session: Session, args: list[bytes]) -> None:
     """Reply with this node's `Continuity`."""
     session.later = partial(_report_later, session.server)

@@ -10,6 +10,7 @@ from hypercache.resp._limits import BACKUP_RENEW_SECONDS
 from hypercache.resp.arguments import SYNTAX_ERROR
 from hypercache.resp.commands.cluster import shard_queries as queries
 from hypercache.resp.execution.call import call
+from hypercache.resp.execution.dependencies import depending
 from hypercache.resp.execution.internal_request import finish_call
 from hypercache.resp.metadata.traits import READS_STORE, SKIP_AUDIT
 from hypercache.resp.replies import OK, array, error, integer, nil, text
@@ -107,7 +108,8 @@ def open_(session: Session, args: list[bytes]) -> None:
         backup.cursors[name] = Cursor([int(reply[1:]) for reply in replies])
         return OK
 
-    session.later = partial(_freeze, _internal(session), backup.token, join, is_local=is_local)
+    freeze = partial(_freeze, _internal(session), backup.token, join, is_local=is_local)
+    session.later = freeze if is_local else depending(session, session.store, freeze, writes=False)
 
 
 @_command(

@@ -8,7 +8,7 @@ from hypercache.levels import RAFT, level_of
 from hypercache.limits import WAIT_RESPONSE_SECONDS
 from hypercache.resp._limits import WAIT_REPEATED_RESPONSE_SECONDS
 from hypercache.resp.arguments import parse_int
-from hypercache.resp.metadata.traits import WAITS
+from hypercache.resp.metadata.traits import SKIP_COMMIT, WAITS
 from hypercache.resp.replies import ONE, ZERO, error, integer
 from hypercache.resp.session import Session
 from hypercache.resp.table import command
@@ -111,7 +111,7 @@ def waitaof(session: Session, args: list[bytes]) -> bytes | None:
     return None
 
 
-_internal = partial(command, group="server", between_nodes=True)
+_internal = partial(command, group="server", between_nodes=True, traits={SKIP_COMMIT})
 
 
 def _token_and_seconds(session: Session, args: list[bytes]) -> tuple[Hashable, float]:

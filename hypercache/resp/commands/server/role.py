@@ -5,7 +5,7 @@ from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.errors import CommandError
-from hypercache.resp.metadata.traits import SKIP_AUDIT
+from hypercache.resp.metadata.traits import SKIP_AUDIT, SKIP_COMMIT
 from hypercache.resp.replies import EMPTY_ARRAY, array, bulk, bulks, described, integer, text, verbatim
 from hypercache.resp.sentinel import is_stack_exchange
 from hypercache.resp.table import Command, command, container
@@ -78,6 +78,7 @@ def is_standalone(session: Session) -> bool:
     syntax="[VERSION:#version]",
     direct="quiet",
     complexity="O(1)",
+    traits={SKIP_COMMIT},
 )
 def lolwut(session: Session, args: list[bytes]) -> bytes:
     """Reply with the version and no artwork, as Redis 7 does."""

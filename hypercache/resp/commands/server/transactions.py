@@ -18,6 +18,7 @@ from hypercache.resp.execution._dry_runs import try_batch
 from hypercache.resp.execution.atomicity import selected_by
 from hypercache.resp.execution.batch import has_one_primary, is_batchable, is_primary_of, marks_request, run_batch
 from hypercache.resp.execution.call import OUT_OF_MEMORY, perform
+from hypercache.resp.execution.dependencies import depend_on_stores, depending
 from hypercache.resp.execution.internal_request import finish_call, runs_locally, submit
 from hypercache.resp.execution.local_run import run_here
 from hypercache.resp.lua._dry_run import MAY_CHANGE
@@ -220,6 +221,9 @@ def _run_all(
     session: Session, queued: Sequence[tuple[Command, list[bytes]]], watched: dict[tuple[StoreLike, bytes], bytes]
 ) -> bytes | None:
     """Run a transaction locally. Returns None if a script is suspended; the reply then comes through `Session.later`."""
+    first = session.store
+    if watched:
+        depend_on_stores(session, first, writes=True)
     if not all(store.is_unchanged(key, mark) for (store, key), mark in watched.items()):
         return null_array(session.resp)
 
@@ -230,7 +234,10 @@ def _run_all(
             session.tracking.ran()
         return array(replies)
 
-    return session.server.scheduler.run(session, run) if any(entry.runs_script for entry, _ in queued) else run()
+    reply = session.server.scheduler.run(session, run) if any(entry.runs_script for entry, _ in queued) else run()
+    if session.later is not None:
+        session.later = depending(session, first, session.later, writes=True)
+    return reply
 
 
 def _run_durably(

@@ -36,7 +36,7 @@ class WholeEnvironment(SimulatedEnvironment):
 
     _host: WholeHost
 
-    def persistence(self, keyspace: Keyspace, changes: Changes, replicated: Any) -> Any:
+    def persistence(self, keyspace: Keyspace, changes: Changes) -> Any:
         """Keep the stores in the host's data directory."""
         host, directory = self._host, self._host.directory
         self.machine_boot = str(directory.power_losses)
@@ -50,7 +50,6 @@ class WholeEnvironment(SimulatedEnvironment):
             failed=host.exit,
             stop=host.stop,
             machine_boot=self.machine_boot,
-            replicated=replicated,
             wall=self.wall,
             timer=self.timer,
             make_disk=lambda path: directory.stores if path.name == STORES_DIRECTORY else directory.root,

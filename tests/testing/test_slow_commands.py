@@ -7,10 +7,9 @@ import pytest
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
-from hypercache.cluster._limits import REPLY_ACKS_SECONDS
 from hypercache.net.resp_server.factory import ClientFactory, ClientLimits
 from hypercache.resp import CommandTable, Session, built_in_commands
-from hypercache.resp.execution.failover import REPLACED_MEANWHILE, as_unknown
+from hypercache.resp.execution.failover import NOT_COMMITTED, as_unknown
 from hypercache.resp.replies import OK
 from hypercache.resp.table import command
 from hypercache.routing.command_handler import CommandHandler
@@ -21,7 +20,7 @@ from tests.testing.test_cluster_partitions import settled
 
 FAILOVER_SECONDS = 6.0
 STALL_SECONDS = 1.2
-UNKNOWN = as_unknown(OK, REPLACED_MEANWHILE)
+UNKNOWN = as_unknown(OK, NOT_COMMITTED)
 
 
 class Client:
@@ -100,25 +99,6 @@ def test_a_stall_without_a_failover_delays_the_reply_until_the_replicas_have_the
     assert client.outcome == (OK + b"+PONG\r\n", False)
 
 
-def test_the_log_is_read_only_after_the_replicas_have_acknowledged() -> None:
-    cluster = settled(3)
-    client = Client(cluster, 3)
-    client.send(("SLOWSET", own_key(cluster, 3), STALL_SECONDS))
-    cluster.pause(2)
-    cluster.run(0.5)
-    assert client.outcome == (b"", False)
-    cluster.resume(2)
-    cluster.run(REPLY_ACKS_SECONDS / 4)
-    assert client.outcome == (OK, False)
-
-
-def test_a_quick_command_needs_no_confirmation() -> None:
-    cluster = settled(3)
-    client = Client(cluster, 3)
-    client.send(("SLOWSET", own_key(cluster, 3), 0.5))
-    assert client.outcome == (OK, False)
-
-
 @pytest.mark.medium
 def test_a_node_that_is_cut_off_during_a_command_reports_an_unknown_outcome() -> None:
     cluster = settled(3)
@@ -156,9 +136,13 @@ def test_a_forwarded_reply_that_was_queued_before_a_failover_does_not_reach_the_
     client, host, serve = Client(cluster, 1), cluster.world.hosts[3], CommandHandler.handle
 
     def serve_and_block(*arguments: Any) -> Deferred[Any]:
-        reply, response = serve(*arguments), Deferred()
-        host.sleep()
-        host.call_soon(response.callback, replace(reply, replies=reply.replies.replace(b"+OK", b"+NO")))
+        response = Deferred()
+
+        def block(reply: Any) -> None:
+            host.sleep()
+            host.call_soon(response.callback, replace(reply, replies=reply.replies.replace(b"+OK", b"+NO")))
+
+        serve(*arguments).addCallback(block)
         return response
 
     with patch.object(CommandHandler, "handle", serve_and_block), patch.object(CommandHandler, "runner_for", return_value=None):
@@ -171,5 +155,5 @@ def test_a_forwarded_reply_that_was_queued_before_a_failover_does_not_reach_the_
     cluster.run(0.5)
     host.wake()
     cluster.run(10.0)
-    # The write is resent, and this is the reply of the next primary.
-    assert client.outcome == (OK, False)
+    # The next primary has the write, but not its reply.
+    assert client.wire.value().startswith(b"-UNKNOWN ")
