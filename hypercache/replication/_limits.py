@@ -26,6 +26,8 @@ HANDOVER_MAX_SECONDS: Final = 3.0
 # A failed member is marked down within so many times `cluster.failover_after`, also after an election.
 MARK_DOWN_SUSPICIONS_COUNT: Final = 2.5
 
+# For this long after a send that is not committed, further changes wait for its commit. A unit costs as much as many changes.
+GROUP_COMMIT_SECONDS: Final = 0.001
 # A replica ceases to be in sync if it owes an ack for this share of `cluster.failover_after`, plus the time for large units.
 LATE_ACK_SHARE: Final = 0.75
 SLOWEST_REPLICA_BYTES_PER_SECOND: Final = 4 * MIB

@@ -16,7 +16,7 @@ from twisted.logger import Logger
 from hypercache.core import _compiled
 from hypercache.levels import QUORUM
 from hypercache.listeners import Listeners
-from hypercache.replication._limits import LATE_ACK_SHARE, SLOWEST_REPLICA_BYTES_PER_SECOND
+from hypercache.replication._limits import GROUP_COMMIT_SECONDS, LATE_ACK_SHARE, SLOWEST_REPLICA_BYTES_PER_SECOND
 from hypercache.replication.stream.unit_feed import UnitFeed
 from hypercache.slots import without
 from hypercache.waiters import round_end_scheduler
@@ -82,6 +82,7 @@ class Committer:
         self._sends: deque[_Send] = deque()  # those that are not committed
         self._was_late: frozenset[int] = frozenset()  # the late members at the previous `maintain`
         self._is_waiting = False  # whether the replicator's acks wake `_on_progress`
+        self._is_send_put_off = False  # whether changes wait for the commit of the earlier ones, to share a unit
         self._failures = 0  # `_count_failures` when this node was last in sync, or last gave up its writes
         replicator.commits = self.commits
         replicator.ring.changed.subscribe(self._ring_changed)
@@ -207,7 +208,8 @@ class Committer:
         commits.is_send_scheduled = False
         if not commits.held:
             return
-        if not replicator.changes.script_suspended():
+        self._is_send_put_off = bool(self._sends) and self._clock.seconds() < self._sends[-1].time + GROUP_COMMIT_SECONDS
+        if not (self._is_send_put_off or replicator.changes.script_suspended()):
             replicator.send_awaited(commits.highest_held)
             if not self._sends or self._sends[-1].position < commits.highest_held:
                 self._sends.append(_Send(commits.highest_held, self._clock.seconds()))
@@ -229,6 +231,9 @@ class Committer:
         callbacks = self.commits.advance(self._commit_position())
         while self._sends and self._sends[0].position <= self.commits.committed:
             self._sends.popleft()
+        if self._is_send_put_off and not self._sends:
+            self._is_send_put_off = False
+            self._after_round(self._send)
         self._call(callbacks, is_committed=True)
         if self.commits.held and not self._is_waiting:
             self._is_waiting = True
