@@ -238,9 +238,8 @@ SUSPICION_PAUSE_SECONDS: Final = 1.0
 STALL_SECONDS: Final = SUSPICION_PAUSE_SECONDS
 # How long it then holds confirmations while it is marked down, or lacks the link to a live member.
 REJOIN_MAX_SECONDS: Final = 3.0
-# A node whose reactor is late reports to be busy this often, and for this long.
+# A node whose reactor is late reports to be busy this often.
 BUSY_INTERVAL_SECONDS: Final = 0.25
-BUSY_TIMEOUT_SECONDS: Final = 10.0
 # For this long after such a report, the requests on its link do not time out, and commands are retried beyond their deadline.
 BUSY_RECENT_SECONDS: Final = 3.0
 # How long an operator's command waits for a store to become sharded or unsharded. The switch itself continues.

@@ -7,6 +7,8 @@ from hypercache.limits import MIB
 # Peer links and replication
 
 CREDENTIAL_SKEW_SECONDS: Final = 60.0
+# How long a node whose reactor is late reports to be busy.
+BUSY_TIMEOUT_SECONDS: Final = 10.0
 
 # Slots, forwarding, anti-entropy
 

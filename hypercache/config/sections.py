@@ -122,7 +122,7 @@ class ClusterSettings(_Section, frozen=True):
     relay: bool = True
     forward_timeout: Annotated[float, Spec(unit="seconds", min=0.1)] = limits.FORWARD_TIMEOUT_SECONDS
     max_feature_level: Annotated[int, Spec(max=FEATURE_LEVEL_MAX)] = 0
-    busy_timeout: Annotated[float, Spec(unit="seconds", max=3600)] = limits.BUSY_TIMEOUT_SECONDS
+    busy_timeout: Annotated[float, Spec(unit="seconds", max=3600)] = _limits.BUSY_TIMEOUT_SECONDS
     failover_after: Annotated[float, Spec(unit="seconds", min=0.5)] = limits.FAILOVER_AFTER_SECONDS
 
     @property

@@ -2,7 +2,8 @@
 
 import pytest
 
-from hypercache.limits import BUSY_RECENT_SECONDS, BUSY_TIMEOUT_SECONDS
+from hypercache.config._limits import BUSY_TIMEOUT_SECONDS
+from hypercache.limits import BUSY_RECENT_SECONDS
 from tests.harness.simulated import SimulatedCluster
 
 pytestmark = [pytest.mark.medium, pytest.mark.few_slots]

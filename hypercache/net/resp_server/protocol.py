@@ -310,7 +310,7 @@ class ClientProtocol(Protocol):
     @property
     def _is_backlogged(self) -> bool:
         size = self._output_bytes
-        return size > self.factory.limits.output_pause or size > self.factory.memory.pause_bytes
+        return bool(size > self.factory.limits.output_pause or size > self.factory.memory.pause_bytes)
 
     @property
     def _output_bytes(self) -> int:
