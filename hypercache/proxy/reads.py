@@ -11,7 +11,7 @@ import msgspec
 from twisted.logger import Logger
 
 from hypercache.errors import MalformedMessageError
-from hypercache.levels import RAFT
+from hypercache.levels import ASYNC
 from hypercache.limits import FORWARDS_MAX_COUNT
 from hypercache.proxy.filtering.view import FilterView
 from hypercache.proxy.near_cache.cache import NearCache, NearReply
@@ -44,7 +44,7 @@ class ReadOptions(msgspec.Struct):
     policies: ReadPolicies
     choice: ReplicaChooser
     latencies: LatencyTracker
-    coalesce: bool = True  # whether concurrent reads of a key share one request
+    coalesce: bool = True  # whether concurrent reads of a key of an async store share one request
     near: NearCache | None = None  # None if disabled
     filters: FilterView | None = None  # the nodes' key filters; None if disabled
     budget: HedgeBudget | None = None  # limits hedged reads; None disables hedging
@@ -116,7 +116,8 @@ class ProxyReads:
     """Serves the GETs of a proxy's clients on quorum and async stores.
 
     A GET may join an in-flight GET of the same key only if that one started after everything its client has seen (monotonic reads),
-    and after the reply to this proxy's latest write of the key.
+    and after the reply to this proxy's latest write of the key. It may still miss a write that was acknowledged elsewhere, so
+    only the GETs of `async` stores are coalesced.
     """
 
     def __init__(
@@ -139,7 +140,7 @@ class ProxyReads:
         # Like `_lanes`, for the GETs that the compiled core has sent (`hypercache/core/engine/forwarding.pxi`).
         self._core_lanes: dict[tuple[str, int], dict[bytes, Any]] = {}
         # Without other work per read, batches join as a whole (`join_all`).
-        self._joins_each = options.coalesce and not options.is_forward_only
+        self._joins_each = not options.is_forward_only
         self.waiting = 0  # coalesced GETs that are waiting now
         # Heap of flights by the time at which they are hedged.
         self._due: list[tuple[float, int, InFlightRead]] = []
@@ -149,6 +150,10 @@ class ProxyReads:
         self.number = 0  # sequence number of the last flight
         # Counters.
         self.joined = self.filtered = self.hedged = self.hedge_wins = self.replica_reads = 0
+
+    def coalesces(self, store: Any) -> bool:
+        """Return whether the GETs of a store may join those in flight."""
+        return self.options.coalesce and store.level == ASYNC
 
     def near_replies(self, session: Session, entries: Sequence[Command], requests: Sequence[list[bytes]]) -> list[bytes] | None:
         """Return the replies to a batch of GETs if the near cache has all of them, otherwise None."""
@@ -181,7 +186,7 @@ class ProxyReads:
             lane = self._lanes[name, session.resp] = _Lane(name)
         flight = lane.flights.get(key)
         if flight is not None:
-            if self._joins_each and flight.number > session.seen:
+            if self._joins_each and self.coalesces(store) and flight.number > session.seen:
                 self._join(flight, task)
                 return None
             # The flight is about to be replaced, so a write could no longer invalidate it.
@@ -265,7 +270,7 @@ class ProxyReads:
 
     def lane_for(self, store: Any, resp: int) -> dict[bytes, Any] | None:
         """Return the compiled core's index of in-flight GETs by key, or None if coalescing does not apply."""
-        if not self.options.coalesce or store.level == RAFT:
+        if not self.coalesces(store):
             return None
         return self._core_lanes.setdefault((store.name, resp), {})
 

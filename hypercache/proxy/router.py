@@ -166,7 +166,7 @@ class ProxyRouter(Router):
             served = served and all(each.entry.only_key or "write" not in each.entry.flags for each in tasks)
         if served and self._is_forward_only:
             # As in the compiled core: a batch joins reads in flight as a whole, and only a short batch of GETs can be joined.
-            served = self.reads.options.coalesce and session.trace is None and all(each.entry is self._get for each in tasks)
+            served = self.reads.coalesces(store) and session.trace is None and all(each.entry is self._get for each in tasks)
             if served and self.reads.join_all(session, tasks):
                 return
             served = served and len(tasks) <= _JOINABLE_MAX_COUNT

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Any
 
 from hypercache.changes.dispatcher import Changes
 from hypercache.cluster.clients.tracking import RemoteTracking
+from hypercache.levels import ASYNC
 from hypercache.limits import MAX_FRAME_BYTES
 from hypercache.proxy.any_node import AnyNode
 from hypercache.proxy.circuit_breaker import CircuitBreakers
@@ -132,6 +133,7 @@ class Proxy:
 
     Args:
         net: the nodes.
+        level: the level of the default store.
         near: near cache size in bytes.
         max_age: maximum age of a near cache entry in seconds.
         percentile: latency percentile at which reads are hedged.
@@ -143,6 +145,7 @@ class Proxy:
         self,
         net: RouterNet,
         *,
+        level: str = ASYNC,
         near: int = 0,
         max_age: float = 10.0,
         percentile: float = 0.0,
@@ -157,6 +160,7 @@ class Proxy:
         self.failures: list[Exception] = []
         self.keyspace = Keyspace(origin=PROXY_ID, rng=rng)
         self.keyspace.advance(NOW_MS)
+        self.keyspace.stores["default"].level = level
         self.server = ServerContext(
             version="0",
             run_id="0" * 40,

@@ -4,6 +4,7 @@ from typing import Any
 
 import pytest
 
+from hypercache.levels import ASYNC, QUORUM
 from hypercache.resp.replies import NIL2, OK, bulk, integer
 from hypercache.resp.reply_scanner import elements
 from hypercache.ring import SlotTable, View
@@ -190,6 +191,25 @@ def test_coalescing_keeps_reads_monotonic_per_connection(options: dict[str, Any]
     assert second.run("MGET", key) == b"*1\r\n" + bulk(b"new")
     assert second.run("GET", key) == bulk(b"new")
     assert first.raw(b"") == bulk(b"old")
+
+
+@both
+@pytest.mark.parametrize("read", [request("GET", "k"), b"GET k\r\n"], ids=["array", "inline"])
+@pytest.mark.parametrize("earlier_level", [QUORUM, ASYNC])
+def test_read_of_a_quorum_store_sees_a_write_that_bypassed_the_proxy(
+    options: dict[str, Any], read: bytes, earlier_level: str
+) -> None:
+    net = RouterNet(1)
+    proxy = Proxy(net, level=earlier_level, **options)
+    first, second = proxy.client(), proxy.client()
+    proxy.wires[1].hold_responses = 0.5
+    first.send(read)
+    net.clock.advance(LATENCY_SECONDS)
+    proxy.wires[1].hold_responses = 0.0
+    proxy.keyspace.stores["default"].level = QUORUM
+    assert net.nodes[1].client().run("SET", "k", "new") == OK
+    assert second.raw(read) == bulk(b"new")
+    assert first.raw(b"") == NIL2
 
 
 def test_reads_that_the_core_does_not_forward_are_coalesced_and_retried() -> None:
