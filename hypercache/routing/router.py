@@ -434,7 +434,9 @@ class Router:
                     passed.update(slots)
                 for slot in slots:
                     if slot in passed or (
-                        owned is not None and not owned[slot] and not (session.readonly and self._may_read_here(store, entry, slot))
+                        owned is not None
+                        and not owned[slot]
+                        and not (session.readonly and self._may_read_here(store, entry, request, slot))
                     ):
                         passed.update(slots)
                         return error(self._moved(slot, self.primaries(store)[slot]))
@@ -510,7 +512,7 @@ class Router:
                     deferred.append(task)
             elif slot >= 0:
                 node = primaries[slot]
-                if node == own or (session.readonly and self._may_read_here(store, entry, slot)):
+                if node == own or (session.readonly and self._may_read_here(store, entry, request, slot)):
                     here.append(task)
                 elif not node:
                     task.refuse(DOWN.format(slot=slot))
@@ -550,7 +552,7 @@ class Router:
         remote: list[CommandTask] = []
         for task in tasks:
             entry = task.entry
-            if is_served or _is_for_this_node(entry) or (session.readonly and self._may_read_unsharded(store, entry)):
+            if is_served or _is_for_this_node(entry) or (session.readonly and self._may_read_unsharded(store, entry, task.request)):
                 here.append(task)
             elif session.forwarded:
                 task.refuse(self._moved(0, primary))
@@ -567,10 +569,10 @@ class Router:
         if here:
             self._run_here(session, here)
 
-    def _may_read_unsharded(self, store: Store, entry: Command) -> bool:
+    def _may_read_unsharded(self, store: Store, entry: Command, request: list[bytes]) -> bool:
         """Like `_may_read_here` for an unsharded store. A command that may read keys which it does not name needs the primary."""
         names_its_keys = entry.has_keys and not entry.runs_script and entry.reaches is None
-        return names_its_keys and not entry.between_nodes and self._may_read_here(store, entry, 0)
+        return names_its_keys and not entry.between_nodes and self._may_read_here(store, entry, request, 0)
 
     def elsewhere(self, session: Session, entry: Command, request: list[bytes]) -> str:
         """Return the MOVED or CROSSSLOT error for a Redis Cluster client; empty if the command is not redirected."""
@@ -581,7 +583,7 @@ class Router:
             return CROSS_SLOT
         store: Any = session.store
         node = self.primaries(store)[slot]
-        if node in (NO_NODE, self._ring.view.own_id) or (session.readonly and self._may_read_here(store, entry, slot)):
+        if node in (NO_NODE, self._ring.view.own_id) or (session.readonly and self._may_read_here(store, entry, request, slot)):
             return ""
         return self._moved(slot, node) if self._ring_has_propagated() and self._client_address(node) else ""
 
@@ -633,9 +635,13 @@ class Router:
         host, port = self._client_address(node) or ("", 0)
         return f"MOVED {slot} {host}:{port}"
 
-    def _may_read_here(self, store: Store, entry: Command, slot: int) -> bool:
+    def _may_read_here(self, store: Store, entry: Command, request: list[bytes], slot: int) -> bool:
         """Return whether a READONLY client may run this command on the local replica."""
         if "readonly" not in entry.flags or NEEDS_PRIMARY in entry.traits:
+            return False
+        has_loader = getattr(store.source, "origin", None) is not None
+        if has_loader and any(store.peek(request[pos]) is None for pos in key_positions(entry, request)):
+            # Only the primary may load a key, because a replica does not see the deletions that invalidate a load.
             return False
         slots = self._consistent_slots(store)
         return slots is not None and bool(slots[slot])

@@ -232,3 +232,13 @@ def test_event_loop_notices_each_change_between_two_reads(routed):
         assert ask("GET", key) == bulk(b"1")
     finally:
         served.close()
+
+
+@pytest.mark.parametrize("in_python", [False, True])
+@pytest.mark.parametrize("primary", [0, 2], ids=["sharded", "unsharded"])
+def test_only_the_primary_calls_the_loader(primary, in_python):
+    replica = Replica(RouterNet(3, replicas=3, primary=primary))
+    _with_loader(replica.net)
+    key = f"{replica.tag()}missing".encode()
+    assert replica.client(in_python=in_python).run("GET", key) == bulk(b"loaded")
+    assert replica.node.store.peek(key) is None

@@ -21,6 +21,7 @@ from twisted.logger import Logger, LogLevel
 from hypercache.net.outage_log import Outage
 from hypercache.resp.placement import key_positions
 from hypercache.resp.table import Command, Needs
+from hypercache.slots import slot_of
 from hypercache.storage_tier._limits import (
     LOADING_ERROR_MAX_BYTES,
     LOADING_KNOWN_MAX_COUNT,
@@ -285,7 +286,7 @@ class OriginSource:
                     # The load times out in this reactor iteration anyway: spare the unresponsive origin the call.
                     load.timer.cancel()
                     self._on_timeout(load)
-                elif load.store.write_refusal:
+                elif not _may_store(load):
                     self._end(load, None)
                 else:
                     self._running += 1
@@ -305,7 +306,7 @@ class OriginSource:
     def _on_result(self, load: _Load, found: Any) -> None:
         if load.finished:
             self._finished()
-        elif load.store.write_refusal:
+        elif not _may_store(load):
             self._end(load, None)
             self._finished()
         elif not load.is_current and load.attempts < _RELOADS_MAX_COUNT and not _is_overwritten(load):
@@ -404,6 +405,12 @@ def _problem_of(loaded: Loaded, now_ms: int) -> str:
     if ttl is not None and not (isinstance(ttl, Real) and 0 < now_ms + float(ttl) * 1000 < _DEADLINE_MAX_MS):
         return "a TTL that is not a number of seconds, or is out of range"
     return ""
+
+
+def _may_store(load: _Load) -> bool:
+    """Return whether this node may write the key. If its slot has moved, the waiting commands go to the new primary."""
+    store = load.store
+    return not store.write_refusal and (store.owned is None or bool(store.owned[slot_of(load.key)]))
 
 
 def _is_overwritten(load: _Load) -> bool:

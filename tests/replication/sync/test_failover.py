@@ -248,7 +248,7 @@ def test_the_slots_that_the_core_reads_at_a_replica_follow_a_failover_and_a_rest
                 router, store = node.server.router, node.keyspace.stores["default"]
                 primary = router._ring.view.of("default").primaries[slot]
                 may_read = router.view.of("default").holds(slot, 3) and router._is_consistent_with(primary)
-                assert router._may_read_here(store, node.server.table.commands["get"], slot) == may_read
+                assert router._may_read_here(store, node.server.table.commands["get"], [], slot) == may_read
                 slots = router.replica_slots(store)
                 assert bool(slots and slots[slot]) == (may_read and bool(router.view.live) and not router.halted)
                 seen.add((router.view.own_id, may_read))

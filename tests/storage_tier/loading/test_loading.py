@@ -13,6 +13,7 @@ from hypercache.config import LoadingSettings, Settings, load_settings
 from hypercache.errors import ConfigurationError, PluginError
 from hypercache.interfaces import ILoader
 from hypercache.resp import built_in_commands
+from hypercache.slots import SLOTS
 from hypercache.storage_tier.loading.loaders import loader_named
 from hypercache.storage_tier.loading.read_through import Loaded, OriginSource
 from tests.resp.exchange import NOW_MS, EngineClient, request
@@ -383,6 +384,21 @@ def test_refresh_keeps_client_writes_and_drops_keys_removed_at_the_origin() -> N
     cache.advance(10.0)
     cache.ask("get a")
     assert len(cache.origin.calls) == 4
+
+
+@pytest.mark.parametrize("found", [b"loaded", None])
+@pytest.mark.parametrize("key", [b"refreshed", b"missing"])
+def test_load_changes_nothing_after_its_slot_has_moved(key: bytes, found: bytes | None) -> None:
+    cache = Cache(stale=30.0)
+    cache.ask("get refreshed")
+    cache.origin.open[b"refreshed"].callback(b"old")
+    cache.advance(10.0)
+    outcome = cache.ask(f"get {key.decode()}")
+    cache.keyspace.own_slots(lambda store: bytearray(SLOTS))
+    cache.origin.answer = lambda key: found
+    cache.origin.open[key].callback(found)
+    assert (outcome, cache.changes) == ([None], 1)
+    assert (cache.store.get(b"refreshed"), cache.store.get(b"missing")) == (b"old", None)
 
 
 def test_slow_loading_value_is_refreshed_early() -> None:
