@@ -1,13 +1,13 @@
 """Rewrites future stamps after a fast clock was corrected (docs/internals/replication.md, "Clock skew").
 
-Other nodes refuse stamps that are too far ahead, and because stamps never decrease, this node would keep issuing them. The future
-stamps can be removed safely, since no other node has accepted them.
+Other nodes refuse stamps that are too far ahead, and because stamps never decrease, this node would keep issuing them. If all
+clocks were fast, the other nodes have accepted such stamps, and these records must survive although each node rewrites them.
 """
 
 from typing import TYPE_CHECKING, Final
 
 from hypercache.slots import slots_in
-from hypercache.store.replica import MS_SHIFT
+from hypercache.store.replica import MS_SHIFT, ORIGIN_BITS, REVISIONS_COUNT
 
 if TYPE_CHECKING:
     from hypercache.store.store import Store
@@ -19,7 +19,7 @@ _BACKDATE_STEP: Final = 40 * 366 * 24 * 3_600_000 << MS_SHIFT
 def correct(store: Store, limit: int, *, anew: bool) -> int:
     """Remove all stamps above ``limit``, so that new stamps follow the clock again. Returns the number of affected keys.
 
-    No other node has accepted a stamp above ``limit``. If ``anew`` is true, the records and deletions in this node's primary slots
+    If ``anew`` is true, the records and deletions in this node's primary slots
     get new stamps and are replicated, because a primary has the latest state. All others are backdated and lose against the
     primary's copy. So are all those of a read-only store.
     """
@@ -57,13 +57,23 @@ def correct(store: Store, limit: int, *, anew: bool) -> int:
 def _restamp(store: Store, slot: int, key: bytes, limit: int, *, anew: bool) -> None:
     table, tombstones = store.table, store._tombstones
     current = table.stamp_of(key)
-    stamp = table.next_stamp() if anew else _backdate(current or tombstones.get(slot, key), limit)
+    stamp = table.next_stamp() if anew else _backdate_above(store.floor, current or tombstones.get(slot, key), limit)
+    table.observe(stamp)
     if current:
         table.retime(key, table.deadline(key) or 0, stamp)
     else:
         tombstones.bury(slot, key, stamp, evicted=key in tombstones.evicted)
     if anew and store.dirty is not None:
         store.dirty[key] = 0
+
+
+def _backdate_above(floor: int, stamp: int, limit: int) -> int:
+    """Backdate the stamp of a key, but not to the floor, where replicas and recovery would drop it as flushed.
+
+    Such stamps keep their order within the 0.5 s after the floor instead.
+    """
+    backdated = _backdate(stamp, limit)
+    return backdated if backdated > floor else floor + (stamp >> ORIGIN_BITS) * REVISIONS_COUNT
 
 
 def _backdate(stamp: int, limit: int) -> int:

@@ -69,3 +69,18 @@ def test_flush_with_a_future_stamp_does_not_block_writes_after_correction() -> N
     store.correct(LIMIT, anew=True)
     assert list(store.keys()) == []
     assert store.apply_put(b"k", b"v", 0, stamp_at(2))
+
+
+@pytest.mark.parametrize("anew", [True, False], ids=["replica", "restarted"])
+def test_backdated_records_stay_above_the_floor_in_their_order(anew: bool) -> None:
+    store, other = wrong(), make(replicating=True)
+    store.owned = bytes(SLOTS) if anew else None
+    for each in (store, other):
+        each.apply_flush((NOW - HOUR_MS) << 80)
+    before = stamps(store)
+    store.correct(LIMIT, anew=anew)
+    after = stamps(store)
+    assert sorted(after, key=after.__getitem__) == sorted(before, key=before.__getitem__)
+    for key in KEYS:
+        assert other.apply_put(key, b"v", 0, after[key])
+        assert store.apply_put(key, b"theirs", 0, stamp_at(0))
