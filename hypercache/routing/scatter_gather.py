@@ -14,6 +14,7 @@ from hypercache._tasks import WorkQueue, scheduler_of
 from hypercache.changes.stamps import milliseconds_of
 from hypercache.errors import CommandError
 from hypercache.limits import CLOCK_SKEW_MAX_SECONDS, FORWARD_RETRY_MAX_SECONDS
+from hypercache.releases import COMMITS_LEVEL
 from hypercache.resp.commands.cluster import shard_queries
 from hypercache.resp.commands.keys.keyspace import check_flush
 from hypercache.resp.execution.call import INTERNAL_ERROR
@@ -77,7 +78,7 @@ class _LiveGather(msgspec.Struct, eq=False):
 
     def fail(self, reply: bytes) -> None:
         """End the command with an error."""
-        if self.entry is shard_queries.share_flush:
+        if self.entry is not shard_queries.share_clock:
             _fail_flush(self.task, reply)
         else:
             self.task.reply(reply)
@@ -170,7 +171,8 @@ class ScatterGather:
     def _flush(self, session: Session, task: CommandTask, which: bytes) -> None:
         """Flush the store on every reachable node with one stamp that is later than any stamp they have issued.
 
-        No earlier write survives, and every later write, on any node, gets a later stamp.
+        No earlier write survives, and every later write, on any node, gets a later stamp. In a FLUSHALL, the primaries of the
+        unsharded stores flush those first.
         """
         nodes = self._reachable()
         if not nodes:
@@ -188,8 +190,16 @@ class ScatterGather:
                 # All nodes would have to adopt the fastest clock, and other nodes would then reject their writes.
                 task.refuse(_CLOCK_SKEW.format(seconds=skew_ms // 1000))
                 return
-            stamp = max(stamps) + STAMP_STEP
-            request = shard_queries.share_request(shard_queries.share_flush, which, b"%d" % stamp)
+            stamp = b"%d" % (max(stamps) + STAMP_STEP)
+            if which == b"all" and session.server.cluster.feature_level() >= COMMITS_LEVEL:
+                entry = shard_queries.share_flush_served
+                request = shard_queries.share_request(entry, stamp)
+                self._gather_from_live(session, task, list(replies), entry, request, partial(set_floors, stamp))
+            else:
+                set_floors(stamp, replies)
+
+        def set_floors(stamp: bytes, replies: Mapping[int, bytes]) -> None:
+            request = shard_queries.share_request(shard_queries.share_flush, which, stamp)
             self._gather_from_live(session, task, list(replies), shard_queries.share_flush, request, flushed)
 
         def flushed(replies: Mapping[int, bytes]) -> None:

@@ -651,9 +651,13 @@ class RingReplicator(Sink):
         return self._operations.queue_swap(swap)
 
     def flushed(self, store: Store, floor: int) -> None:
-        """Replicate a local flush. Remote flushes are replicated by their origin (`Sink`)."""
+        """Replicate a local flush. Remote flushes are replicated by their origin (`Sink`).
+
+        Each primary of a sharded `quorum` store replicates them too, because its replies must not reveal what a replica lacks.
+        """
         self._queue_collected()
-        if origin_of(floor) == self.ring.view.own_id or floor == self._swap_floor:
+        is_awaited = store.table.awaits_commit and floor > store.creation_floor and not self.ring.view.of(store.name).unsharded
+        if is_awaited or origin_of(floor) == self.ring.view.own_id or floor == self._swap_floor:
             self.send_flush(store)
 
     def send_flush(self, store: Store) -> None:

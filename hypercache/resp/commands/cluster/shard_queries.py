@@ -213,17 +213,38 @@ def share_clock(session: Session, args: list[bytes]) -> bytes:
     return bulk(b"%d" % max(store.next_stamp() for store in stores_to_flush(session, args[2])))
 
 
+def _flush_stamp(session: Session, stamp: bytes) -> int:
+    if not stamp.isdigit() or len(stamp) > _STAMP_DIGITS or int(stamp) >> _STAMP_MS_SHIFT > session.keyspace.now_ms + _AHEAD_MS:
+        raise CommandError("ERR the flush stamp is invalid or too far in the future; check the nodes' clocks")
+    return int(stamp)
+
+
+@_command(f"{SHARE}|flush-served", 3, "write idempotent", "Flushes the unsharded stores that the node serves.")
+def share_flush_served(session: Session, args: list[bytes]) -> bytes:
+    """Flush each as FLUSHDB does, unless its floor has reached the stamp in the argument. `share_flush` then leaves it unchanged.
+
+    That stamp alone would keep a key that a client has modified since it was chosen, with all its earlier content.
+    """
+    stamp, router = _flush_stamp(session, args[2]), session.server.router
+    require_flushable(session, b"all")
+    for store in stores_to_flush(session, b"all"):
+        if router is not None and router.is_unsharded(store) and router.owned(store) is None and store.floor < stamp:
+            store.observe(stamp)
+            store.flush()
+    return OK
+
+
 @_command(f"{SHARE}|flush", 4, "write idempotent", "Removes all records up to a stamp.")
 def share_flush(session: Session, args: list[bytes]) -> bytes:
     """Remove all records with stamps up to the given one: ``store|all stamp``. Reply with OK or `HAS_METADATA`."""
-    stamp = args[3]
-    if not stamp.isdigit() or len(stamp) > _STAMP_DIGITS or int(stamp) >> _STAMP_MS_SHIFT > session.keyspace.now_ms + _AHEAD_MS:
-        raise CommandError("ERR the flush stamp is invalid or too far in the future; check the nodes' clocks")
+    stamp = _flush_stamp(session, args[3])
     require_flushable(session, args[2])
     for store in stores_to_flush(session, args[2]):
-        store.apply_flush(int(stamp))
+        if store.table.commits is not None and store.table.awaits_commit and store.floor < stamp:
+            store.table.commits.note_flush()
+        store.apply_flush(stamp)
     if args[2] == b"all":
-        session.keyspace.flush_undefined(int(stamp))
+        session.keyspace.flush_undefined(stamp)
     return HAS_METADATA if flushable_names(session, stores_to_flush(session, args[2])) else OK
 
 
@@ -274,7 +295,7 @@ share = container(
     "Internal commands that query a node's share of a store.",
     (
         *(share_count, share_keys, share_dump, share_random, share_clock, share_flush, share_invalidate, share_invalidate_logged),
-        *(share_freeze, share_freeze_copy, share_page, share_renew, share_release, share_flush_metadata),
+        *(share_freeze, share_freeze_copy, share_page, share_renew, share_release, share_flush_served, share_flush_metadata),
     ),
     arity=-3,
     group=_GROUP,
