@@ -1,6 +1,9 @@
 """The interface through which replication queries the files of this node."""
 
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
 
 
 class LocalLog(Protocol):
@@ -14,3 +17,6 @@ class LocalLog(Protocol):
 
     def set_incomplete(self, *, is_incomplete: bool) -> None:
         """Record whether the stores lack keys that they had, so that no later boot takes its data for intact."""
+
+    def sync(self, done: Callable[[bool], None]) -> None:
+        """Make all changes so far durable. ``done`` gets False if there is no log, or the disk is full."""

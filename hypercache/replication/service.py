@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from hypercache.cluster_state.state import ControlState
     from hypercache.config import ReplicationSettings
     from hypercache.net.tracing import Tracer
-    from hypercache.replication.stream.handler import OutsideHandler
+    from hypercache.replication.stream.handler import OutsideHandler, Sync
     from hypercache.replication.stream.recipient import Recipient
     from hypercache.replication.stream.replicator import Ring
     from hypercache.store import Keyspace
@@ -63,6 +63,7 @@ class Replication:
         feature_level: the one that the data directory records.
         failover_after: this node's ``cluster.failover_after``, in seconds.
         commit_timeout: for how long output waits for a commit, in seconds.
+        sync: as in `ReplicateHandler`.
 
     Attributes:
         changes: dispatches the stores' changes.
@@ -97,6 +98,7 @@ class Replication:
         feature_level: int = 0,
         failover_after: float = FAILOVER_AFTER_SECONDS,
         commit_timeout: float = FORWARD_TIMEOUT_SECONDS,
+        sync: Sync | None = None,
     ) -> None:
         if state is None:
             state, boot_of = partial(standalone_state, own_id, boot), {own_id: boot}.get
@@ -104,6 +106,7 @@ class Replication:
         self._settings = settings
         self._state = state
         self._wall = wall
+        self._sync = sync
         self._keyspace = keyspace
         self._clock = clock
         self.changes = changes or Changes(keyspace, clock)
@@ -238,7 +241,7 @@ class Replication:
         acks = BatchedAcks(self._clock)
         applier.free_memory = self._replacement.free_memory
         return [
-            ReplicateHandler(applier, outside, self.anti_entropy.arrived, acks, self.inbound, self.gate),
+            ReplicateHandler(applier, outside, self.anti_entropy.arrived, acks, self.inbound, self.gate, self._sync),
             SyncHandler(AwaitReplica, lambda context, _: self.joining.respond(context.node_id, ring_version_of(context) or 0)),
             SyncHandler(CopyReport, self.copies.reports.handle),
             SyncHandler(ReplaceRequest, self._replace_handler.handle),

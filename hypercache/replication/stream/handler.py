@@ -2,6 +2,7 @@
 
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
+from twisted.internet.defer import Deferred
 from zope.interface import implementer
 
 from hypercache.changes.apply import REFUSED, RETRY_LATER, Applier
@@ -20,8 +21,6 @@ from hypercache.wire.messages import DONE, ReplicateData, ReplicateResponse, Slo
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from twisted.internet.defer import Deferred
-
     from hypercache.net.peers.factory import PeerContext
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.replication.stream.batched_acks import BatchedAcks
@@ -31,6 +30,7 @@ if TYPE_CHECKING:
 
     _Response = ReplicateResponse | Deferred[ReplicateResponse]
     OutsideHandler = Callable[[PeerContext, ReplicateData], _Response]
+    Sync = Callable[[Callable[[bool], None]], None]
 
 # Plain ints: comparing an enum takes several calls, and these are compared for each message.
 _RECORDS: Final = int(Operation.RECORDS)
@@ -58,6 +58,7 @@ class ReplicateHandler(ReplicationFastPath):
         joint: batches acks; None to answer each request individually.
         inbound: the state of the members' units; None if this node takes no units.
         gate: decides which changes of failed members are accepted; None to accept all.
+        sync: makes all changes so far durable (`LocalLog.sync`); None if acks do not wait for the disk.
     """
 
     message_type = ReplicateData.TYPE
@@ -71,6 +72,7 @@ class ReplicateHandler(ReplicationFastPath):
         joint: BatchedAcks | None = None,
         inbound: InboundStreams | None = None,
         gate: FailoverFilter | None = None,
+        sync: Sync | None = None,
     ) -> None:
         # A storage node passes a different applier, and has no stores for the compiled core to write to.
         self._applier = applier if isinstance(applier, Applier) else None
@@ -81,12 +83,14 @@ class ReplicateHandler(ReplicationFastPath):
         self._inbound = inbound
         self._gate = gate
         self._outside = outside
+        self._sync = sync
+        self._unsynced_count = 0  # the acks that wait for the disk
 
     def store_for(
         self, link: PeerLink, name: bytes, size: int, now_ms: int
     ) -> tuple[Any, int, Callable[[Any], bool] | None] | None:
         """Return the compiled core's target for a batch, like `Applier.open_batch`; None if `handle` must process it."""
-        if self._applier is None or self._acks is None:
+        if self._applier is None or self._acks is None or self._sync is not None:
             return None
         try:
             found = self._applier.open_batch(str(name, "utf-8"), size, now_ms)
@@ -155,6 +159,9 @@ class ReplicateHandler(ReplicationFastPath):
             if acks is not None:
                 acks.end(link)
             return response
+        # An empty unit needs no disk, but its ack also confirms the earlier units.
+        if self._sync is not None and stream is not None and not is_part and (self._unsynced_count or _has_changes(message)):
+            return self._when_durable(self._sync)
         is_batched = is_part or message.operation in (_RECORDS, UNIT)
         if acks is not None and is_batched and extension.exchange is not None:
             acks.answer(link, extension.exchange)
@@ -162,6 +169,18 @@ class ReplicateHandler(ReplicationFastPath):
                 acks.end(link)
             return None
         link.outgoing.patient += 1
+        return response
+
+    def _when_durable(self, sync: Sync) -> Deferred[ReplicateResponse]:
+        """Acknowledge a request once the changes so far are on disk. If the disk fails, the sender must retry."""
+        response: Deferred[ReplicateResponse] = Deferred()
+
+        def synced(is_durable: bool) -> None:
+            self._unsynced_count -= 1
+            response.callback(DONE if is_durable else RETRY_LATER)
+
+        self._unsynced_count += 1
+        sync(synced)
         return response
 
     def _apply_single(self, context: PeerContext, message: ReplicateData, stream: InboundStream | None) -> _Response:
@@ -203,3 +222,8 @@ class ReplicateHandler(ReplicationFastPath):
         else:
             stream.torn = True
         return response
+
+
+def _has_changes(message: ReplicateData) -> bool:
+    """Return False for an empty unit."""
+    return message.operation != UNIT or bool(message.value or UnitHead.decode(message.key).parts)

@@ -81,6 +81,7 @@ class ShardingWiring(DataPlane):
         self.ring = RingView(identity.node_id, identity.boot)  # the primary of each slot
         if alone:
             self.ring.begin_alone()
+        acks_from_disk = settings.persistence.mode == "log" and settings.persistence.fsync == "always"
         self.replication = Replication(
             keyspace,
             identity.node_id,
@@ -97,6 +98,7 @@ class ShardingWiring(DataPlane):
             feature_level=identity.feature_level,
             failover_after=settings.cluster.failover_seconds,
             commit_timeout=settings.cluster.forward_timeout,
+            sync=log.sync if log is not None and acks_from_disk else None,
         )
         self.handover = self.replication.groups  # slots still to be taken over from their previous primary
         skew_max_ms, replay = int(settings.replication.clock_skew_max * 1000), Replayer(report_failure, keyspace.packing).replay
