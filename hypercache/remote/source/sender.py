@@ -2,6 +2,8 @@
 
 Units are numbered within a *session*, and the standby applies none after a gap. Any failure ends the session. The first changes of
 the next one include all keys that were not acknowledged, so the standby never has a transaction without the earlier ones.
+
+A unit is sent when its writes are committed. If they are given up, the session ends.
 """
 
 from collections import deque
@@ -27,6 +29,7 @@ from hypercache.remote.connection import ignore
 from hypercache.remote.messages import Receipt, Summary, Unit
 from hypercache.remote.source.copied_store import CopiedStore, Sent
 from hypercache.remote.source.encoder import complete
+from hypercache.replication.commit_wait import await_commit
 from hypercache.resp.remotes import FULL, HELD, OFFLINE
 from hypercache.store._frozen_record import frozen_among
 
@@ -98,7 +101,7 @@ class Sender:
         self._ended: Deferred[None] = Deferred()
         self._session = self._number = self._failures = 0
         self._in_flight: deque[_InFlight] = deque()
-        self._encoding: _InFlight | None = None  # the last unit that was cut, while its large values are encoded
+        self._unsent: _InFlight | None = None  # the last unit that was cut, until it is committed and encoded
         self._encoder = WorkQueue(scheduler_of(self._clock), "standby", rest=_limits.REMOTE_STEP_PAUSE_MIN_SECONDS)
         self._in_flight_bytes = 0
         self._requeued_bytes = 0  # those that were in flight when the last session ended
@@ -168,7 +171,7 @@ class Sender:
 
     @property
     def _unacknowledged(self) -> list[_InFlight]:
-        return [*self._in_flight] if self._encoding is None else [*self._in_flight, self._encoding]
+        return [*self._in_flight] if self._unsent is None else [*self._in_flight, self._unsent]
 
     @property
     def slot_count(self) -> int:
@@ -291,7 +294,7 @@ class Sender:
     def _end_session(self, error: RemoteError | None = None) -> None:
         if self._channel is None:
             return
-        in_flight, self._channel, self._encoding = self._unacknowledged, None, None
+        in_flight, self._channel, self._unsent = self._unacknowledged, None, None
         self._in_flight.clear()
         self._requeued_bytes, self._in_flight_bytes = self._in_flight_bytes, 0
         for unit in in_flight:
@@ -355,7 +358,7 @@ class Sender:
             self._repair_at = now + _limits.REMOTE_REPAIR_SECONDS
             for each in stores:
                 each.slots.repair()
-        if channel.is_busy or self._encoding is not None or now < self._next_cut_at:
+        if channel.is_busy or self._unsent is not None or now < self._next_cut_at:
             self._slices.schedule(limits.FEED_INTERVAL_SECONDS)
         elif self._in_flight_bytes < _limits.REMOTE_WINDOW_BYTES and self._cluster.is_current:
             self._cut(now)
@@ -381,19 +384,32 @@ class Sender:
                 has_copied = has_copied or (copies and (cut[1].queried is not None or size > limits.KIB))
         if sections or self._is_idle():
             unit = _InFlight(sent_by_store, self._cluster.now_ms(), is_complete=not any(each.slots.syncing for each in stores))
-            if frozen := frozen_among(large.data for section in sections for large in section.large):
-                self._encoding = unit
-                self._encoder.add(encoding_steps(frozen), partial(self._on_encoded, unit, sections))
-            else:
-                self._send(unit, sections)
+            self._unsent, existing = unit, self._cluster.keyspace.stores
+            read = [existing[each.name] for each in sent_by_store if each.name in existing]
+            if not await_commit(read, partial(self._on_commit, unit, sections)):
+                self._encode(unit, sections)
             self._cluster.placement.dispatch_changes()
         if has_copied:
             self._pause_copying(now)
         if has_copied or (now < self._next_copy_at and any(each.has_copying for each in stores)):
             self._schedule_copying()
 
+    def _on_commit(self, unit: _InFlight, sections: list[Section], is_committed: bool) -> None:
+        if unit is self._unsent and is_committed:
+            with self._ending_session_on_error():
+                self._encode(unit, sections)
+        elif unit is self._unsent:
+            self._end_session()
+
+    def _encode(self, unit: _InFlight, sections: list[Section]) -> None:
+        """Send a unit once its large values are encoded."""
+        if frozen := frozen_among(large.data for section in sections for large in section.large):
+            self._encoder.add(encoding_steps(frozen), partial(self._on_encoded, unit, sections))
+        else:
+            self._send(unit, sections)
+
     def _on_encoded(self, unit: _InFlight, sections: list[Section]) -> None:
-        if unit is self._encoding:
+        if unit is self._unsent:
             with self._ending_session_on_error():
                 self._send(unit, sections)
 
@@ -433,8 +449,8 @@ class Sender:
         data = Buffers(unit) if has_large else msgspec.msgpack.encode(unit)
         in_flight.size, in_flight.result = len(data), self._channel.request(data)
         self._in_flight.append(in_flight)
-        if in_flight is self._encoding:
-            self._encoding = None
+        if in_flight is self._unsent:
+            self._unsent = None
         self._in_flight_bytes += len(data)
         in_flight.result.addCallbacks(partial(self._on_receipt, in_flight), self._on_failure)
 

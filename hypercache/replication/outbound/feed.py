@@ -1,7 +1,8 @@
 """The outbound feed of one node for one subscriber: a snapshot of its slots, and then their changes in units.
 
 A unit has the current state of all keys that have changed since the previous one, read between two commands. So it never has half
-a transaction. Units are cut when the subscriber asks, and otherwise only to keep them small.
+a transaction. Units are cut when the subscriber asks, and otherwise only to keep them small. A snapshot or a unit is sent
+when its writes are committed. If they are given up, the feed ends.
 """
 
 from collections import deque
@@ -13,6 +14,7 @@ from hypercache._tasks import WorkQueue, scheduler_of
 from hypercache.changes._encoding_steps import encoding_steps
 from hypercache.errors import FeedError
 from hypercache.limits import FEED_INTERVAL_SECONDS, FEED_RESEND_BYTES_PER_SECOND
+from hypercache.replication.commit_wait import await_commit
 from hypercache.replication.outbound._large_change import LargeChange, sections_of
 from hypercache.replication.outbound._limits import FEED_PAGE_BYTES, FEED_POLL_SECONDS, FEED_UNIT_KEYS_COUNT
 from hypercache.replication.outbound.failures import ending_on_error
@@ -21,7 +23,7 @@ from hypercache.replication.outbound.messages import Commit, Entries, Event, Pag
 from hypercache.slots import ALL_SLOTS, SLOTS, from_numbered
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterable, Iterator
 
     from twisted.internet.interfaces import IReactorTime
 
@@ -70,6 +72,12 @@ class Scripts(Protocol):
         """Call a function when the suspended script has ended."""
 
 
+class _Hold:
+    """Keeps back the snapshots, or the events behind it in the queue, until a commit."""
+
+    is_waiting = False
+
+
 class OutboundFeed:
     """Has an `error` from the start if it cannot open now. It fails if over ``buffer_bytes`` of units wait for the subscriber."""
 
@@ -94,11 +102,11 @@ class OutboundFeed:
             for name in (*subscription.sharded, *subscription.whole)
         }
         self._snapshots: deque[tuple[int, RdbSnapshot]] | None = None  # None once they have ended
-        self._queue: deque[tuple[Event | LargeChange, float]] = deque()  # each with the time of its oldest change
+        self._queue: deque[tuple[Event | LargeChange | _Hold, float]] = deque()  # each with the time of its oldest change
         self._encodings = WorkQueue(scheduler_of(clock), "external-replica")
         self._queued_bytes = self._queued_keys = 0
         self._snapshot_bytes = 0  # the part of the queued bytes that completes the snapshots; the buffer does not limit it
-        self._unconfirmed = 0  # the number of waits for a commit, during which nothing is sent
+        self._snapshots_hold = _Hold()
         self._changed_at: float | None = None  # of the oldest change that is in no unit
         self._next_cut_at = 0.0
         self._page = Page()
@@ -142,7 +150,7 @@ class OutboundFeed:
         for index, name in enumerate(subscription.snapshots):
             if (followed := self._stores.get(name)) is not None and followed.store is not None:
                 self._snapshots.append((index, self._encoder.snapshot(followed.store, followed.assigned.to_bytes(SLOTS))))
-                self._await_commit(followed.store)
+        self._snapshots_hold = self._hold(self._stores[name] for name in subscription.snapshots if name in self._stores)
         if not subscription.has_changes:
             self._stop_recording()
 
@@ -238,7 +246,7 @@ class OutboundFeed:
 
     def _cut(self, busy: list[FollowedStore], now: float) -> None:
         """Turn all changes so far into a unit."""
-        encoder, count, is_flushed = self._encoder, 0, False
+        encoder, count, is_flushed, start = self._encoder, 0, False, len(self._queue)
         since = now if self._changed_at is None else self._changed_at
         self._changed_at = None
         for followed in busy:
@@ -257,8 +265,9 @@ class OutboundFeed:
                     change = LargeChange(followed.name, data, self._clock.seconds, self.end)
                     self._queue.append((change, since))
                     self._encodings.add(encoding_steps([change]), partial(self._on_encoded, change))
-            self._await_commit(store)
         if count or is_flushed:
+            if (hold := self._hold(busy)).is_waiting:
+                self._queue.insert(start, (hold, since))
             generations = {name: each.generation for name, each in self._stores.items() if each.generation}
             self._queue.append((Commit(count, generations), since))
             self._queued_keys += count
@@ -283,15 +292,18 @@ class OutboundFeed:
             raise FeedError(f"over {self._buffer_bytes} bytes of changes have waited at a node (resp.replica_buffer)")
         self._queued_bytes += size
 
-    def _await_commit(self, store: Store) -> None:
-        self._unconfirmed += self._placement.await_commit(store, partial(self._on_commit, store.name))
+    def _hold(self, followed: Iterable[FollowedStore]) -> _Hold:
+        """Return the hold for what has just been read from some stores."""
+        hold = _Hold()
+        hold.is_waiting = await_commit((each.store for each in followed if each.store is not None), partial(self._on_commit, hold))
+        return hold
 
-    def _on_commit(self, name: str, is_committed: bool) -> None:
-        self._unconfirmed -= 1
+    def _on_commit(self, hold: _Hold, is_committed: bool) -> None:
         if is_committed:
+            hold.is_waiting = False
             self._deliver()
         else:
-            self.end(f"the replicas have not confirmed writes to store {name}")
+            self.end("the replicas in sync have not acknowledged writes")
 
     # Pages
 
@@ -316,7 +328,7 @@ class OutboundFeed:
             self._answer_with([], None)
 
     def _deliver(self) -> None:
-        if self._respond is None or self._unconfirmed:
+        if self._respond is None or self._snapshots_hold.is_waiting:
             return
         if self._snapshots is not None:
             with ending_on_error(self.end):
@@ -326,7 +338,7 @@ class OutboundFeed:
             since, size = self._queue[0][1], 0
             while size < FEED_PAGE_BYTES and self._has_next_event():
                 event = self._queue.popleft()[0]
-                assert not isinstance(event, LargeChange)
+                assert not isinstance(event, LargeChange | _Hold)
                 events.append(event)
                 size += len(event.data) if isinstance(event, Section) else 0
                 self._queued_keys -= event.key_count if isinstance(event, Commit) else 0
@@ -336,6 +348,10 @@ class OutboundFeed:
 
     def _has_next_event(self) -> bool:
         """Return whether the queue begins with an event. A large change there is first replaced by its sections, if it has them."""
+        if self._queue and isinstance(hold := self._queue[0][0], _Hold):
+            if hold.is_waiting:
+                return False
+            self._queue.popleft()
         if self._queue and isinstance(change := self._queue[0][0], LargeChange):
             if not change.is_queued:
                 return False

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 from hypercache.changes.dispatcher import Sink
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Mapping
 
     from hypercache.replication.ring_view import RingView
     from hypercache.replication.service import Replication
@@ -78,11 +78,3 @@ class Placement:
         """Return True unless one of these nodes has failed or restarted."""
         view = self.ring.view
         return all(node_id in view.live | view.syncing and self.ring.boot_of(node_id) == boot for node_id, boot in boots.items())
-
-    def await_commit(self, store: Store, done: Callable[[bool], None]) -> bool:
-        """Return whether a store has writes that must not leave this node yet. If so, ``done`` gets whether they were committed."""
-        table = store.table
-        if table.commits is None or not table.awaits_commit or not (position := table.commits.position_for(table)):
-            return False
-        table.commits.hold(position, done)
-        return True

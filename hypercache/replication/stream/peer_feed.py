@@ -9,6 +9,7 @@ from hypercache.changes._encoding_steps import encoding_steps
 from hypercache.changes.message_builder import FrozenPayload
 from hypercache.errors import RequestError
 from hypercache.net.streams.stream import FINISHED
+from hypercache.replication.commit_wait import await_commit
 from hypercache.replication.stream._limits import REPLICATION_SLICE_COUNT
 from hypercache.replication.stream.unit_feed import UnitFeed
 from hypercache.wire import Status
@@ -65,6 +66,7 @@ class PeerFeed:
         self._encoder = encoder
         # The batches of requests that wait for a large value to be encoded, or behind one. They count as in flight.
         self._waiting_changes = self._waiting_background = 0
+        self._awaits_commit = False  # whether a slice for a base peer does. The next one is read afterwards
         self._is_oversize_logged = False
         # None if there is no background traffic, or the link cannot open a stream.
         self._stream: Stream | None = None
@@ -120,6 +122,8 @@ class PeerFeed:
         """
         link, feed = self.link, self.feed
         assert link is not None
+        if self._awaits_commit:
+            return False
         stream = self._stream_for(link) if feed.has_background else None
         more = False
         if isinstance(feed, UnitFeed) and feed.sends_units:
@@ -131,13 +135,25 @@ class PeerFeed:
             first = link.factory.numbers.take(REPLICATION_SLICE_COUNT + 1)
             payloads = feed.produce(stores, now_ms, first, background=stream is None)
             payloads += feed.next_prompt(stores, first + len(payloads))
-            if payloads:
+            if payloads and not feed.extended:
+                self._awaits_commit = await_commit(stores.values(), partial(self._on_commit, link, first, payloads))
+            if payloads and not self._awaits_commit:
                 self._send_requests(link, first, payloads)
             # One slice at a time, so that clients are served in between.
             more = link.writable and (feed.can_send_changes or (feed.can_send_background and stream is None))
         if stream is not None:
             self._send_background(stream, link, stores, now_ms)
         return more
+
+    def _on_commit(self, link: PeerLink, first: int, payloads: Sequence[Payload], is_committed: bool) -> None:
+        self._awaits_commit = False
+        if is_committed and link is self.link:
+            self._send_requests(link, first, payloads)
+        else:
+            for number in range(first, first + len(payloads)):
+                self._failed(number)
+        if not self.feed.is_idle:
+            self._schedule_flush()
 
     def _send_unit(
         self, link: PeerLink, feed: UnitFeed, stores: Mapping[str, Store], now_ms: int, positions: tuple[int, int]

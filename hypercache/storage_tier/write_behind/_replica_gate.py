@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from hypercache.changes.stamps import origin_of
 from hypercache.listeners import Listeners
 from hypercache.replication._replica_acks import ReplicaAcks
+from hypercache.replication.commit_wait import await_commit
 from hypercache.replication.sync._screening import is_replaceable
 from hypercache.serving import Request, StoreKind
 from hypercache.slots import slot_of
@@ -81,7 +82,8 @@ class ReplicaGate:
     def when_replicated(self, done: Callable[[bool], None]) -> None:
         """Call ``done`` with True once the replicas in sync have all changes so far, or with False if the node leaves `IN_SYNC`.
 
-        No command may be in progress. ``done`` may be called at once.
+        It also gets False if writes that await their commit are given up. No command may be in progress. ``done`` may be called at
+        once.
         """
         replicator = self._replicator
         if replicator.changes.script_suspended():
@@ -96,7 +98,14 @@ class ReplicaGate:
             awaited = [each for each in acks.missing() if eviction.unrelieved.get(each) == unrelieved.get(each)]
             return self.standing is not Standing.IN_SYNC or not awaited
 
-        replicator.progress.wait(has_ended, lambda: done(self.standing is Standing.IN_SYNC))
+        def after_commit(is_committed: bool) -> None:
+            if is_committed:
+                replicator.progress.wait(has_ended, lambda: done(self.standing is Standing.IN_SYNC))
+            else:
+                done(False)
+
+        if not await_commit(self._anti_entropy.keyspace.stores.values(), after_commit):
+            after_commit(is_committed=True)
 
     def _resync(self) -> None:
         for node_id in list(self._replicator.peers):
