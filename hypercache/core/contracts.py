@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 
     from hypercache.core._compiled import (
         CachedScript,
+        Commits,
         CommitWait,
         Engine,
         ForwardedBatch,
@@ -554,6 +555,12 @@ class RemoteChannelsLike(Protocol):
     def has_subscribers(self, kind: int, channel: bytes) -> bool: ...
 
 
+class HeldMessagesLike(Protocol):
+    """The messages that wait for a commit."""
+
+    def add(self, commits: Commits, position: int, kind: int, channel: bytes, message: bytes) -> None: ...
+
+
 class GlobLike(Protocol):
     """A compiled glob pattern."""
 
@@ -570,6 +577,8 @@ class ChannelsLike(Protocol[SessionT]):
     def clock(self) -> ClockLike | None: ...
     @property
     def remote(self) -> RemoteChannelsLike: ...
+    @property
+    def held(self) -> HeldMessagesLike: ...
     @property
     def is_unconfirmed(self) -> bool: ...
     @property

@@ -248,6 +248,10 @@ class ClusterPubSub:
         """Return the number of a name's subscribers on other nodes."""
         return sum([names.get(name, 0) for names in self._interests.values()])
 
+    def receivers(self, kind: int, channel: bytes) -> int:
+        """Return the number of subscribers on other nodes that a message would reach."""
+        return sum(self._count(link, kind, channel) for link in self._interests)
+
     def notify_node(self, link: PeerLink, store: str, key: bytes, kind: str, found: str) -> None:
         """Tell a node that a key that its clients are blocked on is ready."""
         if link.usable:

@@ -332,10 +332,20 @@ cdef int publish_table_event(SharedState core, store, Table table, int event_cla
     if table.event_classes & KEYSPACE_CHANNELS:
         # Most keys have few events, so their routes would only displace others from the cache.
         channel = channels.keyspace_prefix + bytes_of(key)
-        fan_out.send(fan_out.find_route(CHANNEL_KIND, channel, channels.may_have_alias), CHANNEL_KIND, channel, &name)
+        send_event(fan_out, table, fan_out.find_route(CHANNEL_KIND, channel, channels.may_have_alias), channel, &name)
     if table.event_classes & KEYEVENT_CHANNELS:
         channel = channels.of_event(event)
-        fan_out.send(fan_out.route_to(CHANNEL_KIND, channel), CHANNEL_KIND, channel, key)
+        send_event(fan_out, table, fan_out.route_to(CHANNEL_KIND, channel), channel, key)
+    return 0
+
+
+cdef int send_event(FanOut fan_out, Table table, Route route, bytes channel, Argument* message) except -1:
+    """Publish an event now, or at the commit of the write that has caused it."""
+    if not table.awaits_commit:
+        fan_out.send(route, CHANNEL_KIND, channel, message)
+    elif route.subscriber_sets or route.elsewhere:
+        position = (<Commits?>table.commits).next_position()
+        fan_out.channels.held.add(table.commits, position, CHANNEL_KIND, channel, bytes_of(message))
     return 0
 
 

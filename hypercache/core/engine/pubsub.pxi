@@ -420,11 +420,12 @@ cdef bint publish(Engine engine, int kind, Request* request, Argument* a, Output
     """Run PUBLISH or SPUBLISH. Return False to fall back to Python."""
     cdef FanOut fan_out = engine.core.fan_out
     cdef Route route
-    if not may_publish(engine, request, a):
+    # Python holds a message that may follow an uncommitted write.
+    if engine.scripted or engine.dependencies.write_position or not may_publish(engine, request, a):
         return False
     channel = engine.reader.bytes_of(&a[1])
     route = fan_out.route_to(kind, channel)
-    if route.elsewhere and not engine.scripted and gather_for_other_nodes(engine, route, kind, channel, &a[2]):
+    if route.elsewhere and gather_for_other_nodes(engine, route, kind, channel, &a[2]):
         add_number(out, c":", route.remote_count + fan_out.buffer_message(route, channel, a[2].ptr, a[2].size))
     else:
         add_number(out, c":", fan_out.send(route, kind, channel, &a[2]))

@@ -32,8 +32,15 @@ def _give_up(callback, is_committed):
 
 @cython.final
 cdef class ReplyDependencies:
-    """The dependencies of a session's replies that nobody has taken yet."""
+    """The dependencies of a session's replies that nobody has taken yet.
 
+    Attributes:
+        write_position: what the session's next PUBLISH must wait for; 0 for nothing.
+        commits: the owner of that position.
+    """
+
+    cdef public uint64_t write_position
+    cdef readonly Commits commits
     # Those of the replies that are ready, and those of the commands whose replies are deferred; None for none.
     cdef CommitWait ready, deferred
     cdef bint is_deferring
@@ -41,10 +48,18 @@ cdef class ReplyDependencies:
     cpdef int add(self, Table table, bint writes, bint pops=False, bint reaches_stores=False) except -1:
         """Record a command that may have used any key of a table, or of any store. The table must have `commits`."""
         cdef Commits commits = <Commits?>table.commits
-        cdef CommitWait wait = self.add_position(commits, commits.written_in_all() if reaches_stores else commits.written_in(table))
+        cdef uint64_t position = commits.written_in_all() if reaches_stores else commits.written_in(table)
+        cdef CommitWait wait = self.add_position(commits, position)
+        if writes and position > self.write_position:
+            self.commits, self.write_position = commits, position
         wait.has_write = wait.has_write or (writes and not pops)
         wait.has_pop = wait.has_pop or pops
         return 0
+
+    def add_message(self):
+        """Record a PUBLISH that waits for `write_position`, so that its reply fails if the message is dropped."""
+        cdef CommitWait wait = self.add_position(<Commits?>self.commits, self.write_position)
+        wait.has_write = True
 
     cdef inline CommitWait add_position(self, Commits commits, uint64_t position):
         cdef CommitWait wait = self.deferred if self.is_deferring else self.ready

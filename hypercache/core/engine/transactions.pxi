@@ -266,7 +266,7 @@ cdef int run_queue(Engine engine, Transaction queue, OutputBuffer* out) except -
     cdef RequestParser reader = engine.reader
     cdef Request* request
     cdef int i
-    cdef bint called_python = False
+    cdef bint called_python = False, has_written = False
     cdef size_t start = out.size + engine.large_bytes, size
     core.record_batch_time()
     add_number(out, c"*", queue.count)
@@ -278,6 +278,10 @@ cdef int run_queue(Engine engine, Transaction queue, OutputBuffer* out) except -
             if i % BATCH_COUNT == 0:
                 engine.prefetch_all(request, min(queue.count - i, <int>BATCH_COUNT))
             engine.last_op = request.op
+            if has_written and not core.uses_data[request.op] and engine.table.commits is not None:
+                # A PUBLISH waits for the writes before it.
+                engine.dependencies.add(engine.table, True)
+            has_written = has_written or core.writes[request.op] or core.runs_scripts[request.op]
             size = out.size + engine.large_bytes - start
             refusal = engine.python_engine.read_refusal(core.entries[request.op], size) if size > REPLY_UNCHECKED_BYTES else None
             if refusal is not None:
@@ -313,7 +317,7 @@ cdef int call_python(Engine engine, Request* request, OutputBuffer* out) except 
     session, arguments = engine.session, engine.list_of(request)
     session.last_ms = engine.last_ms
     try:
-        reply = core.functions[op](session, arguments)
+        reply = core.entries[op].function(session, arguments)
     except Exception as failure:
         reply = core.explain(session, core.entries[op], failure)
     if reply is None:

@@ -47,7 +47,8 @@ cdef class Commits:
         self.stream, self.stores, self.seconds, self.renew, self.schedule_send = stream, stores, seconds, renew, schedule_send
         self.held = []
 
-    cdef inline uint64_t next_position(self) except? 0:
+    cpdef uint64_t next_position(self) except? 0:
+        """Return the position of the writes that have not left yet."""
         return <uint64_t>self.stream.last + 1
 
     cpdef int note_keys(self, Table table, keys) except -1:
@@ -79,7 +80,8 @@ cdef class Commits:
             return 0
         return self.next_position() if table.dirty else max(table.write_position, self.flush_position)
 
-    cdef uint64_t written_in_all(self) except? 0:
+    cpdef uint64_t written_in_all(self) except? 0:
+        """Like `position_for_all`, but without the lease, and the result may be committed."""
         cdef uint64_t position = 0
         for store in self.stores.values():
             position = max(position, self.written_in(<Table?>store.table))

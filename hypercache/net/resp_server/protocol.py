@@ -235,12 +235,12 @@ class ClientProtocol(Protocol):
 
         Further commands still run, so that a pipeline does not wait for a round trip per read.
         """
-        remote = self.factory.server.channels.remote
-        if not self._served or remote.is_delivered(since):
+        remote, held = self.factory.server.channels.remote, self.factory.server.channels.held
+        if not self._served or (remote.is_delivered(since) and not held.has_any(since)):
             return False
         self.refresh_session()
         self._deliveries_count += 1
-        remote.after_delivery(None, partial(self._delivered, self._replies.hold()), since)
+        held.after_release(since, partial(remote.after_delivery, None, partial(self._delivered, self._replies.hold()), since))
         return True
 
     def _delivered(self, hold: Hold) -> None:

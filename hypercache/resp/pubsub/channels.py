@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Any, Final
 from hypercache.core._compiled import GlobSet
 from hypercache.listeners import Listeners
 from hypercache.resp.glob import Glob, literal_prefix
+from hypercache.resp.pubsub.held_messages import HeldMessages
 from hypercache.resp.pubsub.remote import NoRemoteChannels, RemoteChannels
 from hypercache.resp.replies import bulk
 from hypercache.resp.sentinel_events import is_event
@@ -61,6 +62,7 @@ class Channels:
         self.key_event_names: set[Name] = set()
         self._counts = [0, 0, 0]  # number of subscribed names per kind
         self.remote: RemoteChannels = NoRemoteChannels()
+        self.held = HeldMessages(self)
         self.may_have_remote_subscribers = True  # `remote` clears it while none are reported
         self.has_stale_counts = False  # whether commands that count subscribers must wait for `remote.refresh_counts`
         # The number of notifications sent to other nodes, and whether a published message may not have arrived yet.
@@ -165,8 +167,7 @@ class Channels:
 
     def receivers(self, kind: int, channel: bytes) -> int:
         """Return the number of subscribers on all nodes that a message would reach."""
-        patterns = [each for each in self.names(PATTERN) if Glob(each).matches(channel)] if kind == CHANNEL else []
-        return self.count((kind, channel)) + sum(self.count((PATTERN, each)) for each in patterns)
+        return sum(len(sessions) for _, sessions, _ in self.subscribers_of(kind, channel)) + self.remote.receivers(kind, channel)
 
     def subscribers_of(self, kind: int, channel: bytes) -> list[tuple[Name, dict[Session, None], bytes]]:
         """Return the local subscriptions that match a channel: name, sessions, and the RESP2 message header."""

@@ -154,7 +154,7 @@ def publish(session: Session, args: list[bytes]) -> bytes:
     """Publish to subscribers on all nodes and reply with their number."""
     if session.server.channels.is_reserved(CHANNEL, args[1], args[2]):
         raise CommandError(RESERVED_CHANNEL)
-    return integer(session.server.channels.publish(CHANNEL, args[1], args[2]))
+    return integer(_publish(session, CHANNEL, args[1], args[2]))
 
 
 @_command(
@@ -171,7 +171,23 @@ def publish(session: Session, args: list[bytes]) -> bytes:
     traits={COUNTS_AS_WRITE, FOLLOWS_WRITES, MAY_PUBLISH},
 )
 def spublish(session: Session, args: list[bytes]) -> bytes:
-    return integer(session.server.channels.publish(SHARD, args[1], args[2]))
+    return integer(_publish(session, SHARD, args[1], args[2]))
+
+
+def _publish(session: Session, kind: int, channel: bytes, message: bytes) -> int:
+    """Publish now, or at the commit of the session's writes. Return the number of subscribers."""
+    channels, dependencies = session.server.channels, session.dependencies
+    commits, position = dependencies.commits, dependencies.write_position
+    if session.scripted and (commits := session.store.table.commits) is not None:
+        # A script's message may also reflect what it has read.
+        position = commits.written_in_all()
+    if commits is None or not position or not channels.held.must_hold(commits, position):
+        dependencies.write_position = 0
+        return channels.publish(kind, channel, message)
+    channels.held.add(commits, position, kind, channel, message)
+    if not session.scripted:
+        dependencies.add_message()
+    return channels.receivers(kind, channel)
 
 
 # PUBSUB

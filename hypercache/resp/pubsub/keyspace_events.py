@@ -92,6 +92,14 @@ class KeyspaceEvents:
         index = self._keyspace.index_of(store)
         db = (store.name if index < 0 else str(index)).encode()
         if "K" in self._chosen:
-            self._channels.publish(CHANNEL, b"__keyspace@%b__:%b" % (db, key), event.encode())
+            self._publish(store, b"__keyspace@%b__:%b" % (db, key), event.encode())
         if "E" in self._chosen:
-            self._channels.publish(CHANNEL, b"__keyevent@%b__:%b" % (db, event.encode()), key)
+            self._publish(store, b"__keyevent@%b__:%b" % (db, event.encode()), key)
+
+    def _publish(self, store: Any, channel: bytes, message: bytes) -> None:
+        table = store.table
+        if table.awaits_commit:
+            # The write may not be in the journal yet.
+            self._channels.held.add(table.commits, table.commits.next_position(), CHANNEL, channel, message)
+        else:
+            self._channels.publish(CHANNEL, channel, message)

@@ -36,6 +36,9 @@ class RemoteChannels(Protocol):
     def count(self, name: tuple[int, bytes]) -> int:
         """Return the number of a name's remote subscribers."""
 
+    def receivers(self, kind: int, channel: bytes) -> int:
+        """Return the number of remote subscribers that a message would reach."""
+
     def names(self) -> Iterable[tuple[int, bytes]]:
         """Return the names that have remote subscribers, possibly with repetitions."""
 
@@ -78,6 +81,10 @@ class NoRemoteChannels:
         return False
 
     def count(self, name: tuple[int, bytes]) -> int:
+        """Return 0."""
+        return 0
+
+    def receivers(self, kind: int, channel: bytes) -> int:
         """Return 0."""
         return 0
 

@@ -1,0 +1,71 @@
+"""Keyspace events and published messages that wait for the commit of the writes that they follow.
+
+They wait at most ``cluster.forward_timeout``. If the writes are given up, so are the messages.
+"""
+
+from functools import partial
+from typing import TYPE_CHECKING
+
+import msgspec
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from hypercache.core._compiled import Commits
+    from hypercache.resp.pubsub.channels import Channels
+
+
+class _Batch(msgspec.Struct, eq=False):
+    """Consecutive messages that wait for the same position."""
+
+    commits: Commits
+    position: int
+    discards: int  # `Commits.discards` at its start
+    messages: list[tuple[int, bytes, bytes]] = []
+    sent_count: int = 0  # `Channels.sent_count` after its last message for another node
+
+    @property
+    def is_given_up(self) -> bool:
+        return self.discards != self.commits.discards
+
+
+class HeldMessages:
+    """Publishes messages at a commit, in the order in which they were added."""
+
+    def __init__(self, channels: Channels) -> None:
+        self._channels = channels
+        self._batches: list[_Batch] = []
+
+    def must_hold(self, commits: Commits, position: int) -> bool:
+        """Return whether a message after a position must wait. It must not overtake those that are about to be released."""
+        return position > commits.committed or any(each.position <= commits.committed for each in self._batches)
+
+    def add(self, commits: Commits, position: int, kind: int, channel: bytes, message: bytes) -> None:
+        """Publish a message on all nodes once a position is committed."""
+        batches, channels = self._batches, self._channels
+        if not batches or batches[-1].position != position or batches[-1].is_given_up:
+            batches.append(_Batch(commits, position, commits.discards))
+            commits.hold(position, partial(self._release, batches[-1]))
+        batches[-1].messages.append((kind, channel, message))
+        if channels.may_have_remote_subscribers and channels.remote.has_subscribers(kind, channel):
+            # The reply to the command then waits for the delivery.
+            batches[-1].sent_count = channels.count_sent()
+
+    def has_any(self, since: int) -> bool:
+        """Return whether messages for other nodes are held that were added after a `Channels.sent_count`."""
+        return bool(self._added_after(since))
+
+    def after_release(self, since: int, done: Callable[[], object]) -> None:
+        """Call ``done``, possibly at once, when those messages are sent or dropped."""
+        if batches := self._added_after(since):
+            batches[0].commits.hold(max(each.position for each in batches), lambda _: done())
+        else:
+            done()
+
+    def _added_after(self, since: int) -> list[_Batch]:
+        return [each for each in self._batches if each.sent_count > since and not each.is_given_up]
+
+    def _release(self, batch: _Batch, is_committed: bool) -> None:
+        self._batches.remove(batch)
+        for each in batch.messages if is_committed else ():
+            self._channels.publish(*each)

@@ -1,0 +1,116 @@
+"""Keyspace events, and messages that follow a write, reach their subscribers only at its commit."""
+
+from typing import Any
+
+import pytest
+
+from tests.replication.test_held_replies import SHORT_SECONDS, Trio, entry_nodes, is_unknown
+
+SET, PUBLISH = ("SET", "k", 1), ("PUBLISH", "news", "hello")
+IN_PYTHON = ("CLIENT", "NO-TOUCH", "ON")
+SCRIPT = "redis.call('SET', KEYS[1], 1) return redis.call('PUBLISH', 'news', 'hello')"
+EVENT = "__keyspace@0__:k"
+
+
+class Audience(Trio):
+    """Has a subscriber at the primary and one at another node."""
+
+    def __init__(self, command: str, *channels: str) -> None:
+        super().__init__("resp.notify_keyspace_events=KA")
+        self._subscribers = [self.cluster.client(number) for number in self.nodes.values()]
+        for each in self._subscribers:
+            each.send(command, *channels)
+        self.cluster.run(SHORT_SECONDS)
+        for each in self._subscribers:
+            each.replies.clear()
+        assert self.cluster.ask(self.primary, "SET", "earlier", 2) == b"OK"
+        self.withhold_acks()
+
+    def messages(self) -> list[bytes]:
+        """Run for a while, and return the messages, which must be the same for both subscribers."""
+        self.cluster.run(SHORT_SECONDS)
+        one, other = ([reply[-1] for reply in each.replies] for each in self._subscribers)
+        assert one == other
+        return one
+
+    def after_acks(self) -> list[bytes]:
+        self.cluster.resume(self.slow)
+        return self.messages()
+
+
+@entry_nodes
+@pytest.mark.parametrize("mode", [("PING",), IN_PYTHON], ids=["compiled", "Python"])
+def test_an_event_is_published_at_the_commit(mode: tuple[str, ...], node: str) -> None:
+    trio = Audience("SUBSCRIBE", EVENT)
+    trio.cluster.client(trio.nodes[node]).send_all(mode, SET, ("DEL", "k"))
+    assert trio.messages() == []
+    assert trio.after_acks() == [b"set", b"del"]
+
+
+FOLLOWERS = {
+    "pipeline": [SET, PUBLISH],
+    "Python": [IN_PYTHON, SET, PUBLISH],
+    "transaction": [("MULTI",), SET, PUBLISH, ("EXEC",)],
+    "transaction in Python": [IN_PYTHON, ("MULTI",), SET, PUBLISH, ("EXEC",)],
+    "script": [("EVAL", SCRIPT, 1, "k")],
+    "script after a write": [SET, ("EVAL", "return redis.call('PUBLISH', 'news', 'hello')", 0)],
+    "shard channel": [SET, ("SPUBLISH", "news", "hello")],
+    "flush": [("FLUSHDB",), PUBLISH],
+}
+
+
+@entry_nodes
+@pytest.mark.parametrize("kind", FOLLOWERS)
+def test_a_message_after_a_write_is_published_at_the_commit(kind: str, node: str) -> None:
+    trio = Audience("SSUBSCRIBE" if kind == "shard channel" else "SUBSCRIBE", "news")
+    replies = trio.cluster.client(trio.nodes[node]).send_all(*FOLLOWERS[kind])
+    assert trio.messages() == []
+    assert trio.after_acks() == [b"hello"]
+    assert replies[-1] in (2, [b"OK", 2])
+
+
+def test_the_messages_of_a_connection_keep_their_order() -> None:
+    trio = Audience("SUBSCRIBE", "news", EVENT)
+    client = trio.cluster.client(trio.primary)
+    for command in (SET, ("PUBLISH", "news", 1), ("DEL", "k"), ("PUBLISH", "news", 2)):
+        client.send(*command)
+        trio.cluster.run(0.001)
+    assert trio.messages() == []
+    assert trio.after_acks() == [b"set", b"1", b"del", b"2"]
+
+
+@pytest.mark.parametrize("commands", [[PUBLISH], [("MULTI",), PUBLISH, ("EXEC",)], [("GET", "k"), PUBLISH]], ids=len)
+def test_a_message_does_not_wait_for_the_writes_of_others(commands: list[Any]) -> None:
+    trio = Audience("SUBSCRIBE", "news", EVENT)
+    trio.cluster.send(trio.primary, *SET)
+    trio.cluster.run(0.01)
+    trio.cluster.client(trio.primary).send_all(*commands)
+    assert trio.messages() == [b"hello"]
+
+
+def test_the_messages_of_writes_that_are_given_up_are_dropped() -> None:
+    trio = Audience("SUBSCRIBE", "news", EVENT)
+    client = trio.cluster.client(trio.primary)
+    for command in (SET, PUBLISH):
+        client.send(*command)
+        trio.cluster.run(0.01)
+    trio.cluster.node(trio.primary).sharding.replication.committer.discard()
+    assert trio.after_acks() == []
+    assert list(map(is_unknown, client.replies)) == [True, True]
+    client.replies.clear()
+    assert client.ask(*PUBLISH) == 2
+    assert trio.messages() == [b"hello"]
+
+
+@pytest.mark.parametrize("commands", [[SET], [("SET", "other", 1), PUBLISH]], ids=["event", "message"])
+def test_a_reply_follows_the_delivery_of_its_held_messages(commands: list[Any]) -> None:
+    trio = Trio("resp.notify_keyspace_events=KA")
+    cluster, proxy = trio.cluster, trio.cluster.add_proxy()
+    cluster.client(proxy).send("SUBSCRIBE", "news", EVENT)
+    cluster.run(SHORT_SECONDS)
+    cluster.pause(proxy)
+    replies = cluster.client(trio.primary).send_all(*commands)
+    cluster.run(SHORT_SECONDS)
+    assert len(replies) < len(commands)
+    cluster.resume(proxy)
+    cluster.wait(lambda: len(replies) == len(commands), SHORT_SECONDS)
