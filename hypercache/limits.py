@@ -153,6 +153,8 @@ FORWARD_BATCH_BYTES: Final = 1 * MIB
 FORWARD_REPLIES_BYTES: Final = 4 * MIB
 # How far a request number in the table of begun requests counts as later than another.
 BEGUN_WINDOW_COUNT: Final = 1 << 28
+# The replies to forwarded writes fill at most 1/4 of a unit's frame.
+UNIT_REPLIES_FRAME_DIVISOR: Final = 4
 TAG_MAX_BYTES: Final = 256
 KEY_TAGS_MAX_COUNT: Final = 32
 

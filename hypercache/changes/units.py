@@ -34,7 +34,7 @@ class UnitHead(NamedTuple):
     previous: int  # the position of the unit that this one builds on; 0 if it includes all changes that were not acknowledged
     settled: int  # all other replicas that are in sync have acknowledged their changes up to this position
     parts: int  # number of parts, which have the request numbers before the commit's
-    begun: bytes = b""  # the forwarded requests whose writes it may have (`hypercache.replication.stream._begun_requests`)
+    begun: bytes = b""  # the forwarded requests whose writes it may have, and replies (`hypercache/core/peers/recent_replies.pxi`)
 
     @classmethod
     def decode(cls, data: bytes) -> UnitHead:

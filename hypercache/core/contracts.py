@@ -27,6 +27,7 @@ if TYPE_CHECKING:
         Layout,
         NodeBatch,
         PeerConnection,
+        RecentReplies,
         ReplicationPlan,
         ReplyDependencies,
         Table,
@@ -215,6 +216,8 @@ class StoreLike(Protocol[StoreT_contra, CommandT_contra]):
     def awaited(self) -> AwaitedKeysLike | None: ...
     @property
     def log(self) -> StoreLogLike[CommandT_contra] | None: ...
+    @property
+    def backing(self) -> object | None: ...
     @property
     def guard(self) -> GuardLike[CommandT_contra] | None: ...
     @property
@@ -1206,7 +1209,10 @@ class BegunRequestsLike(Protocol[LinkT_contra]):
 
     @property
     def table(self) -> bytearray: ...
+    @property
+    def replies(self) -> RecentReplies: ...
     def offset_of(self, link: LinkT_contra) -> int: ...
+    def id_of(self, link: LinkT_contra) -> int: ...
 
 
 class CommandHandlerLike(Protocol[LinkT_contra]):
@@ -1222,6 +1228,8 @@ class CommandHandlerLike(Protocol[LinkT_contra]):
 
 class CommandRunnerLike(Protocol[LinkT_contra]):
     """Runs forwarded commands for one store and RESP version."""
+
+    keeps_reply: bool
 
     @property
     def engine(self) -> Engine: ...
@@ -1251,6 +1259,8 @@ class InboundStreamLike(Protocol):
 
     begun: bytes
 
+    @property
+    def replies(self) -> RecentReplies: ...
     @property
     def fast_position(self) -> int: ...
     def applied_batch(self, position: int, settled: int, store: str, batch: bytes, delta_keys: list[bytes]) -> None: ...
@@ -1301,6 +1311,8 @@ class TracedKeysLike(Protocol):
 
 class SendWindowLike(Protocol[UnitT_contra]):
     """The requests in flight to one member."""
+
+    replies_sent: int
 
     @property
     def last_sent(self) -> int: ...

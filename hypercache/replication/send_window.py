@@ -22,15 +22,16 @@ class SendWindow[RequestT: _Sized]:
         size: their total size in bytes.
         last_sent: the position of the last unit (`hypercache.changes.units`) sent; 0 if the next one must not build on it.
         last_confirmed: the position of the last unit acknowledged.
+        replies_sent: `RecentReplies.end` at the unit of `last_sent`; 0 without one.
     """
 
-    __slots__ = ("last_confirmed", "last_sent", "max_bytes", "max_count", "requests", "size")
+    __slots__ = ("last_confirmed", "last_sent", "max_bytes", "max_count", "replies_sent", "requests", "size")
 
     def __init__(self, max_count: int, max_bytes: int = sys.maxsize) -> None:
         self.max_count = max_count
         self.max_bytes = max_bytes
         self.requests: dict[int, RequestT] = {}
-        self.size = self.last_sent = self.last_confirmed = 0
+        self.size = self.last_sent = self.last_confirmed = self.replies_sent = 0
 
     def __len__(self) -> int:
         """Return the number of requests in flight."""

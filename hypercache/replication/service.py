@@ -132,9 +132,7 @@ class Replication:
         def new_feed(extended: bool, recipient: Recipient) -> Feed:
             limits = {"window_count": settings.window, "window_bytes": settings.window_bytes, "outbox_max": settings.outbox}
             if extended:
-                return UnitFeed(
-                    keyspace.stores, lambda: bytes(self.replicator.begun.table), max_frame=max_frame, recipient=recipient, **limits
-                )
+                return UnitFeed(keyspace.stores, self.replicator.begun, max_frame=max_frame, recipient=recipient, **limits)
             return Feed(extended=False, max_frame=max_frame, recipient=recipient, **limits)
 
         keyspace, settings, full_mesh = self._keyspace, self._settings, FullMesh(own_id)
@@ -326,6 +324,8 @@ class Replication:
         """Do the periodic checks. Call it several times per second."""
         self.committer.maintain()
         self.replicator.send_settled()
+        for replies in (self.replicator.begun.replies, *(each.replies for each in self.inbound.by_node.values())):
+            replies.expire(self._clock.seconds())
         self._full_caches.update()
         self._full_replicas.maintain()
         self._memory_reporter.check()

@@ -3,18 +3,26 @@
 Flushes, MOVE, SWAPDB, MIGRATE, a COPY or transaction that reaches another store, and the asynchronous commands of plug-ins have
 such effects. A script counts as having them if its source contains ``publish`` or ``'select'``, or if an argument is the name of
 such a command.
+
+If the failover has kept such writes, they get their original replies instead.
 """
 
 import re
+from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 
 from hypercache.levels import RAFT
 from hypercache.resp.execution.batch import parse_batch
+from hypercache.resp.execution.failover import must_reroute
+from hypercache.resp.execution.local_run import NOT_YET_REPLY
 from hypercache.resp.execution.run_as import unwrap_request
 from hypercache.resp.metadata.traits import ASKS_REMOTE, IS_BATCH
+from hypercache.resp.placement import key_positions
+from hypercache.resp.reply_scanner import NO_ROOM, split_all_replies
+from hypercache.slots import slot_of
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Sequence
 
     from hypercache.resp import ServerContext
     from hypercache.resp.contracts import StoreLike
@@ -27,11 +35,38 @@ _LEAVES_STORE: Final = re.compile(rb"""publish|['"]select['"]""", re.IGNORECASE)
 _COMMAND_NAMES: Final = frozenset((b"publish", b"spublish", b"select"))
 _NAME_MAX_BYTES: Final = max(map(len, _COMMAND_NAMES))
 
+_split_replies: Final = lru_cache(maxsize=32)(split_all_replies)
+"""The clients that have shared a request resend their commands separately."""
+
 
 def is_resendable(session: Session, entry: Command) -> bool:
     """Return whether the node or proxy that has forwarded a write leaves the decision to the next primary."""
     store = session.store
     return store.level != RAFT and not store.has_vectors and entry.has_keys and not entry.is_async
+
+
+def is_tracked(session: Session, entry: Command) -> bool:
+    """Return whether a client may cache a command's reply. The next primary would not invalidate an original one."""
+    return session.tracking is not None and ("readonly" in entry.flags or entry.runs_script or IS_BATCH in entry.traits)
+
+
+def slots_of(server: ServerContext, requests: Iterable[list[bytes]]) -> set[int]:
+    """Return the slots of commands that are repeatable. Slot 0 stands for one without keys, in an unsharded store."""
+    slots: set[int] = set()
+    for request in requests:
+        entry = server.table.resolve(request)
+        positions = () if entry is None else key_positions(entry, request)
+        slots.update([slot_of(request[pos]) for pos in positions] or [0])
+    return slots
+
+
+def pick_replies(data: bytes, indexes: Sequence[int]) -> list[bytes]:
+    """Return some of the replies to a lost request; empty unless each of those commands has run and has its reply."""
+    replies = _split_replies(data)
+    if any(index >= len(replies) for index in indexes):
+        return []
+    picked = [replies[index] for index in indexes]
+    return [] if any(must_reroute(each) or each in (NOT_YET_REPLY, NO_ROOM) for each in picked) else picked
 
 
 def are_repeatable(server: ServerContext, store: StoreLike, requests: Iterable[list[bytes]]) -> bool:

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 
     from hypercache.core._compiled import ForwardedBatch, NodeBatch, Sender
     from hypercache.errors import RequestError
+    from hypercache.net.peers.protocol import PeerLink
     from hypercache.resp.session import Session
     from hypercache.resp.table import Command as CommandEntry
     from hypercache.routing.forwarding import Forwarding
@@ -100,14 +101,30 @@ class Bundles:
         if isinstance(response, LinkLostError) and bundle.may_write and link is not None and link.peer_keeps_replies and outcomes:
             # The commands stay in flight, until the bundle gets the result as its response.
             self._forwarding.count(bundle.count, bundle.size)
-            outcomes.ask(link, number, response, self._timeout, partial(bundle, number))
-            return
+            outcomes.ask(link, number, response, self._timeout, partial(self._on_outcome, bundle, link, number))
+        else:
+            self._fail(bundle, link, number, response)
+
+    def _on_outcome(
+        self, bundle: NodeBatch[Session, CommandEntry], link: PeerLink, number: int, outcome: Message | RequestError
+    ) -> None:
+        if isinstance(outcome, LinkLostError):
+            self._forwarding.count(-bundle.count, -bundle.size)
+            self._fail(bundle, link, number, outcome)
+        else:
+            bundle(number, outcome)
+
+    def _fail(
+        self, bundle: NodeBatch[Session, CommandEntry], link: PeerLink | None, number: int, response: Message | RequestError
+    ) -> None:
         if isinstance(response, DeadlineError):
             note_timeout(bundle.session, number, bundle)
+        lost, first = self._forwarding.lost_request(bundle.node, link, number, bundle.deadline - self._timeout), 0
         for forwarded_batch in bundle.untaken():
             session, tasks = forwarded_batch.session, _tasks(forwarded_batch, bundle.deadline)
             if number and isinstance(response, LinkLostError):
-                self._forwarding.note_lost(bundle.node, number, bundle.deadline - self._timeout, session, tasks)
+                self._forwarding.note_lost(lost, session, tasks, first)
+            first += len(tasks)
             self._forwarding.handle_response(bundle.node, session, tasks, response)
 
     def handle_remaining(

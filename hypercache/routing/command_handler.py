@@ -14,11 +14,12 @@ from hypercache.resp import RequestParser, Session, engine_for
 from hypercache.resp.commands.cluster import near_get as nearness
 from hypercache.resp.commands.cluster import shard_queries as shares
 from hypercache.resp.commands.cluster.referral import master_names, referral, writer
+from hypercache.resp.execution.dependencies import depend_on_stores
 from hypercache.resp.execution.failover import SLOT_LOST
 from hypercache.resp.reply_scanner import fitting
 from hypercache.resp.table import CommandTable
 from hypercache.routing._origins import OriginFinder
-from hypercache.routing._resending import are_repeatable
+from hypercache.routing._resending import are_repeatable, slots_of
 from hypercache.routing.cancellation import CancellableCommands
 from hypercache.routing.forwarding import MAY_HAVE_SURVIVED
 from hypercache.routing.reply_budget import ReplyBudget
@@ -44,6 +45,7 @@ if TYPE_CHECKING:
     from hypercache.resp.contracts import StoreLike
     from hypercache.resp.pubsub.channels import Channels
     from hypercache.routing.router import Router
+    from hypercache.wire._lost_requests import LostRequest
 
 _IDLE_MAX_COUNT: Final = 64
 _POLL_SECONDS: Final = 0.02
@@ -148,14 +150,18 @@ class CommandHandler(CommandFastPath):
             may_run = bool if self._router is None else partial(self._router.may_run_again, context.link.node_id, lost)
             if (verdict := may_run()) is None:
                 return _FAILOVER_FIRST
-            if not (verdict and are_repeatable(self._server, store, RequestParser().take(commands))):
+            requests = RequestParser().take(commands)
+            if not are_repeatable(self._server, store, requests):
                 return _MAY_HAVE_SURVIVED
+            if not verdict:
+                return self._answer_survived(context.link, store, lost, requests, message.resp)
         number = 0
         if self.begun is not None and context.extension is not None and context.extension.exchange is not None:
             number = context.extension.exchange
             self.begun.record(context.link, number)
         runner = self._acquire_runner(context.link, store, message.resp)
         runner.may_run = may_run
+        runner.keeps_reply = bool(message.flags & _KEEP_REPLY)
         runner.engine.message_number = number
         session = runner.session
         session.trace = context.trace
@@ -169,6 +175,22 @@ class CommandHandler(CommandFastPath):
             reply = runner.serve(commands)
         self.changed()
         return reply
+
+    def _answer_survived(
+        self, link: PeerLink, store: Any, lost: LostRequest, requests: list[list[bytes]], resp: int
+    ) -> CommandReply | GenericError | Deferred[CommandReply]:
+        """Respond with the original replies, once all replicas have the writes. The sender repeats the reads that follow."""
+        if self._router is None:
+            return _MAY_HAVE_SURVIVED
+        slots, owned = slots_of(self._server, requests[: len(lost.indexes)]), self._router.owned(store)
+        if owned is not None and not all(owned[slot] for slot in slots):
+            return _FAILOVER_FIRST
+        replies = self._router.original_replies(store, lost, slots)
+        if not replies:
+            return _MAY_HAVE_SURVIVED
+        runner = self._acquire_runner(link, store, resp)
+        depend_on_stores(runner.session, store, writes=True)
+        return runner.answer(b"".join(replies), self._server.channels.sent_count)
 
     def runner_for(self, link: PeerLink, name: bytes, resp: int) -> _CommandRunner | None:
         """Return the runner for a message that the compiled core has decoded, and that has no flag but `KEEP_REPLY`.
@@ -228,7 +250,7 @@ class CommandHandler(CommandFastPath):
         session.trace = session.tracking = None
         session.readonly = session.import_source = False
         session.origin_link = link
-        runner.may_run = None
+        runner.may_run, runner.keeps_reply = None, False
         return runner
 
     def _store_named(self, name: str) -> StoreLike | None:
@@ -281,12 +303,14 @@ class _CommandRunner:
         "_waiting",
         "engine",
         "handler",
+        "keeps_reply",
         "may_run",
         "session",
     )
 
     def __init__(self, handler: CommandHandler) -> None:
         self.handler = handler
+        self.keeps_reply = False  # whether the message has `CommandFlag.KEEP_REPLY`
         self.may_run: Callable[[], bool | None] | None = None  # the condition of resent commands
         self.session, self._parser, self.engine = handler.create_runner_state(self._resume)
         self.session.find_client = OriginFinder(self.session, self.engine)
@@ -417,6 +441,8 @@ class _CommandRunner:
         """Release the runner, and return the response or a Deferred for it if it waits for a commit."""
         wait, copies = self.session.dependencies.take(), self.session.server.cluster.copies
         link: Any = self.session.origin_link
+        if self.keeps_reply and self.handler.begun is not None and self.session.store.table.commits is not None:
+            self.handler.begun.record_replies(link, self.engine.message_number, reply.replies)
         if copies is not None and link is not None and link.reports_positions and len(reply.replies) <= _POSITIONED_MAX_BYTES:
             reply = CommandReply(with_position(reply.replies, copies.written.position()))
         self.handler.release_runner(self)

@@ -45,7 +45,7 @@ from hypercache.routing._limits import (
     REMOTE_COMMAND_SECONDS,
 )
 from hypercache.routing._origins import note_timeout
-from hypercache.routing._resending import is_resendable
+from hypercache.routing._resending import is_resendable, is_tracked
 from hypercache.routing.cancellation import CancellableRequest
 from hypercache.routing.send_queues import QueuedMessage, SendQueues
 from hypercache.wire import ErrorCode, Extension
@@ -107,7 +107,8 @@ class CommandTask(msgspec.Struct, eq=False):
         waits: how often a node returned it as the first command that was waiting for memory.
         is_part: whether it is a part of a split command.
         is_shared: whether other clients may wait for its reply too.
-        lost: the request in which this write was sent to a primary that has not responded; None if it has certainly not run.
+        lost: the request in which this write, or this read and a later write, was sent to a primary that has not responded.
+            None if it has certainly not run.
     """
 
     entry: Command
@@ -224,7 +225,7 @@ class Forwarding:
             requests[0] = cancellable.request
         lost = lost_request_of(tasks)
         parts = [part for request in requests for part in request_parts(request)]
-        commands = b"".join(parts if lost is None else [lost.encode(), *parts])
+        commands = b"".join(parts)
         count, size = len(tasks), len(commands)
         if repeats is None and self.is_full(count, size):
             self._hold_until_room(QueuedMessage(node, session, tasks, flags, size))
@@ -255,7 +256,7 @@ class Forwarding:
                 if writes:
                     session.writes.ended_at(store, node, position)
             elif isinstance(response, LinkLostError):
-                self.note_lost(node, number, sent_at, session, tasks)
+                self.note_lost(self.lost_request(node, link, number, sent_at), session, tasks)
             elif isinstance(response, DeadlineError):
                 note_timeout(session, number, session)
             if tracking is not None and own:
@@ -272,6 +273,7 @@ class Forwarding:
             flags |= CommandFlag.KEEP_REPLY
         if lost is not None:
             flags |= CommandFlag.RESENT
+            commands = (lost if link.peer_keeps_replies else lost._replace(indexes=())).encode() + commands
         if writes:
             session.writes.wrote(session.store.name, node)
             flags |= positions_flag(link)
@@ -340,14 +342,25 @@ class Forwarding:
         trace: Any = session.trace
         return Extension(trace=self._tracer.child(trace))
 
-    def note_lost(self, node: int, number: int, sent_at: float, session: Session, tasks: list[CommandTask]) -> None:
-        """Set `CommandTask.lost` if the writes of a request may be resent. Call it before `handle_response` gets the lost link."""
-        writes, lost = [task for task in tasks if not _may_repeat(task)], None
-        is_first = lost_request_of(writes) is None
-        if is_first and self._version_at is not None and all(is_resendable(session, each.entry) for each in writes):
-            lost = LostRequest(node, number, self._version_at(sent_at))
-        for task in writes:
-            task.lost = lost
+    def lost_request(self, node: int, link: PeerLink | None, number: int, sent_at: float) -> LostRequest | None:
+        """Describe a request that has got no response; None if writes are never resent."""
+        if self._version_at is None:
+            return None
+        link_id = 0 if link is None or link.greeting is None else link.greeting.link_id
+        return LostRequest(node, number, self._version_at(sent_at), link_id)
+
+    def note_lost(self, lost: LostRequest | None, session: Session, tasks: list[CommandTask], first: int = 0) -> None:
+        """Set `CommandTask.lost` if the writes of a request may be resent. Call it before `handle_response` gets the lost link.
+
+        ``first`` is the index of the first task in the request.
+        """
+        is_first = lost_request_of(tasks) is None
+        for task in tasks:
+            task.lost = None
+        if lost is None or not is_first or not all(_may_repeat(each) or is_resendable(session, each.entry) for each in tasks):
+            return
+        for index, task in enumerate(tasks[: _count_to_last_write(tasks)], first):
+            task.lost = lost if is_tracked(session, task.entry) else lost._replace(indexes=(index,))
 
     def handle_response(self, node: int, session: Session, tasks: list[CommandTask], response: Message | RequestError) -> None:
         """Handle a node's response to tasks, and retry those that may be retried."""
@@ -410,11 +423,8 @@ class Forwarding:
     def _handle_unknown_outcome(
         self, node: int, session: Session, tasks: list[CommandTask], response: Message | RequestError
     ) -> None:
-        """Handle tasks whose outcome is unknown: retry the reads and idempotent commands after the last write, and fail the rest.
-
-        An earlier read would see the effect of that write.
-        """
-        end = max((index + 1 for index, task in enumerate(tasks) if not _may_repeat(task)), default=0)
+        """Handle tasks whose outcome is unknown: retry the reads and idempotent commands after the last write, fail the rest."""
+        end = _count_to_last_write(tasks)
         for task in tasks[:end]:
             self.unknown += not _may_repeat(task)
             task.refuse(_unknown_outcome(node if task.lost is None else task.lost.node_id, response))
@@ -432,11 +442,17 @@ class Forwarding:
 
 
 def lost_request_of(tasks: Iterable[CommandTask]) -> LostRequest | None:
-    """Return the `CommandTask.lost` of the writes among tasks. Tasks that are retried together were lost together."""
-    for task in tasks:
-        if task.lost is not None:
-            return task.lost
-    return None
+    """Return the `CommandTask.lost` of the leading tasks, with all their indexes. They were lost together."""
+    found = [task.lost for task in tasks if task.lost is not None]
+    if not found:
+        return None
+    indexes = tuple(index for each in found for index in each.indexes)
+    return found[0]._replace(indexes=indexes if len(indexes) == len(found) else ())
+
+
+def _count_to_last_write(tasks: Sequence[CommandTask]) -> int:
+    """Return how many leading tasks must not simply run again. An earlier read would see the effect of a write."""
+    return max((index + 1 for index, task in enumerate(tasks) if task.lost is not None or not _may_repeat(task)), default=0)
 
 
 def _unknown_outcome(node: int, reason: object) -> str:

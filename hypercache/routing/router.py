@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.errors import LinkLostError
 from hypercache.limits import FORWARD_TIMEOUT_SECONDS, FORWARD_WAIT_SHARE
+from hypercache.resp.execution.dependencies import depend_on_stores
 from hypercache.resp.execution.failover import DISCONNECTED, NO_PRIMARY, must_reroute
 from hypercache.resp.execution.local_run import run_here
 from hypercache.resp.execution.refusing_log import RefusingLog
@@ -38,7 +39,7 @@ from hypercache.routing._limits import (
     RING_VERSIONS_KEPT_COUNT,
 )
 from hypercache.routing._outcome_queries import OutcomeQueries
-from hypercache.routing._resending import are_repeatable
+from hypercache.routing._resending import are_repeatable, pick_replies, slots_of
 from hypercache.routing._write_order import count_in_order, followed_by
 from hypercache.routing.bundles import Bundles
 from hypercache.routing.forwarding import (
@@ -57,7 +58,7 @@ from hypercache.slots import SLOTS, slot_of, without
 from hypercache.wire.messages import CommandReply
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Collection, Sequence
     from typing import Protocol
 
     from twisted.internet.interfaces import IReactorTime
@@ -110,6 +111,7 @@ class Router:
         grace_period: returns for how many seconds beyond their deadline commands are retried, because a node has been busy.
         consistency_inputs: the state that ``is_consistent_with`` reads besides the ring; None if it reads nothing else.
         may_run_again: as `hypercache.replication.sync._lost_writes.LostWrites.may_run_again`.
+        replies_to: as `hypercache.replication.sync._lost_writes.LostWrites.replies_to`.
 
     Attributes:
         relays: this node holds no keys, so data commands never run locally.
@@ -140,9 +142,11 @@ class Router:
         grace_period: Callable[[], float] = float,
         consistency_inputs: tuple[InboundStreamsLike, CopiesLike] | None = None,
         may_run_again: Callable[[int, LostRequest], bool | None] = lambda sender, lost: False,
+        replies_to: Callable[[LostRequest, str, int, Collection[int]], bytes] = lambda lost, store, replicas, slots: b"",
     ) -> None:
         self._ring = ring
         self.may_run_again = may_run_again
+        self._replies_to = replies_to
         self.out_of_sync_count = 0
         self.grace_period = grace_period
         self._link_to = link_to
@@ -681,8 +685,10 @@ class Router:
         if len(parts) > 1 or not task.is_part:
             merge = partial(task.reply_merged, session.server, join, task.entry, list(parts.values()))
             sink, first = collect_replies(len(parts), merge, task.sink.deadline, task.sink.call), 0
+        # The original reply is that of all parts together.
+        lost = task.lost if task.lost is None or len(parts) == 1 else task.lost._replace(indexes=())
         for index, (node, part) in enumerate(parts.items(), first):
-            subtask = CommandTask(task.entry, part.request, sink, index, is_part=True, lost=task.lost)
+            subtask = CommandTask(task.entry, part.request, sink, index, is_part=True, lost=lost)
             if node == own:
                 here.append(subtask)
             else:
@@ -697,6 +703,9 @@ class Router:
         may_run: Callable[[], bool | None] = bool
         if (lost := lost_request_of(tasks)) is not None:
             if are_repeatable(session.server, store, requests):
+                if original := self.original_replies(store, lost, slots_of(session.server, requests[: len(lost.indexes)])):
+                    self._answer_here(session, tasks, original)
+                    return
                 may_run = partial(self.may_run_again, self._ring.view.own_id, lost)
             call = run_unless_survived(call, lost, may_run)
         session.writes.may_have_written()
@@ -717,6 +726,19 @@ class Router:
         replies = run_here(store, entries, requests, self._checked(session, store, call, entries), done, until=self._until(session))
         if replies is not None:
             done(replies)
+
+    def original_replies(self, store: Store, lost: LostRequest, slots: Collection[int]) -> list[bytes]:
+        """Return the replies to the leading resent commands, if their writes to some slots have survived; otherwise empty."""
+        return pick_replies(self._replies_to(lost, store.name, self.count_of(store), slots), lost.indexes)
+
+    def _answer_here(self, session: Session, tasks: list[CommandTask], replies: list[bytes]) -> None:
+        """Give the leading tasks their original replies, which wait until all replicas have the writes. Run the others."""
+        session.writes.may_have_written()
+        depend_on_stores(session, session.store, writes=True)
+        for task, reply in zip(tasks, replies, strict=False):
+            task.reply(reply)
+        if reads := tasks[len(replies) :]:
+            self._run_here(session, reads)
 
     # Retries
 

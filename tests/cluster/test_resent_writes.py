@@ -160,7 +160,7 @@ def test_write_that_one_replica_has_is_not_run_again(reached: str, entry: str) -
     cluster.run(0.05)
     cluster.kill(scene.primary)
     cluster.heal()
-    scene.assert_unknown(client)
+    assert scene.replies(client) == [2]
     assert scene.final_values() == {b"2"}
 
 

@@ -61,7 +61,7 @@ class Wire:
         self.answered = 0
         # There is no replication here, so nothing needs buffering.
         self.kept = self
-        self.conn = None
+        self.conn = self.greeting = None
         self.asks_positions = True
         self.peer_keeps_replies = False
         self.last_received = float("inf")

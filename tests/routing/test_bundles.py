@@ -10,6 +10,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from hypercache.errors import LinkLostError
 from hypercache.limits import FORWARD_TIMEOUT_SECONDS, WORK_AT_ONCE_BYTES
 from hypercache.resp import RequestParser, Session, engine_for
 from hypercache.resp.execution.incremental import StepScheduler
@@ -306,6 +307,17 @@ def test_lost_response_retries_reads_but_not_writes(served: ServedNode) -> None:
     served.turn(FORWARD_TIMEOUT_SECONDS)
     assert (writer.received().startswith(b"-UNKNOWN "), writer.session.closing) == (True, False)
     assert reader.received() == bulk(b"1")
+
+
+def test_resent_commands_know_their_place_in_a_shared_request(served: ServedNode) -> None:
+    ask, retry, key = Mock(), Mock(), served.net.key_of(2)
+    served.node.wires[2].ask, served.node.router.forwarding.schedule_retry = ask, retry  # type: ignore[method-assign]
+    for _ in range(2):
+        served.call().send(request("GET", key) + request("INCR", key) + request("GET", key))
+    served.event_loop.serve()
+    ask.call_args.args[1](7, LinkLostError("gone"))
+    indexes = [[task.lost and task.lost.indexes for task in call.args[1]] for call in retry.call_args_list]
+    assert indexes == [[(0,), (1,), None], [(3,), (4,), None]]
 
 
 def test_command_for_a_moved_slot_is_rerouted(served: ServedNode) -> None:

@@ -155,7 +155,7 @@ cdef bint apply_unit(
     data = PyBytes_FromStringAndSize(<const char*>batch, end - batch)
     if first >= 0 and not conn.handler_for(REPLICATE_DATA).finish_unit(conn.peer, data, first, conn.now_ms):
         return False
-    stream.begun = PyBytes_FromStringAndSize(<const char*>head + UNIT_HEAD_BYTES, head_size - UNIT_HEAD_BYTES)
+    stream.begun = (<RecentReplies?>stream.replies).receive_at(head + UNIT_HEAD_BYTES, head_size - UNIT_HEAD_BYTES)
     stream.applied_batch(hc_u64(head), hc_u64(head + 16), target.store.name, data, keys)
     return True
 

@@ -4,11 +4,12 @@
 # event loop calls it directly. Each message enters the replica's send window like any other, so Python handles all failures.
 # `hypercache.replication.stream.unit_feed` is the reference implementation, and sends all other units.
 
-from hypercache.limits import REQUEST_TIMEOUT_SECONDS, UNIT_DEADLINE_ONLY_MIN_BYTES, UNIT_MAX_BYTES
+from hypercache.limits import REQUEST_TIMEOUT_SECONDS, UNIT_DEADLINE_ONLY_MIN_BYTES, UNIT_MAX_BYTES, UNIT_REPLIES_FRAME_DIVISOR
 from hypercache.values import encoded as serialized
 
 cdef Py_ssize_t UNIT_BATCH_MAX_BYTES = UNIT_MAX_BYTES // 4
 cdef size_t BATCHED_VALUE_MAX_BYTES = DELTA_VALUE_MIN_BYTES
+cdef size_t REPLIES_FRAME_DIVISOR = UNIT_REPLIES_FRAME_DIVISOR
 cdef size_t RETIMED_VALUE_MAX_BYTES = UNIT_DEADLINE_ONLY_MIN_BYTES
 
 
@@ -35,6 +36,8 @@ cdef class ReplicaSender:
     cdef RecordBatch batch
     cdef list keys, deltas, full_values
     cdef size_t deltas_size
+    # `UnitHead.begun` of that unit.
+    cdef bytes begun
 
     def __cinit__(self, peer, dict plans not None, progress=None):
         self.progress, self.waiting = progress, None if progress is None else progress.waiting
@@ -300,10 +303,15 @@ cdef class ChangeSender:
         cdef size_t size, begin = 0
         cdef bint is_shared
         cdef uint32_t number = reserve_numbers(plan)
-        cdef bytearray begun = self.begun.table
+        cdef bytes begun, source_begun = None, requests = bytes(self.begun.table)
+        cdef RecentReplies recent = self.begun.replies
         for sender in plan.recipients:
             builder = plan.builders[0] if plan.targets is None else sender
-            if not number or not sender.can_send(unit_bytes(&builder.batch, begun) + builder.deltas_size):
+            sender.begun = requests
+            if builder.deltas or builder.batch.count:
+                size = <size_t>sender.conn.max_payload[REPLICATE_DATA] // REPLIES_FRAME_DIVISOR
+                sender.begun = recent.encode(requests, sender.window.replies_sent, size)
+            if not number or not sender.can_send(unit_bytes(&builder.batch, sender.begun) + builder.deltas_size):
                 return False
         boxed_position, settled = self.next_round()
         position = boxed_position
@@ -313,15 +321,16 @@ cdef class ChangeSender:
                 sender.add_deltas(plan.store.name, builder.deltas, number)
             elif not builder.batch.count:
                 continue
+            begun, sender.begun = sender.begun, None
             size, previous = unit_bytes(&builder.batch, begun) + builder.deltas_size, sender.window.last_sent
             is_shared = plan.targets is None and builder.batch.records.size < LARGE_DATA_BYTES
-            if is_shared and source is not None and previous == source_previous:
+            if is_shared and source is not None and previous == source_previous and begun == source_begun:
                 # The frame is the same, including its checksum.
                 sender.conn.out.size = sender.conn.complete_size
                 add(&sender.conn.out, source.conn.out.ptr + begin, source.conn.complete_size - begin)
                 sender.conn.keep(REPLICATE_DATA)
             else:
-                source, source_previous, begin = sender, previous, sender.conn.complete_size
+                source, source_previous, source_begun, begin = sender, previous, begun, sender.conn.complete_size
                 sender.conn.begin(REPLICATE_DATA, IS_NUMBERED, number)
                 begin_unit(
                     &sender.conn.out, &builder.batch, position, previous, settled, len(builder.deltas), begun, table.clock >> 16
@@ -332,6 +341,7 @@ cdef class ChangeSender:
             for key, stamp in builder.full_values:
                 sender.versions.record_sent(plan.store.name, key, stamp, is_full_value=True)
             sender.add_unit(number, sent)
+            sender.window.replies_sent = recent.end
             self.units_count += 1
             sender.conn.expect(number, REPLICATE_DATA, REPLICATE_RESPONSE, sender, sender.timeout)
         for sender in plan.recipients:
@@ -413,10 +423,10 @@ cdef bint encode_full_value(RecordBatch* batch, Table table, bytes key, Record* 
     return True
 
 
-cdef inline size_t unit_bytes(RecordBatch* batch, bytearray begun) noexcept:
+cdef inline size_t unit_bytes(RecordBatch* batch, bytes begun) noexcept:
     """Return the payload size of a batch's unit, which contains the store name twice."""
     cdef size_t heads = NUMBERED_BYTES + REPLICATE_HEAD_BYTES + UNIT_HEAD_BYTES + 2 * batch.head.size - BATCH_HEAD_BYTES
-    return heads + PyByteArray_GET_SIZE(begun) + batch.deletions.size + batch.records.size
+    return heads + PyBytes_GET_SIZE(begun) + batch.deletions.size + batch.records.size
 
 
 cdef int begin_unit(
@@ -426,14 +436,14 @@ cdef int begin_unit(
     uint64_t previous,
     uint64_t settled,
     uint32_t parts,
-    bytearray begun,
+    bytes begun,
     uint64_t latest_ms,
 ) except -1:
     """Append the ReplicateData message that commits a unit, up to its records (`hypercache.changes.units.commit_request`)."""
     cdef size_t name_size = batch.head.size - BATCH_HEAD_BYTES
     cdef uint8_t* ptr = <uint8_t*>reserve(out, REPLICATE_HEAD_BYTES + name_size + UNIT_HEAD_BYTES)
     ptr[0], ptr[1] = UNIT_OPERATION, <uint8_t>name_size
-    hc_put32(ptr + 2, <uint32_t>(UNIT_HEAD_BYTES + PyByteArray_GET_SIZE(begun)))
+    hc_put32(ptr + 2, <uint32_t>(UNIT_HEAD_BYTES + PyBytes_GET_SIZE(begun)))
     hc_put32(ptr + 6, <uint32_t>(batch.head.size + batch.deletions.size + batch.records.size))
     hc_put64(ptr + 10, latest_ms)
     memcpy(ptr + REPLICATE_HEAD_BYTES, batch.head.ptr + BATCH_HEAD_BYTES, name_size)
@@ -443,7 +453,7 @@ cdef int begin_unit(
     hc_put64(ptr + 16, settled)
     hc_put32(ptr + 24, parts)
     out.size += REPLICATE_HEAD_BYTES + name_size + UNIT_HEAD_BYTES
-    add(out, PyByteArray_AS_STRING(begun), PyByteArray_GET_SIZE(begun))
+    add(out, PyBytes_AS_STRING(begun), PyBytes_GET_SIZE(begun))
     hc_put32(<uint8_t*>batch.head.ptr + 1, batch.count)
     add(out, batch.head.ptr, batch.head.size)
     return add(out, batch.deletions.ptr, batch.deletions.size)

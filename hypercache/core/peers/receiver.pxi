@@ -392,6 +392,9 @@ cdef class CommandExecutor:
     # The table of begun requests, and the offset of the link's number in it; 0 if it has none.
     cdef bytearray begun
     cdef size_t begun_at
+    # The replies for the units, and the link's id in them; None without that table.
+    cdef RecentReplies recent
+    cdef uint64_t link_id
 
     cdef inline void record_begun(self, uint32_t number) noexcept:
         """Record a request that is about to run (`hypercache.replication.stream._begun_requests.BegunRequests.record`)."""
@@ -400,6 +403,20 @@ cdef class CommandExecutor:
             latest = <uint8_t*>PyByteArray_AS_STRING(self.begun) + self.begun_at
             if <uint32_t>(hc_u32(latest) - number) >= BEGUN_WINDOW:
                 hc_put32(latest, number)
+
+    cdef inline int record_replies(self, uint32_t number, OutputBuffer* out) except -1:
+        """Record the replies so far for the unit that has their writes (`BegunRequests.record_replies`)."""
+        cdef Engine engine = self.engine
+        cdef PendingBatch pending = engine.pending
+        cdef size_t size = out.size
+        if not self.keeps_reply or self.recent is None or engine.table.commits is None or engine.large_strings is not None:
+            return 0
+        if pending is not None and awaits_only_fsync(engine, pending) and pending.own.size <= RECENT_REPLY_MAX_BYTES:
+            # The unit leaves before they are released.
+            add(out, pending.own.ptr, pending.own.size)
+        self.recent.append(self.link_id, number, out.ptr, out.size)
+        out.size = size
+        return 0
 
     cdef inline int keep_reply(self, uint32_t number, OutputBuffer* out) except -1:
         """Keep the replies to the current message, if its sender has asked for that."""
@@ -420,6 +437,13 @@ cdef class CommandExecutor:
         return not (self.reply_budget.is_in_use or self.departures.waiting_bytes) and conn.outgoing.writable
 
 
+cdef inline bint awaits_only_fsync(Engine engine, PendingBatch pending) except -1:
+    """Return whether all commands of a batch have run here, and have their replies in `PendingBatch.own`."""
+    if not engine.table.guarded or engine.table.source_needs or engine.store.backing is not None:
+        return False
+    return not pending.forwarded_batches and pending.large_strings is None
+
+
 cdef CommandExecutor executor_for(PeerConnection conn, const uint8_t* head):
     """Return the executor for a message's commands, or None to fall back to Python."""
     cdef CommandExecutor executor = conn.executor
@@ -438,6 +462,7 @@ cdef CommandExecutor executor_for(PeerConnection conn, const uint8_t* head):
     executor.reply_keeper = conn.peer.reply_keeper
     if handler.begun is not None:
         executor.begun, executor.begun_at = handler.begun.table, handler.begun.offset_of(conn.peer)
+        executor.recent, executor.link_id = handler.begun.replies, handler.begun.id_of(conn.peer)
     executor.engine.refresh_cached_state()
     return executor
 
@@ -472,6 +497,7 @@ cdef bint handle_command(PeerConnection conn, Frame* frame) except -1:
     try:
         engine.run_and_flush(<const char*>ptr + head, frame.size - head, conn.now_ms, &out)
         engine.replies_max = slice_size
+        executor.record_replies(frame.exchange, &out)
         if conn.loop is not None:
             conn.loop.check_python_calls(engine.core)
         fits = engine.large_strings is None and out.size + NUMBERED_BYTES + POSITION_BYTES <= conn.max_payload[COMMAND_REPLY]
@@ -518,6 +544,7 @@ cdef int respond_in_python(
     cdef Engine engine = executor.engine
     # The response may be ready at once and must follow the earlier ones.
     conn.send(False)
+    executor.runner.keeps_reply = executor.keeps_reply
     response = executor.runner.answer(b"".join(engine.reply_chunks(out)), sent_count)
     if executor.keeps_reply:
         executor.reply_keeper.keep_response(exchange, response)

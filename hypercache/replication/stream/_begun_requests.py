@@ -3,12 +3,15 @@
     is_complete u8, then for each member: node id u64, request number u32
 
 A member numbers its requests across all links. The numbers wrap around, so a number *covers* itself and those shortly before it.
+
+A unit also carries the replies to the writes that have run since the unit on which it builds.
 """
 
 import struct
 from typing import TYPE_CHECKING, Final
 
-from hypercache.limits import BEGUN_WINDOW_COUNT
+from hypercache.core._compiled import RecentReplies
+from hypercache.limits import BEGUN_WINDOW_COUNT, UNIT_REPLIES_FRAME_DIVISOR
 from hypercache.replication.stream._limits import BEGUN_FORGET_SECONDS, BEGUN_MEMBERS_MAX_COUNT
 
 if TYPE_CHECKING:
@@ -24,12 +27,14 @@ class BegunRequests:
 
     Attributes:
         table: the encoded table.
+        replies: the replies to the latest requests that may have written.
     """
 
-    __slots__ = ("_entries", "table")
+    __slots__ = ("_entries", "replies", "table")
 
     def __init__(self) -> None:
         self.table = bytearray(b"\1")
+        self.replies = RecentReplies()
         self._entries: dict[int, tuple[int, tuple[PeerLink, ...]]] = {}  # by node id, its entry's offset and links, latest first
 
     def record(self, link: PeerLink, number: int) -> None:
@@ -37,6 +42,18 @@ class BegunRequests:
         offset = self.offset_of(link)
         if offset and not _covers(_NUMBER.unpack_from(self.table, offset)[0], number):
             _NUMBER.pack_into(self.table, offset, number)
+
+    def record_replies(self, link: PeerLink, number: int, replies: bytes) -> None:
+        """Record the replies to a request that may have written."""
+        self.replies.record(self.id_of(link), number, replies)
+
+    def id_of(self, link: PeerLink) -> int:
+        """Return a link's id in `replies`. A member that restarts repeats its request numbers, and may repeat its boot number."""
+        return 0 if link.own_greeting is None else link.own_greeting.link_id
+
+    def encode(self, replies_sent: int, frame_bytes: int) -> bytes:
+        """Return `UnitHead.begun` for a member that has the replies up to an offset."""
+        return self.replies.encode(bytes(self.table), replies_sent, frame_bytes // UNIT_REPLIES_FRAME_DIVISOR)
 
     def offset_of(self, link: PeerLink) -> int:
         """Return the offset of a member's number, which is valid as long as the link. It is 0 if the table is full."""

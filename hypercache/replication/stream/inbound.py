@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from hypercache.changes._relocation_codec import SWAP
 from hypercache.changes.record_codec import stamp_in
 from hypercache.changes.units import UNIT_GAP_COUNT, Part
+from hypercache.core._compiled import RecentReplies
 from hypercache.limits import WAIT_INTERRUPTED_MAX_COUNT
 from hypercache.listeners import Listeners
 from hypercache.replication.stream._limits import COPIED_KEYS_MAX_COUNT, UNIT_BACKLOG_MAX_BYTES
@@ -62,7 +63,8 @@ class InboundStream:
         boot: the member's boot number when it sent the last unit.
         position: that unit's position; 0 for none.
         expected: the position on which the next unit may build; 0 if it must stand alone.
-        begun: as in the `UnitHead` of that unit.
+        begun: the table of begun requests in that unit.
+        replies: the replies to forwarded writes in the latest units.
         copied: the stamps by store and key of the records since that unit, if all were for slots that a plan is copying here.
         screened: whether each unit must be checked (`hypercache.replication.sync._screening.Gate`).
         may_miss_drop: the same, because the member may not have applied the drop of a store.
@@ -86,6 +88,7 @@ class InboundStream:
         "expected",
         "may_miss_drop",
         "position",
+        "replies",
         "screened",
     )
 
@@ -93,6 +96,7 @@ class InboundStream:
         self.boot = boot
         self.position = self.expected = 0
         self.begun = b""
+        self.replies = RecentReplies()
         self._torn = True
         self.copied: dict[tuple[str, bytes], int] = {}
         self.screened = self.may_miss_drop = False
@@ -186,7 +190,7 @@ class InboundStream:
         elif not self.copied:
             self.torn = True
         self._records_request = (0, 0)
-        self.begun = head.begun
+        self.begun = self.replies.receive(head.begun)
         self._advance(head.position, head.settled)
 
     def applied_batch(self, position: int, settled: int, store: str, batch: bytes, delta_keys: Iterable[bytes] = ()) -> None:

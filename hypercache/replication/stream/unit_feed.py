@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping
 
     from hypercache.changes.record_batches import Keys
+    from hypercache.replication.stream._begun_requests import BegunRequests
     from hypercache.replication.stream.request_writer import Batch, Sent
     from hypercache.store import Store
     from hypercache.store._relocation import Move, Swap
@@ -56,7 +57,7 @@ class UnitFeed(Feed):
 
     Args:
         stores: the node's stores by name.
-        begun: returns the table of the forwarded requests that the node has begun (`UnitHead.begun`).
+        begun: the forwarded requests that the node has begun.
 
     Attributes:
         was_linked: whether the member has had a link since this node started. Until then, its keys are only queued.
@@ -65,7 +66,7 @@ class UnitFeed(Feed):
         lacks_settled: whether the member's backlog may begin after the settled position that it has been sent.
     """
 
-    def __init__(self, stores: Mapping[str, Store], begun: Callable[[], bytes] = bytes, **options: Any) -> None:
+    def __init__(self, stores: Mapping[str, Store], begun: BegunRequests, **options: Any) -> None:
         super().__init__(extended=True, **options)
         self.was_linked = False
         self.frame_bytes = self.framer.max_frame
@@ -339,7 +340,7 @@ class UnitFeed(Feed):
             max_bytes,
             max_parts,
             relocations=relocations,
-            begun=self._begun(),
+            begun=self._begun.encode(self.window.replies_sent, self.frame_bytes),
         )
         while (popped := self.outbox.pop_batch(len(self.outbox))) is not None:
             name, keys = popped
@@ -356,6 +357,7 @@ class UnitFeed(Feed):
         if self.may_be_torn:
             self.lacks_settled = settled < position - 1
         self._sending, self.window.last_sent, self._wants_unit = unit, position, False
+        self.window.replies_sent = self._begun.replies.end
 
     def _may_batch(self) -> bool:
         """Return False if this node is not settled after a ring change. A member may then refuse some keys and take the others."""
@@ -441,6 +443,7 @@ class UnitFeed(Feed):
         in_flight = self.window.requests.values()
         compiled = [each for each in in_flight if each.operation == UNIT and each.batch and each.stamp > self._failed_up_to]
         self._failed_up_to, self.window.last_sent = max(self._failed_up_to, self.window.last_sent), 0
+        self.window.replies_sent = 0
         if units or compiled:
             self.failures += 1
             self._wants_unit = True

@@ -19,12 +19,13 @@ A failover has no time limit. A silent replica may have confirmed writes, so it 
 from enum import Enum, auto
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
+from hypercache.core._compiled import RecentReplies
 from hypercache.errors import HyperCacheError
 from hypercache.listeners import Listeners
 from hypercache.replication.stream.inbound import Backlog
@@ -49,6 +50,9 @@ if TYPE_CHECKING:
     from hypercache.wire import Message
 
 _log = Logger()
+
+_RESPONSE_HEAD_BYTES: Final = 64
+"""Maximum size of a FailoverResponse, excluding its begun requests."""
 
 
 class Outcome(Enum):
@@ -76,7 +80,8 @@ class FailedNode(msgspec.Struct, eq=False):
     lagging: set[int] = set()  # the replicas that this node could not bring in sync
     timeout: Any = None  # logs a warning
     lease_ends: float = 0.0  # the clock time until which it may serve with this node's acks
-    begun: bytes = b""  # as in the last unit
+    begun: bytes = b""  # the table of begun requests in the last unit
+    replies: dict[int, RecentReplies] = {}  # its replies to forwarded writes, by the replica that has got them in a unit
     copied: dict[tuple[str, bytes], int] = {}  # `InboundStream.copied`. These records are dropped, so they cannot be supplied
     unanswered: set[int] = set()  # the replicas that were not sent this node's response yet
 
@@ -231,6 +236,7 @@ class Failover:
     def _begin(self, node_id: int, before: View) -> None:
         stream, after = self._inbound.by_node[node_id], self._committed
         failed = FailedNode(node_id, stream.boot, before, stream.position, stream.torn, stream.pop_backlog(), begun=stream.begun)
+        failed.replies[after.own_id], stream.replies = stream.replies, RecentReplies()
         if stream.copied and not self._replicator.changes.script_suspended():
             failed.torn, failed.copied = False, stream.copied
             self._drop_copied(failed)
@@ -336,7 +342,8 @@ class Failover:
         if is_behind and response.position and not failed.torn and peer in failed.unanswered:
             failed.lagging.add(peer)
         failed.awaited.remove(peer)
-        failed.responses.append(response)
+        replies = failed.replies[peer] = RecentReplies()
+        failed.responses.append(msgspec.structs.replace(response, begun=replies.receive(response.begun)))
         self._decide(failed)
 
     # Responding
@@ -373,7 +380,10 @@ class Failover:
         failed.unanswered.discard(peer)
         if not supplied and not failed.torn:
             failed.lagging.add(peer)
-        return FailoverResponse(failed.position, failed.torn, supplied, failed.begun)
+        # The replica lacks at most the latest replies.
+        link, replies = self._replicator.link_to(peer), failed.replies[self._committed.own_id]
+        max_bytes = 0 if link is None else link.carries(FailoverResponse.TYPE) - _RESPONSE_HEAD_BYTES
+        return FailoverResponse(failed.position, failed.torn, supplied, replies.encode(failed.begun, 0, max_bytes))
 
     def _supply(self, failed: FailedNode, peer: int, position: int) -> bool:
         """Queue the keys that a replica at ``position`` lacks. Returns False if this node no longer has them all."""

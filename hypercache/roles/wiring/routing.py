@@ -124,6 +124,7 @@ class RoutingWiring:
             consistency_inputs=(replication.inbound, replication.copies),
             grace_period=self._grace_period,
             may_run_again=replication.lost_writes.may_run_again,
+            replies_to=replication.lost_writes.replies_to,
         )
         self._near = Invalidator(replication.changes, clock=reactor, view_of=ring.latest_view_of)
         self._filtering = Filtering(ring, clock=reactor, keyspace=keyspace, changes=replication.changes)

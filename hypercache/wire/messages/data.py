@@ -74,7 +74,7 @@ class FailoverResponse(Message, frozen=True, gc=False):
     position: int  # as in the request, for the responder
     torn: bool
     supplied: bool  # the requester now has all changes that the responder has
-    begun: bytes = b""  # as in the responder's last unit of the failed primary
+    begun: bytes = b""  # as in the responder's last unit of the failed primary, with the replies of earlier units too
 
 
 class CopyReport(Message, frozen=True, gc=False):

@@ -69,6 +69,11 @@ class _Greeting(Message, frozen=True, gc=False):
         return self.clock >> 8 & 0xFF >= _KEPT_REPLIES_LEVEL
 
     @property
+    def link_id(self) -> int:
+        """Names the link in a `hypercache.wire._lost_requests.LostRequest`. Only the end of a nonce is random."""
+        return int.from_bytes(self.nonce[-8:])
+
+    @property
     def is_program(self) -> bool:
         """Whether the peer uses `hypercache.connect` or `hypercache.listen`. Nodes, proxies and storage nodes have STAMPS."""
         return not self.capabilities & Capability.STAMPS

@@ -1,8 +1,12 @@
-"""The table of the forwarded requests that a node has begun."""
+"""The table of the forwarded requests that a node has begun, and the replies that travel with it."""
 
 from types import SimpleNamespace
 from typing import Any
 
+import pytest
+
+from hypercache.core._compiled import RecentReplies
+from hypercache.core._limits import RECENT_REPLIES_MAX_BYTES, RECENT_REPLIES_SECONDS
 from hypercache.replication.stream._begun_requests import BegunRequests, may_have_begun
 from hypercache.replication.stream._limits import BEGUN_FORGET_SECONDS, BEGUN_MEMBERS_MAX_COUNT
 
@@ -58,3 +62,68 @@ def test_entry_is_kept_if_the_last_request_came_over_a_link_that_was_replaced():
     begun.record(old, 5)
     old.ended = True
     assert begun.offset_of(link(2, now=BEGUN_FORGET_SECONDS + 1)) != offset
+
+
+TABLE = b"\1"
+OK = b"+OK\r\n"
+
+
+def received(begun: bytes, *numbers: int) -> list[bytes]:
+    replica = RecentReplies()
+    assert replica.receive(begun) == TABLE
+    return [replica.find(7, number) for number in numbers]
+
+
+def test_a_unit_has_the_replies_since_the_previous_one_that_fit() -> None:
+    replies = RecentReplies()
+    replies.record(7, 1, OK)
+    start = replies.end
+    replies.record(7, 2, b":2\r\n")
+    replies.record(7, 3, b":3\r\n")
+    assert received(replies.encode(TABLE, start, 1000), 1, 2, 3) == [b"", b":2\r\n", b":3\r\n"]
+    assert received(replies.encode(TABLE, 0, 30), 1, 2, 3) == [b"", b"", b":3\r\n"]
+    assert all(len(replies.encode(TABLE, 0, limit)) <= limit for limit in range(1, 100))
+    assert replies.encode(TABLE, replies.end, 1000) == TABLE
+
+
+def test_replies_belong_to_their_link_and_the_latest_count() -> None:
+    replies = RecentReplies()
+    replies.record(7, 1, OK)
+    replies.record(7, 1, OK * 2)
+    assert (replies.find(7, 1), replies.find(8, 1)) == (OK * 2, b"")
+
+
+def test_the_oldest_replies_are_dropped_at_the_size_limit() -> None:
+    replies, count = RecentReplies(), RECENT_REPLIES_MAX_BYTES // 100
+    for number in range(count):
+        replies.record(7, number, b"x" * 1000)
+    begun = replies.encode(TABLE, 0, 10 * RECENT_REPLIES_MAX_BYTES)
+    assert RECENT_REPLIES_MAX_BYTES // 2 <= len(begun) <= RECENT_REPLIES_MAX_BYTES
+    assert received(begun, 0, count - 1) == [b"", b"x" * 1000]
+
+
+def test_replies_last_for_at_least_their_time() -> None:
+    replies = RecentReplies()
+    replies.record(7, 1, OK)
+    replies.expire(0.0)
+    replies.expire(RECENT_REPLIES_SECONDS - 1)
+    assert replies.find(7, 1) == OK
+    replies.record(7, 2, OK)
+    replies.expire(RECENT_REPLIES_SECONDS)
+    assert (replies.find(7, 1), replies.find(7, 2)) == (b"", OK)
+
+
+@pytest.mark.parametrize("size", range(1, 14))
+def test_a_member_of_the_previous_release_learns_nothing_from_a_table_with_replies(size: int) -> None:
+    replies = RecentReplies()
+    replies.record(7, 1, b"x" * size)
+    assert may_have_begun(replies.encode(TABLE, 0, 1000), 9, 1)
+
+
+def test_truncated_replies_are_ignored() -> None:
+    replies = RecentReplies()
+    replies.record(7, 1, OK)
+    begun = replies.encode(TABLE, 0, 1000)
+    for size in range(0, len(begun), 2):
+        replica = RecentReplies()
+        assert (replica.receive(begun[:size]), replica.end) == (TABLE if size > 4 else b"", 0)
