@@ -14,7 +14,7 @@ from hypercache.limits import HEALTH_LAG_SECONDS, LOSS_WARNING_SECONDS
 from hypercache.resp.remotes import FULL, HELD, IN_SYNC, SYNCING
 from hypercache.serving.reasons import (
     BUSY_SCRIPT,
-    CLOCK_AHEAD,
+    CLOCK_SKEW,
     CUT_OFF,
     DUPLICATE,
     DUPLICATE_MEMBER,
@@ -54,7 +54,7 @@ _FAULT_ADVICE: Final = {
     OLD_DATA.name: "start all cache nodes on this release (docs/guide/upgrading.md)",
     DUPLICATE.name: _DUPLICATE_ADVICE,
     DUPLICATE_MEMBER.name: _DUPLICATE_ADVICE,
-    CLOCK_AHEAD.name: "synchronize the clocks with NTP",
+    CLOCK_SKEW.name: "synchronize the clocks with NTP",
     CUT_OFF.name: "start the missing voters, or restore the network between them",
     ELECTION_OVERDUE.name: _VOTERS_ADVICE,
 }

@@ -6,10 +6,9 @@ from hypercache.changes.merge import VersionedStore, receive, received_vector
 from hypercache.changes.message_builder import FLUSH_COMMAND, RecordLike
 from hypercache.changes.record_batches import apply_records
 from hypercache.changes.record_codec import EVICTED, SETS, stamp_in, value_in, value_set
-from hypercache.changes.stamps import deadline_of, is_too_far_ahead
+from hypercache.changes.stamps import STAMP_MAX_MS, deadline_of, is_valid_stamp, milliseconds_of
 from hypercache.changes.version_vectors import Version
 from hypercache.errors import MalformedMessageError
-from hypercache.limits import CLOCK_SKEW_MAX_SECONDS
 from hypercache.values import Encoded
 from hypercache.values._decoded_ahead import DecodedAhead
 from hypercache.wire import ErrorCode, Operation, Status
@@ -108,26 +107,14 @@ class TargetKeyspace(Protocol):
 class Applier:
     """Applies received changes to the stores of this node.
 
-    Args:
-        skew_max_ms: a stamp further than this in the future is answered with RETRY_LATER.
-
     Attributes:
         replay: ``replay(key, value, commands)`` runs a delta on a value and returns the result, or None if it cannot run here. If
             unset, peers must send full values.
         free_memory: called when memory is full. It returns True if the primary must retry without evicting.
-        skewed: number of stamps that were too far in the future.
     """
 
-    def __init__(
-        self,
-        keyspace: TargetKeyspace,
-        skew_max_ms: int = int(CLOCK_SKEW_MAX_SECONDS * 1000),
-        *,
-        replay: Replay | None = None,
-    ) -> None:
+    def __init__(self, keyspace: TargetKeyspace, *, replay: Replay | None = None) -> None:
         self.keyspace = keyspace
-        self._skew_max_ms = skew_max_ms
-        self.skewed = 0
         self.free_memory: Callable[[], bool] = bool
         self.replay = replay
 
@@ -142,7 +129,7 @@ class Applier:
         """
         if message.operation == _RECORDS:
             return self._apply_batch(message, now_ms, reserved=reserved)
-        if not extension.stamp:
+        if not is_valid_stamp(extension.stamp):
             return REFUSED
         keyspace = self.keyspace
         if keyspace.undefined and message.store in keyspace.undefined:
@@ -156,17 +143,11 @@ class Applier:
         grows = limited and (message.operation in SETS or (message.operation == _APPLY and message.key))
         if grows and not keyspace.evict_for_replica(store):
             return self.full_response()
-        return self._apply_stamped(store, message, extension, now_ms)
+        return self._apply_stamped(store, message, extension)
 
     def full_response(self) -> ReplicateResponse:
         """Return the response to a change for which there is no memory."""
         return RETRY_LATER if self.free_memory() else FULL
-
-    def is_skewed(self, stamp_ms: int, now_ms: int) -> bool:
-        """Return True, and count it, if a stamp's time is too far in the future."""
-        is_ahead = stamp_ms > now_ms + self._skew_max_ms
-        self.skewed += is_ahead
-        return is_ahead
 
     def _apply_batch(self, message: ReplicateData, now_ms: int, *, reserved: bool) -> ReplicateResponse:
         """Apply a message that carries a batch of records."""
@@ -200,7 +181,7 @@ class Applier:
         keyspace = self.keyspace
         # A record needs less memory than twice its encoded size.
         has_room = None if keyspace.takes_copies(store, 2 * size) else keyspace.evict_for_replica
-        return store, now_ms + self._skew_max_ms, has_room
+        return store, STAMP_MAX_MS, has_room
 
     def _open(self, name: str, now_ms: int) -> TargetStore | ReplicateResponse:
         """Return the target store for a batch of records, or the response that refuses the batch."""
@@ -231,9 +212,8 @@ class Applier:
         limited = bool(keyspace.maxmemory or store.maxmemory) and not reserved
         for record in message.records[first:]:
             stamp, value = stamp_in(record), value_in(record)
-            if is_too_far_ahead(stamp, now_ms, self._skew_max_ms):
-                self.skewed += 1
-                return RETRY_LATER
+            if milliseconds_of(stamp) > STAMP_MAX_MS:
+                return REFUSED
             if value is None:
                 applied = store.apply_delete(record.key, stamp, evicted=record.kind == EVICTED)
             elif limited and not keyspace.evict_for_replica(store):
@@ -244,11 +224,8 @@ class Applier:
                 _require_full_record(store, record.key)
         return DONE
 
-    def _apply_stamped(self, store: TargetStore, message: ReplicateData, extension: Extension, now_ms: int) -> ReplicateResponse:
+    def _apply_stamped(self, store: TargetStore, message: ReplicateData, extension: Extension) -> ReplicateResponse:
         stamp = extension.stamp
-        if is_too_far_ahead(stamp, now_ms, self._skew_max_ms):
-            self.skewed += 1
-            return RETRY_LATER
         operation = message.operation
         key = message.key
         # The TTL counts from the stamp and is never recomputed (rule 9).

@@ -93,9 +93,6 @@ class Sink:
     def forgot(self, store: Store, keys: Collection[bytes] | None) -> None:
         """Handle `Store.forget_keys`, which `received` reports afterwards, or for None `Store.reset`, before `replaced`."""
 
-    def correcting(self, store: Store, limit: int) -> None:
-        """Called before a clock correction removes the stamps above ``limit``. Rewritten keys are reported by `changed`."""
-
     def on_iteration_end(self) -> None:
         """Called at the end of the reactor iteration, after all of its changes were reported."""
 
@@ -290,15 +287,6 @@ class Changes:
             store.invalidated = {}
             for sink in self._invalidation_sinks:
                 sink.invalidated(store, keys)
-
-    def correct(self, store: Store, limit: int, *, anew: bool) -> int:
-        """Run `Store.correct` and notify the sinks."""
-        self.drain()
-        for sink in self._sinks:
-            sink.correcting(store, limit)
-        count = store.correct(limit, anew=anew)
-        self.schedule_dispatch()
-        return count
 
     def value_moving(self, move: Move) -> None:
         """Report a move to the sinks."""

@@ -9,6 +9,8 @@ from typing import Final
 COUNTER_BITS: Final = 16
 ORIGIN_BITS: Final = 64
 ORIGIN_MASK: Final = (1 << ORIGIN_BITS) - 1
+STAMP_MAX_MS: Final = 1 << 46
+"""The latest time of a valid stamp, in the year 4199. Batches use the clock's highest bit as a flag."""
 _MS_SHIFT: Final = COUNTER_BITS + ORIGIN_BITS
 _NS_PER_MS: Final = 1_000_000
 _TTL_BITS: Final = 64
@@ -46,8 +48,13 @@ def milliseconds_of(stamp: int) -> int:
     return stamp >> _MS_SHIFT
 
 
+def is_valid_stamp(stamp: int) -> bool:
+    """Return whether a member can have issued a stamp, however wrong its clock is."""
+    return stamp > 0 and milliseconds_of(stamp) <= STAMP_MAX_MS
+
+
 def is_too_far_ahead(stamp: int, now_ms: int, skew_max_ms: int) -> bool:
-    """Return True if a stamp is so far in the future that it must be refused (consistency.md, rule 7)."""
+    """Return True if a stamp from outside the cluster is so far in the future that it must be refused (consistency.md, rule 7)."""
     return milliseconds_of(stamp) > now_ms + skew_max_ms
 
 

@@ -26,13 +26,8 @@ _RECORD_MIN_BYTES: Final = 32
 """The least such memory. A read-only store cannot evict, so a higher estimate would refuse records that fit for good."""
 
 
-def check_unit(applier: Applier, parts: Sequence[Part], latest_ms: int, now_ms: int) -> ReplicateResponse:
-    """Return DONE if all parts can be applied now, or else the refusal.
-
-    ``latest_ms`` is the latest stamp time in the unit.
-    """
-    if applier.is_skewed(latest_ms, now_ms):
-        return RETRY_LATER
+def check_unit(applier: Applier, parts: Sequence[Part], now_ms: int) -> ReplicateResponse:
+    """Return DONE if all parts can be applied now, or else the refusal."""
     keyspace: Any = applier.keyspace
     if keyspace.now_ms != now_ms:
         keyspace.advance(now_ms)

@@ -4,7 +4,6 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from hypercache.changes.dispatcher import Changes
-from hypercache.changes.stamps import is_too_far_ahead
 from hypercache.limits import FAILOVER_AFTER_SECONDS, FORWARD_TIMEOUT_SECONDS
 from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.releases import COMMITS_LEVEL
@@ -102,7 +101,6 @@ class Replication:
     ) -> None:
         if state is None:
             state, boot_of = partial(standalone_state, own_id, boot), {own_id: boot}.get
-        self._skew_max_ms = int(settings.clock_skew_max * 1000)
         self._settings = settings
         self._state = state
         self._wall = wall
@@ -145,7 +143,7 @@ class Replication:
             wall=self._wall,
             new_feed=new_feed,
             replicas=settings.replicas if ring is not None else 0,
-            skew_max_ms=self._skew_max_ms,
+            skew_max_ms=int(settings.clock_skew_max * 1000),
             tracer=tracer,
             keeps_back=lambda node_id, store, key, is_unit: self.gate.keeps_back(node_id, store, key, is_unit),
             is_settled=lambda: self.copies.is_settled,
@@ -197,9 +195,6 @@ class Replication:
         self.failover.begun.subscribe(self.groups.count_given_up)
 
     def _add_gates(self, boot: int, level: int) -> None:
-        def is_skewed(stamp: int) -> bool:
-            return is_too_far_ahead(stamp, int(self._wall() * 1000), self._skew_max_ms)
-
         state = self._state
         self.copies: Copies = Copies(
             self.anti_entropy, self.groups, self.failover, state=state, boot=boot, level=level, clock=self._clock
@@ -217,7 +212,6 @@ class Replication:
             relay=self._relay,
             dropped_stores=self.dropped_stores,
             state=state,
-            is_skewed=is_skewed,
         )
         self._replace_handler = ReplaceHandler(self._keyspace, self.changes, self.gate, self.dropped_stores)
 

@@ -30,7 +30,6 @@ TRANSACTION_MAX_BYTES: Final = 256 * MIB
 
 # Approximate number of keys per page when a node lists its share of a store.
 SHARE_KEYS_COUNT: Final = 1000
-FLUSH_AHEAD_MAX_SECONDS: Final = 86_400.0
 
 # Client-side caching
 

@@ -60,7 +60,6 @@ class StorageService(Role):
             self.backend,
             node_id=self.identity.node_id,
             batch=settings.storage.batch,
-            skew_max_ms=int(settings.replication.clock_skew_max * 1000),
             wall=time.time,
             clock=reactor,
         )
@@ -189,7 +188,6 @@ class StorageService(Role):
                 "written": self.writes.records,
                 "put_off": self.writes.put_off,
                 "refused": self.writes.refused,
-                "skewed": self.writes.skewed,
                 "fetched": self.reads.fetched,
                 "found": self.reads.found,
                 "health": self._health,

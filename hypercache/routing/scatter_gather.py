@@ -11,9 +11,8 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import msgspec
 
 from hypercache._tasks import WorkQueue, scheduler_of
-from hypercache.changes.stamps import milliseconds_of
 from hypercache.errors import CommandError
-from hypercache.limits import CLOCK_SKEW_MAX_SECONDS, FORWARD_RETRY_MAX_SECONDS
+from hypercache.limits import FORWARD_RETRY_MAX_SECONDS
 from hypercache.releases import COMMITS_LEVEL
 from hypercache.resp.commands.cluster import shard_queries
 from hypercache.resp.commands.keys.keyspace import check_flush
@@ -40,7 +39,6 @@ if TYPE_CHECKING:
     OnReplies = Callable[[list[bytes]], None]
 
 _UNREACHABLE: Final = "CLUSTERDOWN a node that holds a part of the store cannot be reached; try again"
-_CLOCK_SKEW: Final = "ERR the clocks of the nodes are {seconds} seconds apart: no store is emptied before they are set right"
 _FLUSH_INTERRUPTED: Final = "UNKNOWN the store became read-only during the flush, which may or may not have happened"
 _FLUSH_UNCONFIRMED: Final = "UNKNOWN a node has not confirmed the flush, which may or may not have happened"
 _RETRIED: Final = (b"-CLUSTERDOWN", b"-TRYAGAIN")
@@ -59,7 +57,6 @@ class FlushOptions(NamedTuple):
     """The collaborators and the limit of flushes and other writes to a whole store."""
 
     is_backlogged: Callable[[], bool] = bool  # returns whether replication of this node's changes is lagging
-    skew_max_ms: int = int(CLOCK_SKEW_MAX_SECONDS * 1000)  # the maximum clock skew between nodes
     changed: Callable[[], object] = bool  # called after this node has run its own part, to replicate the changes
 
 
@@ -185,11 +182,6 @@ class ScatterGather:
 
         def clocks(replies: Mapping[int, bytes]) -> None:
             stamps = [int(reply.split(b"\r\n")[1]) for reply in replies.values()]
-            skew_ms = milliseconds_of(max(stamps)) - milliseconds_of(min(stamps))
-            if skew_ms > self._options.skew_max_ms:
-                # All nodes would have to adopt the fastest clock, and other nodes would then reject their writes.
-                task.refuse(_CLOCK_SKEW.format(seconds=skew_ms // 1000))
-                return
             stamp = b"%d" % (max(stamps) + STAMP_STEP)
             if which == b"all" and session.server.cluster.feature_level() >= COMMITS_LEVEL:
                 entry = shard_queries.share_flush_served

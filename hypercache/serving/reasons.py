@@ -26,7 +26,7 @@ class Event(Enum):
     LEADER_LOST = "leader lost"
     ELECTION_OVERDUE = "election overdue"  # it has had no leader for `READY_NO_LEADER_SECONDS`
     LEADER_FOUND = "leader found"
-    CLOCK_AHEAD = "clock ahead"  # its wall clock is too far ahead of most others. The detail is the difference in seconds
+    CLOCK_DIFFERS = "clock differs"  # its wall clock differs too much from most others. The detail is the difference
     CLOCK_AGREES = "clock agrees"
     DUPLICATE_FOUND = "duplicate found"  # another process runs with its node id
     DUPLICATE_MEMBER_FOUND = "duplicate member found"  # the same, in a cluster with other members
@@ -131,13 +131,12 @@ DUPLICATE_MEMBER: Final = Reason(
     cleared_by=(),
     rules=(Rule(_REFUSE, (Request.READ,), _STORES),),
 )
-CLOCK_AHEAD: Final = Reason(
-    "clock ahead",
-    "the clock of this node is {} seconds ahead of most others, which would reject its writes; correct the clock",
-    set_by=(Event.CLOCK_AHEAD,),
+CLOCK_SKEW: Final = Reason(
+    "clock skew",
+    "the clock of this node is {} the other nodes, so its keys follow their time; correct the clock",
+    set_by=(Event.CLOCK_DIFFERS,),
     cleared_by=(Event.CLOCK_AGREES,),
-    rules=(Rule(_REFUSE, _WRITES, (*_RING, StoreKind.NONE)),),
-    code="CLOCKAHEAD",
+    rules=(),
 )
 STOPPING: Final = Reason(
     "stopping",
@@ -222,7 +221,7 @@ REASONS: Final = (
     OLD_DATA,
     DUPLICATE,
     DUPLICATE_MEMBER,
-    CLOCK_AHEAD,
+    CLOCK_SKEW,
     STOPPING,
     BUSY_SCRIPT,
     SICK_DISK,

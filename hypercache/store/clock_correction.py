@@ -1,7 +1,7 @@
-"""Rewrites future stamps after a fast clock was corrected (docs/internals/replication.md, "Clock skew").
+"""Takes a store's stamps back after its clock was ahead (docs/internals/replication.md, "Clock skew").
 
-Other nodes refuse stamps that are too far ahead, and because stamps never decrease, this node would keep issuing them. If all
-clocks were fast, the other nodes have accepted such stamps, and these records must survive although each node rewrites them.
+A running node lowers no record's stamp, because a replica with the higher one would ignore later writes. Releases up to 0.7.0 did,
+and their logs have markers for it.
 """
 
 from typing import TYPE_CHECKING, Final
@@ -16,15 +16,13 @@ _BACKDATE_STEP: Final = 40 * 366 * 24 * 3_600_000 << MS_SHIFT
 """Forty years. Stamps moved back by this precede all current stamps and keep their relative order."""
 
 
-def correct(store: Store, limit: int, *, anew: bool) -> int:
-    """Remove all stamps above ``limit``, so that new stamps follow the clock again. Returns the number of affected keys.
-
-    If ``anew`` is true, the records and deletions in this node's primary slots
-    get new stamps and are replicated, because a primary has the latest state. All others are backdated and lose against the
-    primary's copy. So are all those of a read-only store.
-    """
-    table, tombstones, owned = store.table, store._tombstones, store.owned
-    anew = anew and not store.write_refusal
+def rewind_stamps(store: Store, limit: int) -> None:
+    """Make new stamps follow the clock again, as far as the stamps in the store allow. Those above ``limit`` are backdated."""
+    table, tombstones = store.table, store._tombstones
+    if store.stamp > limit:
+        store.operation_log.clear()
+        if store._histories is not None:
+            store._histories.clear()
     # This call completes a pending lazy flush while its floor is still unchanged.
     store.slots_in_use()
     store.keep_removals(limit, bool)
@@ -34,9 +32,6 @@ def correct(store: Store, limit: int, *, anew: bool) -> int:
     tombstones.forget_marks_above(limit)
     # The floors that remain may be ahead of the clock. Replicas would drop a new write that is not above them.
     table.observe(max(store.floor, tombstones.latest_mark))
-    store.operation_log.clear()
-    if store._histories is not None:
-        store._histories.clear()
     future: list[tuple[int, bytes]] = []
     for slot in slots:
         latest = max([stamp for _, stamp in store.slot_summary(slot)], default=0)
@@ -50,21 +45,18 @@ def correct(store: Store, limit: int, *, anew: bool) -> int:
             else:
                 table.observe(stamp)
     for slot, key in future:
-        _restamp(store, slot, key, limit, anew=anew and (owned is None or bool(owned[slot])))
-    return len(future)
+        _restamp(store, slot, key, limit)
 
 
-def _restamp(store: Store, slot: int, key: bytes, limit: int, *, anew: bool) -> None:
+def _restamp(store: Store, slot: int, key: bytes, limit: int) -> None:
     table, tombstones = store.table, store._tombstones
     current = table.stamp_of(key)
-    stamp = table.next_stamp() if anew else _backdate_above(store.floor, current or tombstones.get(slot, key), limit)
+    stamp = _backdate_above(store.floor, current or tombstones.get(slot, key), limit)
     table.observe(stamp)
     if current:
         table.retime(key, table.deadline(key) or 0, stamp)
     else:
         tombstones.bury(slot, key, stamp, evicted=key in tombstones.evicted)
-    if anew and store.dirty is not None:
-        store.dirty[key] = 0
 
 
 def _backdate_above(floor: int, stamp: int, limit: int) -> int:

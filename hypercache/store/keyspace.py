@@ -65,9 +65,9 @@ class Keyspace(MemoryLimits):
         self.defragmenter = Defragmenter()
         self.expires_actively = True  # whether keys expire in the background
         self.now_ms = 0  # the time of the current batch
-        self.peak_ms = 0  # the latest time that the wall clock has shown; later than `now_ms` after it has stepped back
         # Called by `advance`, so before either engine runs or stamps a command at a later time.
         self.before_advance: Callable[[], None] = lambda: None
+        self.adjust_time: Callable[[int], int] = int  # lets `advance` replace the time of a wrong clock
         self._shares_expiry_events = False
         self._origin = origin
         self._tombstones_max = tombstones_max
@@ -393,7 +393,7 @@ class Keyspace(MemoryLimits):
     def advance(self, now_ms: int) -> None:
         """Set the current time, in Unix milliseconds."""
         self.before_advance()
-        self.now_ms = now_ms
+        self.now_ms = now_ms = self.adjust_time(now_ms)
         self._steps_left = EVICTION_STEPS_PER_MS_COUNT
         if self._loading is None:
             for store in self.kept() if self.undefined else self.stores.values():

@@ -1050,7 +1050,7 @@ class Store:
     tombstone_slots = slot_ops.tombstone_slots
     slot_keys = slot_ops.slot_keys
 
-    correct = clock_correction.correct
+    rewind_stamps = clock_correction.rewind_stamps
 
     forget_keys = _rollback.forget_keys
     forget_slot_floors = _rollback.forget_slot_floors

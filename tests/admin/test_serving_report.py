@@ -65,7 +65,7 @@ def test_a_ring_member_that_is_not_in_sync_degrades_the_cluster_without_a_report
     assert assess(HEALTHY | {"ring": [{"id": each} for each in ring], "members": [member]})["verdict"] == verdict
 
 
-@pytest.mark.parametrize("event", [Event.FORK_FOUND, Event.DUPLICATE_FOUND, Event.CLOCK_AHEAD, Event.CUT_OFF])
+@pytest.mark.parametrize("event", [Event.FORK_FOUND, Event.DUPLICATE_FOUND, Event.CLOCK_DIFFERS, Event.CUT_OFF])
 def test_a_fault_is_a_warning_at_once(event):
     assert health_after(event)[0] == "degraded"
 

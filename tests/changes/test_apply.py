@@ -80,22 +80,12 @@ def test_expire_without_its_base_is_deferred_and_zero_ttl_persists() -> None:
     assert target.store.deadline(b"k") == 0
 
 
-def test_stamp_too_far_ahead_is_deferred_and_counted_without_advancing_the_clock() -> None:
+def test_a_stamp_far_ahead_is_applied_unless_no_clock_can_have_issued_it() -> None:
     target = Target()
-    assert target.apply(Operation.SET, value=b"v", stamp=stamp(60_001)).status == Status.RETRY_LATER
-    assert target.applier.skewed == 1
-    assert target.store.get(b"k") is None
-    assert target.store.next_stamp() >> 80 == NOW_MS
-    assert target.apply(Operation.SET, value=b"v", stamp=stamp(60_000)) == DONE
-    assert target.store.next_stamp() > stamp(60_000)
-
-
-@pytest.mark.parametrize("operation", [Operation.SET, Operation.DELETE, Operation.EXPIRE])
-def test_the_change_of_a_member_is_not_relayed(operation: int) -> None:
-    target = Target()
-    target.apply(Operation.SET, value=b"v", stamp=stamp(1))
-    assert target.apply(operation, value=b"v", ttl_ms=5_000, stamp=stamp(2)) == DONE
-    assert not target.store.dirty
+    assert target.apply(Operation.SET, value=b"v", stamp=1 << 127).status == Status.ERROR
+    assert target.store.next_stamp() >> 80 <= NOW_MS
+    assert target.apply(Operation.SET, value=b"v", stamp=stamp(3_600_000)) == DONE
+    assert target.store.next_stamp() > stamp(3_600_000)
 
 
 def test_flush_removes_keys_up_to_its_stamp() -> None:

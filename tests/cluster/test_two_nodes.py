@@ -304,20 +304,15 @@ def test_replication_to_a_full_peer_backs_off_until_memory_is_free(net: Network)
     assert len(two.contents()) == 10
 
 
-def test_stamps_too_far_ahead_are_deferred_and_never_move_the_clock(net: Network) -> None:
+def test_stamps_far_ahead_move_the_clock_in_a_write_but_not_in_hello(net: Network) -> None:
     one = net.replica(1)
     two = net.replica(2, join=(one,), ahead=90.0)
     net.until(lambda: one.linked() and two.linked())
-    two.store().put(b"k", b"v")
-    net.run(5)
-    assert one.contents() == {}
-    assert one.applier.skewed
     assert one.store().next_stamp() >> 80 < one.now_ms() + 1000
-    one.store().put(b"other", b"v")
-    net.run(0.1)
-    assert two.store().get(b"other") == b"v"
-    net.run(32)
-    assert one.store().get(b"k") == b"v"
+    two.store().put(b"k", b"v")
+    net.until(lambda: one.store().get(b"k") == b"v")
+    one.store().put(b"k", b"later")
+    net.until(lambda: two.store().get(b"k") == b"later")
 
 
 def test_later_stamps_exceed_the_clock_in_hello(net: Network) -> None:

@@ -8,7 +8,7 @@ from tests.read_only.stores import REFUSAL, only
 from tests.resp.exchange import request
 from tests.routing.routes import RouterNet
 from tests.routing.test_compiled_commands import with_loader
-from tests.store.stores import NOW, POLICIES, make_keyspace, stamp_at, stamp_of, store_of
+from tests.store.stores import POLICIES, make_keyspace, stamp_at, stamp_of, store_of
 
 
 def test_later_stores_are_read_only_too():
@@ -70,16 +70,6 @@ def test_changes_of_members_are_applied():
     target.keyspace.refuse_writes(only("default"))
     assert target.apply(Operation.SET, value=b"v", stamp=stamp()) == DONE
     assert target.store.peek(b"k") == b"v"
-
-
-def test_clock_correction_issues_no_stamp():
-    keyspace = make_keyspace()
-    keyspace.start_journals(lambda store: None)
-    keyspace.refuse_writes(only("default"))
-    store = store_of(keyspace, 0)
-    store.apply_put(b"k", b"v", 0, (NOW + 3_600_000 << 80) + 3)
-    assert store.correct(NOW + 1000 << 80, anew=True) == 1
-    assert not store.dirty
 
 
 def test_loader_is_not_called_and_its_late_results_are_discarded():

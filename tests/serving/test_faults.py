@@ -12,7 +12,6 @@ from hypercache.serving import Event
 from tests.harness.simulated import SimulatedCluster
 
 LOCK = "return redis.call('SET', KEYS[1], ARGV[1], 'NX') and 1 or 0"
-CAUGHT = "redis.pcall('SET', KEYS[1], ARGV[1]) return 1"
 SLOW = "local n = 0 redis.call('INCR', KEYS[1]) for i = 1, ARGV[1] do n = n + i end return 1"
 
 
@@ -25,16 +24,6 @@ def scripted_cluster():
     assert cluster.ask(1, "EVAL", LOCK, 1, "earlier", 1) == 1
     cluster.run(0.3)
     return cluster
-
-
-# Clocks
-
-
-def test_a_script_cannot_write_on_a_node_whose_clock_is_ahead():
-    cluster = SimulatedCluster(3, "cluster.sharding=on")
-    cluster.world.hosts[2].ahead += 3600
-    cluster.run(1.0)
-    assert str(cluster.ask(2, "EVAL", CAUGHT, 1, cluster.key_of(2), 1)).startswith("CLOCKAHEAD")
 
 
 # Writes that their sender has given up

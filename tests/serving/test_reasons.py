@@ -23,7 +23,7 @@ ENDS = {
     Event.CUT_OFF: (Event.RECONNECTED,),
     Event.LEADER_LOST: (Event.LEADER_FOUND,),
     Event.ELECTION_OVERDUE: (Event.LEADER_FOUND,),
-    Event.CLOCK_AHEAD: (Event.CLOCK_AGREES,),
+    Event.CLOCK_DIFFERS: (Event.CLOCK_AGREES,),
     Event.OLD_DATA_FOUND: (Event.LEVEL_RAISED,),
 }
 PERMANENT = {Event.DUPLICATE_FOUND, Event.DUPLICATE_MEMBER_FOUND, Event.FORK_FOUND, Event.STOPPING}
@@ -75,10 +75,10 @@ def test_an_election_alone_refuses_nothing():
 def test_listeners_hear_only_of_changes():
     serving, heard = Serving(), []
     serving.changed.subscribe(heard.append)
-    for now, (event, detail) in enumerate([(Event.CLOCK_AHEAD, "70")] * 2 + [(Event.CLOCK_AHEAD, "80"), (Event.REPLACED, "")]):
+    for now, (event, detail) in enumerate([(Event.CLOCK_DIFFERS, "70")] * 2 + [(Event.CLOCK_DIFFERS, "80"), (Event.REPLACED, "")]):
         serving.record(event, now, detail)
-    assert heard == [Event.CLOCK_AHEAD] * 2
-    assert serving.decide(StoreKind.NONE, Request.WRITE).error.startswith("CLOCKAHEAD the clock of this node is 80 seconds")
+    assert heard == [Event.CLOCK_DIFFERS] * 2
+    assert any(text.startswith("the clock of this node is 80 ") for text in serving.texts().values())
 
 
 @pytest.mark.parametrize(

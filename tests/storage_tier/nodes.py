@@ -135,9 +135,7 @@ class StorageNode:
     def __init__(self, clock: Clock, max_frame: int = 1 << 20) -> None:
         self.clock = clock
         self.backend = MemoryBackend()
-        self.intake = WriteHandler(
-            self.backend, node_id=100, batch=100, skew_max_ms=60_000, wall=lambda: NOW_MS / 1000 + clock.seconds(), clock=clock
-        )
+        self.intake = WriteHandler(self.backend, node_id=100, batch=100, wall=lambda: NOW_MS / 1000 + clock.seconds(), clock=clock)
         self.units = UnitHandler(self.intake)
         self.serving = ReadHandler(self.backend, max_frame, node_id=100, wall=lambda: NOW_MS / 1000, clock=clock)
         self.links: list[Link] = []

@@ -103,9 +103,11 @@ def test_non_members_and_unstamped_changes_are_rejected(storage: StorageNode) ->
     assert storage.backend.writes == []
 
 
-def test_stamp_too_far_ahead_is_deferred_and_counted(storage: StorageNode) -> None:
-    assert tell(storage, Operation.SET, b"k", b"v", stamp=(NOW_MS + 60_001) << 80) == [Status.RETRY_LATER]
-    assert storage.intake.skewed == 1
+def test_stamp_far_ahead_is_written_unless_no_clock_can_have_issued_it(storage: StorageNode) -> None:
+    answers = tell(storage, Operation.SET, b"k", b"v", stamp=(NOW_MS + 3_600_000) << 80)
+    storage.intake.schedule_flush()
+    assert answers == [Status.SUCCESS]
+    assert tell(storage, Operation.SET, b"k", b"v", stamp=1 << 127) == [Status.ERROR]
 
 
 @pytest.mark.parametrize(

@@ -1,8 +1,6 @@
 """Correction of stamps issued while the node's clock was ahead."""
 
-import pytest
-
-from hypercache.slots import SLOTS, slot_of
+from hypercache.slots import slot_of
 from hypercache.store import Store
 from tests.store.stores import NOW, make, stamp_at, stamp_of
 
@@ -29,26 +27,19 @@ def stamps(store: Store) -> dict[bytes, int]:
     return {b"record": stamp_of(store, b"record"), b"expires": stamp_of(store, b"expires"), b"deleted": store.tombstone(b"deleted")}
 
 
-def test_primary_restamps_its_records_above_all_received_stamps() -> None:
-    store = wrong()
-    store.apply_put(b"other", b"v", 0, theirs := stamp_at(5))
-    before = stamp_of(store, b"before")
-    assert store.correct(LIMIT, anew=True) == 3
-    assert all(theirs < stamp < LIMIT for stamp in stamps(store).values())
-    assert store.dirty == dict.fromkeys(KEYS, 0)
-    assert (store.get(b"record"), store.deadline(b"expires"), store.get(b"deleted")) == (b"v", NOW + 2 * HOUR_MS, None)
-    assert stamp_of(store, b"before") == before
-    store.put(b"next", b"v")
-    assert max(stamps(store).values()) < stamp_of(store, b"next") < LIMIT
-    assert store.correct(LIMIT, anew=True) == 0
+def test_new_stamps_follow_the_clock_again_but_stay_above_those_in_the_store() -> None:
+    store = make(replicating=True)
+    store.apply_delete(b"other", theirs := (NOW + 120_000 << 80) + 3)
+    store.advance(NOW + HOUR_MS)
+    store.advance(NOW)
+    store.rewind_stamps(store.stamp)
+    assert store.tombstone(b"other") == theirs < store.next_stamp() < NOW + 120_001 << 80
 
 
-@pytest.mark.parametrize("anew", [True, False])
-def test_replica_records_keep_their_order_and_lose_to_the_primary(anew: bool) -> None:
+def test_backdated_records_keep_their_order_and_lose_to_later_writes() -> None:
     store = wrong()
-    store.owned = bytes(SLOTS) if anew else None
     before = stamps(store)
-    assert store.correct(LIMIT, anew=anew) == 3
+    store.rewind_stamps(LIMIT)
     assert sorted(stamps(store), key=stamps(store).__getitem__) == sorted(before, key=before.__getitem__)
     assert store.dirty == {}
     for key in KEYS:
@@ -58,7 +49,7 @@ def test_replica_records_keep_their_order_and_lose_to_the_primary(anew: bool) ->
 def test_digests_reflect_corrected_stamps() -> None:
     store = wrong()
     before = store.slot_digest(slot_of(b"record"))
-    store.correct(LIMIT, anew=True)
+    store.rewind_stamps(LIMIT)
     assert store.slot_digest(slot_of(b"record")) != before
 
 
@@ -66,19 +57,17 @@ def test_flush_with_a_future_stamp_does_not_block_writes_after_correction() -> N
     store = wrong()
     store.apply_flush(store.next_stamp())
     assert not store.apply_put(b"k", b"v", 0, stamp_at(1))
-    store.correct(LIMIT, anew=True)
+    store.rewind_stamps(LIMIT)
     assert list(store.keys()) == []
     assert store.apply_put(b"k", b"v", 0, stamp_at(2))
 
 
-@pytest.mark.parametrize("anew", [True, False], ids=["replica", "restarted"])
-def test_backdated_records_stay_above_the_floor_in_their_order(anew: bool) -> None:
+def test_backdated_records_stay_above_the_floor_in_their_order() -> None:
     store, other = wrong(), make(replicating=True)
-    store.owned = bytes(SLOTS) if anew else None
     for each in (store, other):
         each.apply_flush((NOW - HOUR_MS) << 80)
     before = stamps(store)
-    store.correct(LIMIT, anew=anew)
+    store.rewind_stamps(LIMIT)
     after = stamps(store)
     assert sorted(after, key=after.__getitem__) == sorted(before, key=before.__getitem__)
     for key in KEYS:

@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING
 
 from hypercache.limits import READY_NO_LEADER_SECONDS, REJOIN_MAX_SECONDS
 from hypercache.serving import Event
-from hypercache.serving.reasons import CLOCK_AHEAD, ELECTION_OVERDUE, NO_LEADER, OLD_DATA, REJOINING, VIEW_UNCONFIRMED
+from hypercache.serving.reasons import CLOCK_SKEW, ELECTION_OVERDUE, NO_LEADER, OLD_DATA, REJOINING, VIEW_UNCONFIRMED
 
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime
@@ -49,9 +49,9 @@ class ServingMonitor:
         self._view.tick()
         self._check_leader()
         self._check_rejoined()
-        if seconds := self._clock_skew.seconds_ahead():
-            self._record(Event.CLOCK_AHEAD, str(seconds))
-        elif self._serving.is_set(CLOCK_AHEAD):
+        if difference := self._clock_skew.check():
+            self._record(Event.CLOCK_DIFFERS, difference)
+        elif self._serving.is_set(CLOCK_SKEW):
             self._record(Event.CLOCK_AGREES)
 
     def check_identity(self) -> None:

@@ -53,15 +53,13 @@ _NOT_SYNCED: Final = "MISCONF the log of the stores cannot be written, the disk 
 class _Pending:
     """The unwritten changes of one store."""
 
-    __slots__ = ("arrivals", "arrivals_bytes", "corrected", "dropped", "flushed", "keys", "placed", "store")
+    __slots__ = ("arrivals", "arrivals_bytes", "dropped", "flushed", "keys", "placed", "store")
 
     def __init__(self, store: Store) -> None:
         self.store = store
         self.keys: Outbox[None] = Outbox(sys.maxsize)
         self.flushed = False
         self.dropped = False  # whether a slot was dropped, so that a missing key may be alive on other nodes
-        # After a clock correction, the stamp above which earlier records are invalid; 0 for none.
-        self.corrected = 0
         self.placed: dict[bytes, int] = {}  # the keys that `StoreLog._head` has a move to, with its stamp
         self.arrivals: dict[bytes, Arrival] = {}
         self.arrivals_bytes = 0  # including those that were replaced
@@ -148,10 +146,6 @@ class StoreLog(Sink):
         """Queue a flush. Keys queued earlier are either below the floor or written after it."""
         self._pending_of(store).flushed = True
 
-    def correcting(self, store: Store, limit: int) -> None:
-        """Queue a clock correction, so that records with future stamps do not win over those written from now on."""
-        self._pending_of(store).corrected = limit
-
     def value_moving(self, move: Move) -> None:
         """Begin the next batch with a move, unless the log needs the whole value anyway."""
         source, target, key = self._pending_of(move.source), self._pending_of(move.target), move.key
@@ -159,7 +153,7 @@ class StoreLog(Sink):
         is_unwritten = move.is_journaled or key in source.keys.keys_of(None)
         base = self._acknowledged.of(name, key) if is_unwritten else move.follows
         deltas = [] if base == move.follows else store.operation_log.deltas(key, base, move.follows, merged=True)
-        if deltas is None or source.corrected or target.corrected or self._head.size > PERSIST_RELOCATIONS_MAX_BYTES:
+        if deltas is None or self._head.size > PERSIST_RELOCATIONS_MAX_BYTES:
             return
         self._add_incarnations(self._head, (store, move.target))
         for each in deltas:
@@ -594,8 +588,6 @@ def _add_changes(
     for pending in generation:
         store = pending.store
         name = store.name.encode()
-        if pending.corrected:
-            batch.corrected(name, pending.corrected)
         if pending.flushed and store.floor:
             batch.flush(name, store.floor)
         changes = iter(pending.keys.pop_group()[1].items() if pending.keys else ())

@@ -240,10 +240,6 @@ class Batch:
         """Add the histories of the node's copies in all stores, from feature level 6 on. They replace the earlier ones."""
         self._add(_APPLY, 0, b"default", b"", b"%s$%d\r\n%s\r\n" % (_COPIES, len(encoded), encoded), 1)
 
-    def corrected(self, store: bytes, limit: int) -> None:
-        """Add a clock correction: no earlier record may keep a stamp above ``limit``."""
-        self._add(_APPLY, 0, store, b"", _CORRECTED, limit)
-
     def forget(self, store: bytes, key: bytes, until: int) -> None:
         """Add `Store.forget_keys` for one key, from feature level 7 on."""
         self._add(_APPLY, 0, store, key, FORGET_COMMAND, until)
@@ -307,7 +303,7 @@ def reset_floor_in(value: bytes) -> int | None:
 
 
 def is_correction(value: bytes) -> bool:
-    """Return whether the value is a clock correction marker (`Batch.corrected`)."""
+    """Return whether the value is the marker of releases up to 0.7.0 that no earlier record may keep a later stamp."""
     return value == _CORRECTED
 
 

@@ -102,7 +102,7 @@ class RecoverableStore(Protocol):
     def reset(self, floor: int, until: int) -> None:
         """Empty the store and lower its floor, unless the floor is later than a stamp."""
 
-    def correct(self, limit: int, *, anew: bool) -> int:
+    def rewind_stamps(self, limit: int) -> None:
         """Lower all stamps above a limit."""
 
 
@@ -516,7 +516,7 @@ class StoreRecovery:
             store.apply_flush(stamp)
             return
         if is_correction(value):
-            store.correct(stamp, anew=False)
+            store.rewind_stamps(stamp)
             return
         if (created := begun_in(value)) is not None:
             if 0 < store.created < created:

@@ -11,7 +11,7 @@ from hypercache.changes import apply
 from hypercache.changes._large_values import LargeValues
 from hypercache.changes.message_builder import FLUSH_COMMAND
 from hypercache.changes.record_batches import count_in_batch
-from hypercache.changes.stamps import milliseconds_of, ttl_of
+from hypercache.changes.stamps import ttl_of
 from hypercache.changes.unit_applier import apply_unit, check_unit
 from hypercache.changes.units import Part as Change
 from hypercache.cluster_state.remotes import covers, hold_reason, store_identity
@@ -124,7 +124,7 @@ class Receiver:
         unit, keyspace, now_ms = part.unit, self._cluster.keyspace, self._cluster.now_ms()
         keyspace.advance(now_ms)
         self._check(part)
-        self._require(check_unit(self._applier, [each for _, some in changes for each in some], unit.cut_ms, now_ms))
+        self._require(check_unit(self._applier, [each for _, some in changes for each in some], now_ms))
         findings = [self._apply_section(section, some, unit) for section, some in changes]
         if unit.is_partial:
             self.partial_ms = max(self.partial_ms, unit.cut_ms)
@@ -151,9 +151,6 @@ class Receiver:
         for each in unit.sections:
             if not covers(state, remote, each.store) or store_identity(state, each.store) != each.identity:
                 raise RemoteError(f"the standby lacks the definition of store '{each.store}'")
-            store = cluster.keyspace.stores.get(each.store)
-            if store is not None and self._applier.is_skewed(milliseconds_of(store.stamp), cluster.now_ms()):
-                raise RemoteError("the clock of a standby node has stepped back, and it has yet to correct its stamps")
             if self._has_hidden_records(each) or self._is_unserved(each):
                 raise RemoteError(_UNSERVED)
 
@@ -166,7 +163,7 @@ class Receiver:
         if response is apply.FULL:
             raise RemoteError(_OUT_OF_MEMORY, FULL)
         if response is not DONE:
-            raise RemoteError("the standby cannot apply a change; check that it has the source's plug-ins, and its clock")
+            raise RemoteError("the standby cannot apply a change; check that it has the source's plug-ins")
 
     def _apply_section(self, section: Section, changes: list[Change], unit: Unit) -> Finding:
         finding, store = Finding(section.store), self._cluster.keyspace.stores.get(section.store)

@@ -54,9 +54,6 @@ _MERGED: Final = (
 class CopyGate:
     """Screens the changes of the members that are not settled (`hypercache.replication.sync._screening.Gate`).
 
-    Args:
-        is_skewed: returns whether a stamp is too far in the future to be accepted.
-
     Attributes:
         discarded: number of stale writes discarded.
         merged: number of writes taken from copies that had diverged.
@@ -76,7 +73,6 @@ class CopyGate:
         relay: Relay,
         dropped_stores: DroppedStores,
         state: Callable[[], ControlState],
-        is_skewed: Callable[[int], bool],
     ) -> None:
         self.discarded = self.merged = 0
         self.on_merge: Listeners[[]] = Listeners()
@@ -93,7 +89,6 @@ class CopyGate:
         self._dropped_stores = dropped_stores
         self._stale_floors = StaleFloors(replicator)
         self._state = state
-        self._is_skewed = is_skewed
         self._logged: set[tuple[int, str, str]] = set()  # the member, store and text of each warning, until the member is settled
         copies.changed.subscribe(self._screen_all)
         failover.begun.subscribe(self._screen)
@@ -175,7 +170,7 @@ class CopyGate:
 
     def decide_on_floor(self, node_id: int, store: Store, floor: int) -> None:
         """Apply the floor of a member's replaced copy, unless it is discarded."""
-        if self._screen_floor(node_id, self._judged(node_id), store.name, floor) and not self._is_skewed(floor):
+        if self._screen_floor(node_id, self._judged(node_id), store.name, floor):
             take_floor(self._replicator, store, floor)
         else:
             self.count_discarded(node_id, store.name, 1)
@@ -253,7 +248,7 @@ class CopyGate:
             verdict = Verdict.DISCARD
         if verdict is Verdict.ACCEPT:
             return True
-        if verdict is Verdict.REFUSE or (verdict is Verdict.DISCARD and not serves) or self._is_skewed(floor):
+        if verdict is Verdict.REFUSE or (verdict is Verdict.DISCARD and not serves):
             return False
         if verdict is Verdict.DISCARD:
             # The records of a slot that waits are not rewritten, so the floor would delete them.

@@ -213,7 +213,7 @@ class ReplicateHandler(ReplicationFastPath):
             parts.append(Part(ReplicateData(_RECORDS, 0, message.store, b"", message.value), extension))
         if self._gate is not None and not self._gate.accepts_unit(link, parts):
             return RETRY_LATER
-        response = check_unit(applier, parts, message.ttl, context.now_ms)
+        response = check_unit(applier, parts, context.now_ms)
         if response is not DONE:
             return response
         response = apply_unit(applier, parts, context.now_ms)

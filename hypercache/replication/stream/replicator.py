@@ -20,7 +20,7 @@ from hypercache.changes.dispatcher import Sink
 from hypercache.changes.message_builder import deletion_of
 from hypercache.changes.outbox import Change, KeyBatch, Outbox
 from hypercache.changes.position import StreamPosition
-from hypercache.changes.stamps import ORIGIN_BITS, is_too_far_ahead, origin_of
+from hypercache.changes.stamps import ORIGIN_BITS, is_too_far_ahead, milliseconds_of, origin_of
 from hypercache.changes.traced_keys import TracedKeys
 from hypercache.core import _compiled
 from hypercache.interfaces import IReplicator
@@ -102,7 +102,7 @@ class RingReplicator(Sink):
     Args:
         new_feed: creates a feed. Its first argument says whether the peer is extended.
         replicas: the default replication factor; 0 for the length of the ring's replica lists.
-        skew_max_ms: an error is logged for a peer whose clock is further ahead than this.
+        skew_max_ms: the clock in a peer's greeting is ignored if it is further ahead than this.
         tracer: tracks which changes are traced; None if tracing is off.
 
     Attributes:
@@ -788,9 +788,9 @@ class RingReplicator(Sink):
         """Make all future stamps exceed the peer's clock (consistency.md, rule 7)."""
         stamp = hlc << ORIGIN_BITS
         if is_too_far_ahead(stamp, self._now_ms(), self._skew_max_ms):
-            ahead = (hlc >> 16) / 1000 - self._wall()
-            _log.error(
-                "the clock of {address} is {ahead:.0f} seconds ahead: its writes are refused", address=link.address, ahead=ahead
+            seconds = milliseconds_of(stamp) / 1000 - self._wall()
+            _log.warn(
+                "the stamps of {address} are {seconds:.0f} seconds ahead of this clock", address=link.address, seconds=seconds
             )
             return
         for store in self._keyspace.kept():

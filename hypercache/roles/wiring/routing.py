@@ -114,11 +114,7 @@ class RoutingWiring:
             timeout=cluster.forward_timeout,
             tracer=tracer,
             handover=sharding.handover,
-            flush=FlushOptions(
-                replication.replicator.is_backlogged,
-                int(settings.replication.clock_skew_max * 1000),
-                replication.changes.dispatch_if_changed,
-            ),
+            flush=FlushOptions(replication.replicator.is_backlogged, replication.changes.dispatch_if_changed),
             may_be_outdated=self._monitor.may_be_outdated,
             is_consistent_with=replication.is_consistent_with,
             consistency_inputs=(replication.inbound, replication.copies),
@@ -291,4 +287,3 @@ class RoutingWiring:
         self._old_fences.maintain()
         self._monitor.tick()
         self._monitored.check()
-        self._sharding.clock_skew.correct(latest=self._control.is_marked_in_sync)

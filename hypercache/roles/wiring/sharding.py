@@ -101,13 +101,12 @@ class ShardingWiring(DataPlane):
             sync=log.sync if log is not None and acks_from_disk else None,
         )
         self.handover = self.replication.groups  # slots still to be taken over from their previous primary
-        skew_max_ms, replay = int(settings.replication.clock_skew_max * 1000), Replayer(report_failure, keyspace.packing).replay
-        self.applier = Applier(keyspace, skew_max_ms, replay=replay)
-        self.clock_skew = ClockSkewMonitor(
-            keyspace, self.replication.changes, wall=wall, skew_max_ms=skew_max_ms, steady=reactor.seconds
-        )
+        self.applier = Applier(keyspace, replay=Replayer(report_failure, keyspace.packing).replay)
+        skew_max_ms = int(settings.replication.clock_skew_max * 1000)
+        self.clock_skew = ClockSkewMonitor(keyspace, self.ring, wall=wall, skew_max_ms=skew_max_ms, steady=reactor.seconds)
+        keyspace.adjust_time = self.clock_skew.adjusted
         self.ring.changing.subscribe(self.clock_skew.ring_changed)
-        self.replication.lost_writes.running_again.subscribe(lambda node_id: self.clock_skew.overtake([node_id]))
+        self.replication.lost_writes.running_again.subscribe(lambda node_id: self.clock_skew.overtake())
         gate_slots(self.serving, self.handover)
         self.losses = LossMonitor(
             keyspace,

@@ -53,7 +53,7 @@ class UnitHandler(ReplicateHandler):
         numbers = range(head.position, head.position + head.parts)
         if not all(number in staged for number in numbers):
             return RETRY_LATER
-        return self._writes.apply_unit([staged[number] for number in numbers], context.now_ms)
+        return self._writes.apply_unit([staged[number] for number in numbers])
 
     def drop_abandoned(self) -> None:
         """Drop the parts that arrived on links that are lost."""

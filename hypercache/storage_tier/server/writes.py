@@ -8,7 +8,7 @@ from twisted.logger import Logger, LogLevel
 from hypercache.changes.apply import REFUSED, RETRY_LATER
 from hypercache.changes.message_builder import FLUSH_COMMAND
 from hypercache.changes.record_codec import SETS, value_set
-from hypercache.changes.stamps import deadline_of, is_too_far_ahead
+from hypercache.changes.stamps import deadline_of, is_valid_stamp
 from hypercache.errors import BackendError
 from hypercache.net.outage_log import Outage
 from hypercache.storage_tier._limits import STORAGE_BATCH_MAX_BYTES
@@ -42,30 +42,23 @@ class WriteHandler:
     For the links it takes the role of `hypercache.changes.apply.Applier`.
     """
 
-    def __init__(
-        self, backend: Any, *, node_id: int, batch: int, skew_max_ms: int, wall: Callable[[], float], clock: IReactorTime
-    ) -> None:
+    def __init__(self, backend: Any, *, node_id: int, batch: int, wall: Callable[[], float], clock: IReactorTime) -> None:
         self._backend = BatchBisector(backend, node_id=node_id, wall=wall)
         self._batch = batch  # record count that triggers a write before the socket read ends
-        self._skew_max_ms = skew_max_ms
         self._buffered: list[tuple[StoredRecord, Answer]] = []
         self._pending_bytes = 0
         self._in_flight: set[Deferred[Any]] = set()
         self._outage = Outage(_log, clock, "the backend is not accepting writes", "the backend is accepting writes again")
         self._rejections = Outage(_log, clock, "the backend rejected a record", "the backend no longer rejects records")
-        # Counters. `put_off`: changes answered with "retry later"; `refused`: changes that the backend rejected individually;
-        # `skewed`: stamps too far in the future.
-        self.records = self.put_off = self.refused = self.skewed = 0
+        # Counters. `put_off`: changes answered with "retry later"; `refused`: changes that the backend rejected individually.
+        self.records = self.put_off = self.refused = 0
 
     def apply(self, message: ReplicateData, extension: Extension, now_ms: int) -> ReplicateResponse | Answer:
         """Accept a member's change. Returns the response, or a Deferred for it that fires when the backend write has ended."""
-        if not extension.stamp:
+        if not is_valid_stamp(extension.stamp):
             # A change without a stamp cannot be ordered.
             return REJECTED_SINGLE
         stamp = extension.stamp
-        if is_too_far_ahead(stamp, now_ms, self._skew_max_ms):
-            self.skewed += 1
-            return RETRY_LATER
         operation = message.operation
         store = message.store or _DEFAULT_STORE
         if operation in SETS:
@@ -82,18 +75,15 @@ class WriteHandler:
             return self._raise_floor(store, stamp)
         return REJECTED_SINGLE
 
-    def apply_unit(self, parts: Sequence[Part], now_ms: int) -> ReplicateResponse | Answer:
+    def apply_unit(self, parts: Sequence[Part]) -> ReplicateResponse | Answer:
         """Accept changes that must be written together. After `REJECTED_SINGLE`, the sender sends them singly to find the cause."""
-        if is_too_far_ahead(max([part.extension.stamp for part in parts], default=0), now_ms, self._skew_max_ms):
-            self.skewed += 1
-            return RETRY_LATER
         accepted = (_DELETE, *SETS)
         floors: list[tuple[str, int]] = []
         records: list[StoredRecord] = []
         for message, extension in parts:
-            if extension.stamp and message.operation in accepted:
+            if is_valid_stamp(extension.stamp) and message.operation in accepted:
                 records.append(_record_of(message, extension.stamp))
-            elif extension.stamp and message.operation == _APPLY and message.value == FLUSH_COMMAND:
+            elif is_valid_stamp(extension.stamp) and message.operation == _APPLY and message.value == FLUSH_COMMAND:
                 floors.append((message.store or _DEFAULT_STORE, extension.stamp))
             else:
                 return REJECTED_SINGLE

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from hypercache.testing.cluster.machine import Machine
     from hypercache.testing.cluster.world import World
 
-_REFUSALS: Final = ("CLUSTERDOWN", "TRYAGAIN", "BUSY", "OOM", "LOADING", "READONLY", "CLOCKAHEAD", "EXECABORT")
+_REFUSALS: Final = ("CLUSTERDOWN", "TRYAGAIN", "BUSY", "OOM", "LOADING", "READONLY", "EXECABORT")
 """The errors after which a command has not run (docs/reference/errors.md)."""
 
 _WRONG_REPLIES: Final = ("WRONGTYPE", "CROSSSLOT")

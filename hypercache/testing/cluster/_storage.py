@@ -115,10 +115,7 @@ class SimulatedStorageNode(SimulatedProcess):
         env = MachineEnvironment(world, host, clock)
         settings, ports, backend = env.settings, env.ports, host.backend
         backend.clock = clock
-        skew_max_ms = int(settings.replication.clock_skew_max * 1000)
-        writes = WriteHandler(
-            backend, node_id=host.number, batch=settings.storage.batch, skew_max_ms=skew_max_ms, wall=host.wall, clock=clock
-        )
+        writes = WriteHandler(backend, node_id=host.number, batch=settings.storage.batch, wall=host.wall, clock=clock)
         reads = ReadHandler(backend, settings.cluster.max_frame, node_id=host.number, wall=host.wall, clock=clock)
         keyspace = Keyspace(origin=host.number, rng=env.rng)
         observer = ClusterObserver(env.identity, lambda: host.call_soon(world.shut_down_removed, host))

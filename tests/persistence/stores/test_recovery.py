@@ -1,12 +1,12 @@
 """Recovery of a node's stores at startup, and rejection of corrupt files."""
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from hypercache.errors import ConfigurationError, LogDamagedError
 from hypercache.persistence.segments import segment_name
-from hypercache.persistence.stores import records
+from hypercache.persistence.stores import log, records
 from hypercache.persistence.stores.records import Batch
 from hypercache.persistence.stores.segments import ALWAYS, StoreSegments, snapshot_name
 from hypercache.resp.replies import bulks
@@ -484,7 +484,7 @@ def test_recovered_records_do_not_count_as_changes() -> None:
 
 
 @pytest.mark.medium
-def test_writes_after_a_clock_correction_win_on_recovery() -> None:
+def test_writes_after_the_clock_correction_of_an_earlier_release_win_on_recovery(monkeypatch: pytest.MonkeyPatch) -> None:
     node = StoreNode(SimulatedDisk(), "mode=log")
     node.settle()
     node.keyspace.advance(node.now_ms + 3_600_000)
@@ -493,8 +493,15 @@ def test_writes_after_a_clock_correction_win_on_recovery() -> None:
     node.changes.schedule_dispatch()
     node.work()
     node.keyspace.advance(node.now_ms)
-    node.changes.correct(node.store, (node.now_ms + 60_000) << 80, anew=True)
-    node.settle()
+    limit, add_changes = (node.now_ms + 60_000) << 80, log._add_changes
+
+    def add_marker(batch: Batch, *args: Any) -> None:
+        monkeypatch.undo()
+        batch._add(Operation.APPLY, 0, b"default", b"", records._CORRECTED, limit)
+        add_changes(batch, *args)
+
+    monkeypatch.setattr(log, "_add_changes", add_marker)
+    node.store.rewind_stamps(limit)
     node.store.put(b"changed", b"late")
     node.store.delete(b"deleted")
     node.store.set_deadline(b"expires", node.now_ms + 10_000)

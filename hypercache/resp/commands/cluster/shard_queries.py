@@ -9,9 +9,10 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from hypercache.changes.stamps import is_valid_stamp
 from hypercache.errors import CommandError
 from hypercache.levels import RAFT, level_of
-from hypercache.resp._limits import DUMP_PAGE_BYTES, FLUSH_AHEAD_MAX_SECONDS
+from hypercache.resp._limits import DUMP_PAGE_BYTES
 from hypercache.resp.arguments import parse_int
 from hypercache.resp.array_reply import ArrayBuilder
 from hypercache.resp.execution.incremental import run_to_completion
@@ -44,8 +45,6 @@ _ALL: Final = 1 << 62
 _STEP_KEYS_COUNT: Final = 128
 _STAMP_DIGITS: Final = 39
 # A stamp has its clock above the 64-bit origin. The clock has its milliseconds above a 16-bit counter.
-_STAMP_MS_SHIFT: Final = 80
-_AHEAD_MS: Final = int(FLUSH_AHEAD_MAX_SECONDS * 1000)
 
 
 def checked_slots(session: Session, version: bytes, first: int = 0, end: int = SLOTS) -> Sequence[int] | None:
@@ -214,8 +213,8 @@ def share_clock(session: Session, args: list[bytes]) -> bytes:
 
 
 def _flush_stamp(session: Session, stamp: bytes) -> int:
-    if not stamp.isdigit() or len(stamp) > _STAMP_DIGITS or int(stamp) >> _STAMP_MS_SHIFT > session.keyspace.now_ms + _AHEAD_MS:
-        raise CommandError("ERR the flush stamp is invalid or too far in the future; check the nodes' clocks")
+    if not stamp.isdigit() or len(stamp) > _STAMP_DIGITS or not is_valid_stamp(int(stamp)):
+        raise CommandError("ERR the flush stamp is invalid")
     return int(stamp)
 
 
