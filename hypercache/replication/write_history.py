@@ -123,4 +123,4 @@ class WriteHistory:
         """Return how many other nodes are guaranteed to have each acknowledged write, or None if they must be counted."""
         if level_of(store) == RAFT:
             return len(self._voters()) // 2
-        return (self.max_replicas(store) + 1) // 2 if store.level == QUORUM else None
+        return self.replicas_in_sync(store) if store.level == QUORUM else None

@@ -14,15 +14,19 @@ def write(cluster: SimulatedCluster, number: int = 1) -> None:
         cluster.send(number, b"SET", key, b"value")
 
 
+both_levels = pytest.mark.parametrize("cluster", ["async", "quorum"], indirect=True)
+
+
 @pytest.fixture
-def cluster() -> SimulatedCluster:
-    cluster = SimulatedCluster(3)
+def cluster(request: pytest.FixtureRequest) -> SimulatedCluster:
+    cluster = SimulatedCluster(3, level=getattr(request, "param", "async"))
     write(cluster)
     cluster.run(1.0)
     return cluster
 
 
 @pytest.mark.parametrize("number", [1, 2, 3])
+@both_levels
 def test_wait_returns_once_replicas_have_writes_made_through_any_node(cluster: SimulatedCluster, number: int) -> None:
     write(cluster, number)
     assert cluster.ask_and_run(number, b"WAIT", b"2", b"0") == 2
@@ -98,6 +102,7 @@ class Log:
             self.delayed.append(done)
 
 
+@both_levels
 def test_waitaof_waits_for_the_fsync_of_every_replica(cluster: SimulatedCluster) -> None:
     *_, slow = (Log(cluster, number) for number in (1, 2, 3))
     assert cluster.ask_and_run(1, b"WAITAOF", b"1", b"2", b"0") == [1, 2]
@@ -113,6 +118,7 @@ def test_waitaof_waits_for_the_fsync_of_every_replica(cluster: SimulatedCluster)
     assert reply == [[1, 2]]
 
 
+@both_levels
 def test_waitaof_does_not_count_a_node_without_a_log(cluster: SimulatedCluster) -> None:
     Log(cluster, 1), Log(cluster, 2)
     # Node 3 is the primary of some slots, and a replica of the others.

@@ -8,7 +8,7 @@ from hypercache.slots import slot_of
 from hypercache.wire.codes import CommandFlag
 from hypercache.wire.messages import Command
 from tests.harness.simulated import SimulatedCluster
-from tests.replication.test_wait_queries import WRITES, ask_all, steady_cluster, withhold_from_replicas
+from tests.replication.test_wait_queries import WRITES, ask_all, extend_leases, steady_cluster, withhold_from_replicas
 
 
 def keep_writing(cluster, number, key, interval=0.05):
@@ -26,7 +26,8 @@ def keep_writing(cluster, number, key, interval=0.05):
 @pytest.mark.parametrize("pipelined", [False, True])
 @pytest.mark.parametrize("primary", [1, 2])
 def test_wait_confirms_on_a_slow_link_while_others_write(primary, pipelined, window):
-    cluster = SimulatedCluster(2, f"replication.window={window}")
+    cluster = SimulatedCluster(2, f"replication.window={window}", level="async")
+    extend_leases(cluster)
     cluster.slow_down(0.3)
     key = cluster.key_of(primary)
     keep_writing(cluster, primary, b"{%b}counter" % key)
@@ -38,12 +39,13 @@ def test_wait_confirms_on_a_slow_link_while_others_write(primary, pipelined, win
 
 @pytest.mark.medium
 def test_wait_keeps_its_positions_while_a_replica_lags_for_longer_than_any_query():
-    cluster = SimulatedCluster(3, "cluster.sharding=off")
+    cluster = SimulatedCluster(3, "cluster.sharding=off", level="async")
     cluster.run(1.0)
     primary = cluster.primary()
     for round_trip in (0.4, 0.8, 1.2):
         cluster.slow_down(round_trip, [primary], [primary % 3 + 1])
         cluster.run(2.0)
+    extend_leases(cluster)
     keep_writing(cluster, primary, "counter")
     assert cluster.ask((primary + 1) % 3 + 1, "WAIT", 2, 8000) == 2
 
@@ -74,7 +76,7 @@ def test_a_link_reports_positions_although_it_was_busy_for_its_first_writes(monk
         return ask(link, message, *args, **kwargs)
 
     monkeypatch.setattr(PeerLink, "ask", busy_at_first)
-    cluster = SimulatedCluster(3, "cluster.sharding=on")
+    cluster = SimulatedCluster(3, "cluster.sharding=on", level="async")
     cluster.run(1.0)
     client = cluster.client(1)
     assert client.ask("SET", cluster.key_of(3), 1) == b"OK"
@@ -89,9 +91,10 @@ def test_a_link_reports_positions_although_it_was_busy_for_its_first_writes(monk
 @pytest.mark.parametrize("is_lost", [False, True])
 @pytest.mark.parametrize("command", [("SET", "key", 1), ("SETRANGE", "key", 0, 1), ("EVAL", "return redis.call('INCR', 'n')", 0)])
 def test_a_replaced_primary_knows_whether_the_writes_of_its_own_client_have_survived(command, is_lost):
-    cluster = SimulatedCluster(3, "cluster.sharding=off")
+    cluster = SimulatedCluster(3, "cluster.sharding=off", level="async")
     cluster.run(1.0)
     primary = cluster.primary()
+    extend_leases(cluster)
     client, others = cluster.client(primary), [number for number in (1, 2, 3) if number != primary]
     assert client.ask(*command) in (b"OK", 1)
     cluster.partition([primary], others)
@@ -110,9 +113,10 @@ def test_a_replaced_primary_knows_whether_the_writes_of_its_own_client_have_surv
 @pytest.mark.parametrize("is_lost", [False, True])
 @pytest.mark.parametrize(("command", "pipelined"), [(("SELECT", 1), False), (("SELECT", 1), True), (("HELLO", 2), True)])
 def test_a_later_command_does_not_hide_the_fate_of_a_local_write(command, pipelined, is_lost):
-    cluster = SimulatedCluster(3, "cluster.sharding=off")
+    cluster = SimulatedCluster(3, "cluster.sharding=off", level="async")
     cluster.run(1.0)
     primary = cluster.primary()
+    extend_leases(cluster)
     client, others = cluster.client(primary), [number for number in (1, 2, 3) if number != primary]
     if is_lost:
         cluster.partition([primary], others)
@@ -130,9 +134,10 @@ def test_a_later_command_does_not_hide_the_fate_of_a_local_write(command, pipeli
 
 @pytest.mark.medium
 def test_a_repeated_wait_confirms_a_write_whose_pipelined_wait_got_no_acks():
-    cluster = SimulatedCluster(3, "cluster.sharding=off")
+    cluster = SimulatedCluster(3, "cluster.sharding=off", level="async")
     cluster.run(1.0)
     primary = cluster.primary()
+    extend_leases(cluster)
     client, others = cluster.client(primary), [number for number in (1, 2, 3) if number != primary]
     cluster.partition(others, [primary], one_way=True)
     replies = client.send_all(("SET", "key", 1), ("WAIT", 2, 0))
@@ -190,9 +195,10 @@ def test_a_repeated_wait_confirms_the_writes_of_a_node_that_has_stopped_graceful
 
 @pytest.mark.medium
 def test_with_more_nodes_than_replicas_the_position_of_one_replica_confirms_nothing():
-    cluster = SimulatedCluster(4, "replication.replicas=2")
+    cluster = SimulatedCluster(4, "replication.replicas=2", level="async")
     client, key = cluster.client(1), cluster.key_of(4)
     holder = cluster.node(1).sharding.ring.view.holders(slot_of(key), 2)[1]
+    extend_leases(cluster)
     cluster.node(4).sharding.replication.replicator.feeds[holder].window.max_count = 0
     assert client.ask("SET", key, "lost") == b"OK"
     cluster.fill()

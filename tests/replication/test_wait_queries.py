@@ -1,5 +1,7 @@
 """A pipelined WAIT asks only the nodes that have run its writes. Any WAIT misses none, and is woken by the replicas' acks."""
 
+from math import inf
+
 import pytest
 
 from hypercache.limits import ANSWERS_DELAY_SECONDS, WAIT_RESPONSE_SECONDS
@@ -7,10 +9,18 @@ from hypercache.wire.messages import Command
 from tests.harness.simulated import SimulatedCluster
 
 
+def extend_leases(cluster):
+    """Let the leases last until the ring changes, so that the primaries keep replying without their replicas."""
+    for number in cluster.running():
+        commits = cluster.node(number).sharding.replication.committer.commits
+        commits.lease_until = commits.renew_at = inf
+
+
 def steady_cluster():
-    cluster = SimulatedCluster(3, "cluster.sharding=on")
+    cluster = SimulatedCluster(3, "cluster.sharding=on", level="async")
     cluster.fill()
     cluster.run(1.0)
+    extend_leases(cluster)
     return cluster
 
 
@@ -26,6 +36,7 @@ def forwarded(cluster, number=1):
 
 def withhold_from_replicas(cluster, number):
     """Keep a node's changes from reaching any replica. It still gets and answers the commands of the others."""
+    extend_leases(cluster)
     for peer in cluster.node(number).sharding.replication.replicator.peers.values():
         peer.feed.window.max_count = 0
 
@@ -269,7 +280,7 @@ WRITES_TO_DATABASE_1 = {
 @pytest.mark.parametrize("is_lost", [False, True])
 @pytest.mark.parametrize("kind", WRITES_TO_DATABASE_1)
 def test_a_repeated_wait_checks_a_write_that_came_from_another_store(kind, is_lost):
-    cluster = SimulatedCluster(3, "cluster.sharding=off")
+    cluster = SimulatedCluster(3, "cluster.sharding=off", level="async")
     primary = cluster.primary()
     client = cluster.client(primary % 3 + 1)
     # The second time, the commands take the compiled path.

@@ -28,13 +28,16 @@ def test_a_node_without_the_slot_passes_the_write_on_and_keeps_nothing(is_stampe
 
 @pytest.mark.parametrize("is_stamped", [False, True])
 @pytest.mark.parametrize("through", ["primary", "replica", "proxy"])
-def test_success_waits_for_a_slow_replica(cluster, through, is_stamped):
+@pytest.mark.parametrize("level", ["quorum", "async"])
+def test_success_waits_for_a_slow_replica(level, through, is_stamped):
+    cluster = SimulatedCluster(3, level=level)
     key = cluster.key_of(1)
     number = cluster.add_proxy() if through == "proxy" else {"primary": 1, "replica": 2}[through]
     cluster.run(1.0)
     cluster.slow_down(0.2, [1], [3])
     assert write(cluster, number, change(key, b"v"), is_stamped and stamp_at(cluster, 1)) == DONE
     assert copies(cluster, key) == [b"v"] * 3
+    assert ("cmdstat_wait" in str(cluster.ask(number, "INFO", "commandstats"))) == (level == "async")
 
 
 def test_success_does_not_wait_for_a_replica_that_is_down(cluster):

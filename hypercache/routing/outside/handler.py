@@ -143,7 +143,7 @@ class OutsideWrites:
         finally:
             connection.close()
 
-    # An `async` store replies before it replicates, so WAIT follows each batch.
+    # An `async` store replies before it replicates, so WAIT follows each batch. The other levels reply after the commit.
 
     def _replicas_to_await(self, store: Any) -> int:
         copies = self._clients.server.cluster.copies

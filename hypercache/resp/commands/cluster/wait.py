@@ -4,7 +4,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import CommandError
-from hypercache.levels import RAFT, level_of
+from hypercache.levels import QUORUM, RAFT, level_of
 from hypercache.limits import WAIT_RESPONSE_SECONDS
 from hypercache.resp._limits import WAIT_REPEATED_RESPONSE_SECONDS
 from hypercache.resp.arguments import parse_int
@@ -54,12 +54,18 @@ _command = partial(command, group="generic")
     traits={WAITS},
 )
 def wait(session: Session, args: list[bytes]) -> bytes | None:
-    """Wait for replicas: ``WAIT numreplicas milliseconds``. Replies with their number, at once if there can be none."""
+    """Wait for replicas: ``WAIT numreplicas milliseconds``. Replies with their number. Only an ``async`` store waits for more."""
     count = parse_int(args[1])
     timeout_ms = _parse_timeout(args[2])
     copies = session.server.cluster.copies
     if copies is None or not _may_block(session, args):
         return ZERO
+    store = session.store
+    commits = store.table.commits if level_of(store) == QUORUM else None
+    if commits is not None and (position := commits.position_for(store.table)):
+        # The commit of the earlier writes may drop a replica.
+        session.later = lambda done: commits.hold(position, lambda _: done(integer(copies.written.replicas_in_sync(store))))
+        return None
     known = copies.count_if_known(session, count)
     if known is not None:
         return integer(known)
