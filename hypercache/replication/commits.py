@@ -80,7 +80,7 @@ class Committer:
         self._lease_number = 0  # counts the leases that have ended early, so that their renewals are ignored
         self._required: dict[int, int] = {}  # by member, a position that it must acknowledge even if it gets no change
         self._sends: deque[_Send] = deque()  # those that are not committed
-        self._was_late: frozenset[int] = frozenset()  # the late members at the previous `maintain`
+        self._maintained_at: float = clock.seconds()
         self._is_waiting = False  # whether the replicator's acks wake `_on_progress`
         self._is_send_put_off = False  # whether changes wait for the commit of the earlier ones, to share a unit
         self._failures = 0  # `_count_failures` when this node was last in sync, or last gave up its writes
@@ -141,22 +141,24 @@ class Committer:
         return self._replicator.ring.view.of(store.name), self._replicator.replicas_of(store)
 
     def _ring_changed(self, old: View, new: View) -> None:
-        self._replicator.joining.clear()
-        self.late = self._was_late = frozenset()
-        before = self._awaited
+        if new.version != old.version:
+            # Only a new version voids the mark that a joining replica may have proposed.
+            self._replicator.joining.clear()
+        self.late = frozenset()
         self.refresh()
         if new.own_id in old.live:
             self._failures = self._count_failures()
-        if self._may_be_replaced(old, new, before) or self._loses_replicas(old, new):
+        if self._may_be_replaced(old, new) or self._loses_replicas(old, new):
             self.discard()
 
-    def _may_be_replaced(self, old: View, new: View, awaited: frozenset[int]) -> bool:
+    def _may_be_replaced(self, old: View, new: View) -> bool:
         """Return whether an ack after a ring change may no longer mean that the replica has kept the writes."""
         if new.version > old.version + 1 or new.own_id not in new.live | new.syncing:
             return True
         if new.own_id in new.live:
             return False
         # It has stepped down, and hands its writes over. Units that follow a refusal may reach a replica after a failover.
+        awaited = old.live.intersection(old.other_nodes())
         is_interrupted = any(self._acknowledged(each) is not None and not self._is_streaming(each) for each in awaited)
         return is_interrupted or not awaited <= self._awaited
 
@@ -268,7 +270,10 @@ class Committer:
         peer = self._replicator.peers.get(node_id)
         if peer is None or not isinstance(feed := peer.feed, UnitFeed):
             return 0 if node_id in self._required else None
-        if feed.overflowed or feed.rejected or self._anti_entropy.has_overflowed(node_id):
+        if feed.overflowed or self._anti_entropy.has_overflowed(node_id):
+            return 0
+        if feed.rejected and any(self._stores[name].log is None for name in feed.rejected):
+            # The changes to a store that has been dropped may be refused for ever.
             return 0
         if peer.boot and self._boot_of(node_id) not in (None, peer.boot):
             # It has restarted, and may lack earlier units.
@@ -292,20 +297,27 @@ class Committer:
             # No unit can leave.
             self._sends.clear()
             return
+        self._discount_stall()
         self._send()
         late = self._find_late()
-        # If this node was stalled, their acks are waiting in its sockets.
-        lasting, self._was_late = late & self._was_late, late
-        for node_id in lasting:
+        for node_id in late:
             self._anti_entropy.repair_stream(node_id)
-        if lasting and self._is_overdue(lasting, self._timeouts.commit):
+        if late and self._is_overdue(late, self._timeouts.commit):
             self.discard()
         # If too many are late, this node is probably the one that is cut off.
-        dropped = lasting if self._keeps_replicas(lasting) else frozenset()
+        dropped = late if late and self._keeps_replicas(late) and not self.needs_replicas() else frozenset()
         is_new, self.late = dropped > self.late, dropped
         if is_new:
             _log.warn("node {ids} does not acknowledge writes in time; it must catch up", ids=", ".join(map(str, sorted(dropped))))
             self.late_found()
+
+    def _discount_stall(self) -> None:
+        """Do not count this node's own pause against the members. Their acks may be waiting in its sockets."""
+        now = self._clock.seconds()
+        stall = now - self._maintained_at - LATE_ACK_SHARE * self._timeouts.failover_after / 2
+        self._maintained_at = now
+        if stall > 0:
+            self._sends = deque(_Send(each.position, min(now, each.time + stall)) for each in self._sends)
 
     def _find_late(self) -> frozenset[int]:
         if not self._sends:
@@ -328,7 +340,12 @@ class Committer:
 
     def _keeps_replicas(self, members: frozenset[int]) -> bool:
         """Return whether all slots that have enough replicas in sync would also have enough without some members."""
-        return not members or all(
+        return all(
             view.short_of_replicas(count, without_nodes=members) == view.short_of_replicas(count)
             for view, count in self._placements()
         )
+
+    def needs_replicas(self) -> bool:
+        """Return whether this primary can serve none of its slots until a replica joins. A slow one is then better than none."""
+        slots = [(view.served_by((view.own_id,), count), view.short_of_replicas(count)) for view, count in self._placements()]
+        return any(own for own, _ in slots) and not any(without(own, short) for own, short in slots)

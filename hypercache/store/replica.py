@@ -260,6 +260,8 @@ def apply_flush(store: Store, stamp: int) -> None:
     store.observe(stamp)
     store.floor = stamp
     store.table.sift(stamp)
+    if store.table.awaits_commit and store.table.commits is not None:
+        store.table.commits.note_flush()
     # A record may survive the flush although the base of its deltas does not.
     store.operation_log.clear()
     store.leases.clear()

@@ -57,12 +57,12 @@ class StoreOperations:
         return {each.name: each for each in stores if may_send(each)}
 
     def queue_floor(self, store: Store) -> None:
-        """Queue a store's floor for all members."""
+        """Queue a store's floor for all members. The queued keys stay, because the floor of a cluster may be older than they."""
         for node_id in self._ring.view.other_nodes():
             self._peer_of(node_id)
         for peer in self._peers.values():
             if peer.feed.extended:
-                peer.feed.flushed(store.name)
+                peer.feed.floors.add([store.name])
 
     def queue_deletions(self, store: Store) -> None:
         """Queue a deletion of each key for the base peers, which do not support floors."""

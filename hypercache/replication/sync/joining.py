@@ -7,12 +7,18 @@ and the mark is void after a ring change.
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 
+from hypercache.backoff import Backoff
 from hypercache.errors import HyperCacheError
 from hypercache.listeners import Listeners
 from hypercache.replication.stream.feed import is_success
-from hypercache.replication.sync._limits import JOIN_BACKLOG_MAX_COUNT, JOIN_DRAIN_SECONDS
+from hypercache.replication.sync._limits import (
+    JOIN_BACKLOG_MAX_COUNT,
+    JOIN_DRAIN_SECONDS,
+    JOIN_PAUSE_FIRST_SECONDS,
+    JOIN_PAUSE_MAX_SECONDS,
+)
 from hypercache.wire import ErrorCode, Extension, More
 from hypercache.wire.messages import DONE, AwaitReplica, GenericError
 
@@ -22,6 +28,7 @@ if TYPE_CHECKING:
     from hypercache.replication.sync.anti_entropy import AntiEntropy
     from hypercache.wire import Message
 
+_PAUSES: Final = Backoff(JOIN_PAUSE_FIRST_SECONDS, JOIN_PAUSE_MAX_SECONDS)
 _NOT_YET: Final = GenericError(ErrorCode.STALE_RING, 0, "this node has another ring version, or still has changes for that node")
 
 
@@ -40,10 +47,14 @@ class Joining:
         # In the current ring: the members that this node has asked, and those of them that wait for it.
         self._asked: set[int] = set()
         self._waiting: set[int] = set()
+        # By member that was late since it was last in sync: how often, and when it may join again.
+        self._paused: dict[int, tuple[int, float]] = {}
         self._replicator.ring.changed.subscribe(lambda old, new: self._forget())
+        committer.late_found.subscribe(self._pause_late)
 
     def _forget(self) -> None:
         self._asked, self._waiting = set(), set()
+        self._paused = {node_id: pause for node_id, pause in self._paused.items() if node_id not in self._replicator.ring.view.live}
 
     # The replica
 
@@ -86,10 +97,19 @@ class Joining:
 
     # The primary
 
+    def _pause_late(self) -> None:
+        """Keep a slow or full replica from delaying the clients with one attempt after another."""
+        for node_id in self._committer.late - self._replicator.ring.view.live:
+            count, _ = self._paused.get(node_id, (0, 0.0))
+            self._paused[node_id] = count + 1, self._anti_entropy.clock.seconds() + _PAUSES.delay(count)
+
     def respond(self, node_id: int, version: int) -> Deferred[Message]:
         """Begin to wait for a member in its ring version, and respond once it has all changes so far."""
-        response: Deferred[Message] = Deferred()
         self._anti_entropy.repair_stream(node_id)
+        _, paused_until = self._paused.get(node_id, (0, 0.0))
+        if self._anti_entropy.clock.seconds() < paused_until and not self._committer.needs_replicas():
+            return succeed(_NOT_YET)
+        response: Deferred[Message] = Deferred()
 
         def has_drained() -> bool:
             peer = self._replicator.peers.get(node_id)

@@ -239,8 +239,6 @@ def share_flush(session: Session, args: list[bytes]) -> bytes:
     stamp = _flush_stamp(session, args[3])
     require_flushable(session, args[2])
     for store in stores_to_flush(session, args[2]):
-        if store.table.commits is not None and store.table.awaits_commit and store.floor < stamp:
-            store.table.commits.note_flush()
         store.apply_flush(stamp)
     if args[2] == b"all":
         session.keyspace.flush_undefined(stamp)
