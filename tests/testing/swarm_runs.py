@@ -12,8 +12,12 @@ import hypercache.testing.few_slots  # noqa: F401 - must precede any import that
 from hypercache.changes.dispatcher import Changes
 from hypercache.cluster.control.control_plane import ControlPlane
 from hypercache.cluster.control.reconciler import Reconciler
+from hypercache.cluster_state import elections
 from hypercache.cluster_state.state import Level
 from hypercache.persistence.stores.log import StoreLog
+from hypercache.replication.commits import Committer
+from hypercache.replication.sync.joining import Joining
+from hypercache.ring import View
 from hypercache.testing._swarm.faults.nemesis import SwarmNemesis
 from hypercache.testing._swarm.load import WORKLOADS
 from hypercache.testing._swarm.scenario import Memory, Step, StoreSpec, SwarmScenario
@@ -28,7 +32,7 @@ MUTANTS = mutant = Mutants()
 _SHARED = tuple(name for name, kind in WORKLOADS.items() if not kind.needs_own_store)
 _LEVELS = (
     StoreSpec("default", workloads=_SHARED),
-    *(StoreSpec(each, Level(each), workloads=_SHARED) for each in ("quorum", "raft")),
+    *(StoreSpec(each, Level(each), workloads=_SHARED) for each in ("async", "raft")),
 )
 _FLUSHED = StoreSpec("db1", sharding="off", workloads=("Flushes",))
 _SWAPPED = (replace(_FLUSHED, workloads=("Swaps",)), StoreSpec("db2", sharding="off"))
@@ -58,20 +62,57 @@ def the_leader_ignores_suspicions() -> list[Any]:
     return [patch.object(Reconciler, "suspected", lambda *_: None)]
 
 
+@mutant
+def a_reply_does_not_wait_for_the_commit() -> list[Any]:
+    return [patch("hypercache.replication.commits.QUORUM", "no level")]
+
+
+@mutant
+def one_ack_commits_a_write() -> list[Any]:
+    def commit_position(self: Committer) -> int:
+        last, acks = self._replicator.position.last, map(self._acknowledged, self._awaited)
+        return max([last if each is None else each for each in acks] or [last])
+
+    return [patch.object(Committer, "_commit_position", commit_position)]
+
+
+@mutant
+def a_replica_is_marked_without_joining() -> list[Any]:
+    return [patch.object(Joining, "join", lambda self: True)]
+
+
+@mutant
+def a_slot_is_served_with_too_few_replicas() -> list[Any]:
+    return [patch.object(View, "short_of_replicas", lambda *_, **__: 0)]
+
+
+@mutant
+def a_slot_waits_for_no_holder() -> list[Any]:
+    return [patch.object(elections, "_begin_waits", lambda *_: None)]
+
+
 SCENARIOS = {
+    "a_reply_does_not_wait_for_the_commit": _PLAIN,
+    "one_ack_commits_a_write": replace(_PLAIN, steps=(Step(0, "SlowLinks", 0.5, 5.0),)),
+    "a_replica_is_marked_without_joining": replace(_PLAIN, steps=(Step(0, "SlowLinks", 0.5, 5.5), Step(1, "Kill", 0.6, 0.2))),
+    "a_slot_is_served_with_too_few_replicas": replace(
+        _PLAIN, nodes=5, steps=(Step(0, "Kill", 0.5, 5.0, 1), Step(1, "Kill", 0.5, 5.0, 2))
+    ),
+    "a_slot_waits_for_no_holder": replace(_PLAIN, steps=(Step(0, "LastCopy", 1.0, 4.5),)),
     "the_log_gets_no_changes": replace(_PLAIN, persistence="log", steps=(Step(0, "Reset", 1.0), Step(1, "Blackout", 5.0))),
     "raft_reads_need_no_majority": SwarmScenario(
         stores=(StoreSpec("raft", Level.RAFT, workloads=("Counter",)),), steps=(Step(0, "CutOff", 0.5, 5.0),)
     ),
     "the_leader_ignores_suspicions": SwarmScenario(
-        stores=(StoreSpec("default", workloads=("Register",)), StoreSpec("named")), steps=(Step(0, "Pause", 5.0, 100.0),)
+        stores=(StoreSpec("default", sharding="off", workloads=("Register",)),), steps=(Step(0, "Pause", 5.0, 100.0),)
     ),
 }
+_SHRUNK = "the_log_gets_no_changes"
 
 
-def failure_of(seed: int, scenario: SwarmScenario) -> str:
+def failure_of(seed: int, scenario: SwarmScenario, *, shrinks: bool = False) -> str:
     try:
-        simulate_swarm(seed, 6.0, scenario, shrinks=len(scenario.steps) > 1)
+        simulate_swarm(seed, 6.0, scenario, shrinks=shrinks)
     except SimulationError as error:
         return str(error)
     return ""
@@ -80,7 +121,8 @@ def failure_of(seed: int, scenario: SwarmScenario) -> str:
 def with_and_without(name: str) -> tuple[str, str]:
     """Return the first failure with a mutant, and that of the same seed without it."""
     with MUTANTS[name]():
-        seed, failure = next(((seed, text) for seed in range(10) if (text := failure_of(seed, SCENARIOS[name]))), (0, ""))
+        failures = ((seed, failure_of(seed, SCENARIOS[name], shrinks=name == _SHRUNK)) for seed in range(10))
+        seed, failure = next((each for each in failures if each[1]), (0, ""))
     return failure, failure_of(seed, SCENARIOS[name])
 
 

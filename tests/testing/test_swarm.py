@@ -26,7 +26,11 @@ def test_seeds_combine_each_fault_with_each_workload_and_level() -> None:
     # A storage tier refuses SWAPDB and indexes.
     possible = set(product(FAULTS, WORKLOADS)) - {("StorageFailure", "Swaps"), ("StorageFailure", "Documents")}
     assert {(kind, name) for kind, store in pairs for name in store.workloads} == possible
-    assert {(kind, store.level) for kind, store in pairs} == set(product(FAULTS, Level))
+    # A held feature level has no quorum stores.
+    assert {(kind, store.level) for kind, store in pairs} == set(product(FAULTS, Level)) - {("RaiseLevel", Level.QUORUM)}
+    assert {(each.nodes, store.level, store.sharding) for each in scenarios for store in each.stores if store.is_on_ring} == set(
+        product((2, 3, 4, 5), (Level.QUORUM, Level.ASYNC), ("on", "off"))
+    )
     assert {(step.aim, each.memory) for each in scenarios for step in each.steps if step.aim} == set(product(Transition, Memory))
 
 
@@ -62,71 +66,73 @@ def test_small_scenarios_pass_unless_a_bug_is_planted() -> None:
         assert int(tally.split()[0]) > 40
         assert tally.endswith(" 0.0 % excusable")
     assert set(results.pop("transitions")) == set(Transition)
-    assert [without for _, without in results.values()] == ["", "", ""]
-    assert "lost (Appends, async)" in results["the_log_gets_no_changes"][0]
+    assert {without for _, without in results.values()} == {""}
+    assert "lost (Appends, quorum)" in results["the_log_gets_no_changes"][0]
     assert "--swarm --steps=1 --seed" in results["the_log_gets_no_changes"][0]
     assert "(Counter, raft)" in results["raft_reads_need_no_majority"][0]
-    assert "the majority does not serve (async)" in results["the_leader_ignores_suspicions"][0]
+    assert "the majority does not serve (quorum)" in results["the_leader_ignores_suspicions"][0]
+    assert "a copy in sync lacks a write" in results["a_reply_does_not_wait_for_the_commit"][0]
+    assert "a copy in sync lacks a write" in results["one_ack_commits_a_write"][0]
+    assert "in sync too early" in results["a_replica_is_marked_without_joining"][0]
+    assert "too few copies" in results["a_slot_is_served_with_too_few_replicas"][0]
+    assert "lost (Appends, quorum)" in results["a_slot_waits_for_no_holder"][0]
+
+
+def events_of(seed: int) -> str:
+    return run_module("tests.testing.swarm_regressions", str(seed))
 
 
 @pytest.mark.deterministic
 def test_an_emptied_node_serves_no_slot_from_the_log_that_it_replays() -> None:
-    events = run_module("hypercache.testing", "--swarm", "--seed", "25", "--steps=1,2", "--trace", "--no-shrink")
+    events = events_of(25)
     assert "begins: LostDirectory" in events
 
 
 @pytest.mark.deterministic
 def test_an_emptied_node_takes_no_history_from_the_log_that_it_replays() -> None:
-    events = run_module("hypercache.testing", "--swarm", "--seed", "558", "--steps=3", "--trace")
+    events = events_of(558)
     assert "begins: LostDirectory, node 1" in events
 
 
 @pytest.mark.deterministic
-def test_a_node_catches_up_although_a_former_primary_refuses_its_tombstones() -> None:
-    events = run_module("hypercache.testing", "--swarm", "--seed", "75068", "--seconds", "22", "--trace", "--no-shrink")
-    assert "no replica was in sync" in events
-
-
-@pytest.mark.deterministic
 def test_a_node_catches_up_although_it_has_more_stale_deletions_than_the_replicas_have_tombstones() -> None:
-    events = run_module("hypercache.testing", "--swarm", "--seed", "131888", "--seconds", "22", "--trace", "--no-shrink")
+    events = events_of(131888)
     assert "node n5 (5) is in sync (boot 3)" in events
 
 
 @pytest.mark.deterministic
 def test_a_successor_waits_until_a_new_leader_has_marked_its_predecessor_down() -> None:
-    events = run_module("hypercache.testing", "--swarm", "--seed", "132007", "--seconds", "22", "--trace", "--no-shrink")
+    events = events_of(132007)
     assert "plan ended: node 4" in events
     assert "cannot take over the slots" not in events
 
 
 @pytest.mark.deterministic
 def test_a_quorum_store_survives_a_failure_right_after_a_plan_has_added_a_replica() -> None:
-    events = run_module("hypercache.testing", "--swarm", "--seed", "132305", "--seconds", "22", "--trace", "--no-shrink")
+    events = events_of(132305)
     assert "rebalancing started: n2 joins" in events
-    assert "cannot prove" not in events
 
 
 @pytest.mark.deterministic
 def test_a_store_that_was_just_sharded_resumes_its_handover_after_a_partition() -> None:
-    events = run_module("hypercache.testing", "--swarm", "--seed", "133034", "--seconds", "22", "--trace", "--no-shrink")
+    events = events_of(133034)
     assert "store default is sharded" in events
     assert "log 3: this node serves slots of store default" not in events.partition("begins: Split")[2]
 
 
 @pytest.mark.deterministic
 def test_a_merged_copy_loses_the_keys_that_a_full_primary_has_just_removed() -> None:
-    events = run_module("hypercache.testing", "--swarm", "--seed", "77070", "--seconds", "22", "--trace", "--no-shrink")
+    events = events_of(77070)
     assert "no replica was in sync" in events
 
 
 @pytest.mark.deterministic
 def test_a_node_that_reuses_a_boot_number_gets_the_flush_that_its_namesake_has_acknowledged() -> None:
-    events = run_module("hypercache.testing", "--swarm", "--seed", "134114", "--seconds", "22", "--trace", "--no-shrink")
+    events = events_of(134114)
     assert "node 5 gets its old data directory" in events.partition("FLUSHALL at node 1")[2]
 
 
 @pytest.mark.deterministic
 def test_a_minoritys_flush_is_discarded_with_a_tier_and_a_held_feature_level() -> None:
-    events = run_module("hypercache.testing", "--swarm", "--seed", "133643", "--seconds", "22", "--trace", "--no-shrink")
+    events = events_of(133643)
     assert "flush <33> at node 2" in events.partition("begins: CutOff, node 2")[2]

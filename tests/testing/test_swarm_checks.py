@@ -20,7 +20,7 @@ from hypercache.testing._swarm.workloads.base import Workload
 from hypercache.testing.checker.histories import Outcome
 
 NODES = frozenset((1, 2, 3))
-SHARDED, UNSHARDED, QUORUM = StoreSpec("a"), StoreSpec("b", sharding="off"), StoreSpec("c", Level.QUORUM)
+SHARDED, UNSHARDED, QUORUM = StoreSpec("a", Level.ASYNC), StoreSpec("b", Level.ASYNC, sharding="off"), StoreSpec("c")
 ALL_LINKS = set(permutations(NODES, 2))
 CUT_OFF = (10, 20, "cut", {each for each in ALL_LINKS if 1 in each})
 ALL_DEAD = (10, 20, "dead", NODES)
@@ -133,8 +133,70 @@ def test_a_workload_judges_its_reads(name: str, requests: list[Request], expecte
     assert verdict(name, requests, losses_after()) == expected
 
 
-def test_a_counter_in_a_quorum_store_must_be_linearizable() -> None:
-    assert verdict("Counter", [request("incr", 1), request("incr", 2)], losses_after(), QUORUM) == "not linearizable"
+def unknown(kind: str, time: float, value: int = 0) -> Request:
+    return request(kind, time, value, None, outcome=Outcome.UNKNOWN, ended_at=inf)
+
+
+SECOND_PUSH, BRIEF = request("push", 2, 8, 2), request("set briefly", 2, 8)
+STRICT_HISTORIES = [
+    ("Counter", [request("incr", 1), request("incr", 2)], "not linearizable"),
+    ("Counter", [unknown("incr", 1), read(b"1", 2), read(None)], "not linearizable"),
+    ("Appends", [unknown("push", 1, 7), read([], 2), read([b"7"])], ""),
+    ("Appends", [unknown("push", 1, 7), read([b"7"], 2), read([])], "not linearizable"),
+    ("Appends", [unknown("push", 1, 7), unknown("push", 1, 8), read([b"7"], 2), read([b"8"])], "not linearizable"),
+    ("Appends", [PUSH, SECOND_PUSH, read([b"8", b"7"])], "not linearizable"),
+    ("Transfers", [request("multi", 1, 7, [-7, 7, 2]), read([[b"7"], [b"-7", b"7"]])], "not linearizable"),
+    ("Queue", [PUSH, request("take", 2, reply=b"7"), request("push", 3, 8), read([[b"7"], [b"8"]])], ""),
+    ("Queue", [PUSH, request("take", 2, reply=None), read([[], [b"7"]])], "not linearizable"),
+    (
+        "Queue",
+        [PUSH, SECOND_PUSH, *[request("take", each, reply=b"7") for each in (3, 4)], read([[b"7", b"8"], []])],
+        "taken twice",
+    ),
+    ("Register", [SET, unknown("set", 2, 8), read([b"8"], 3), read([b"7"])], "not linearizable"),
+    ("Register", [SET, request("delete", 2, reply=0)], "not linearizable"),
+    ("Sessions", [SET, request("prolong", 2, reply=0)], "not linearizable"),
+    ("Expiring", [BRIEF, read([b"8"], 2.5), read([None], 3.1)], ""),
+    ("Expiring", [BRIEF, read([None], 2.5)], "not linearizable"),
+    ("Expiring", [BRIEF, read([None], 3.1), read([b"8"], 3.2)], "not linearizable"),
+]
+
+
+@pytest.mark.parametrize(("name", "requests", "expected"), STRICT_HISTORIES)
+def test_only_an_async_store_need_not_be_linearizable(name: str, requests: list[Request], expected: str) -> None:
+    assert verdict(name, requests, losses_after(ALL_DEAD), QUORUM) == expected
+    assert verdict(name, requests, losses_after()) == ""
+
+
+@pytest.mark.parametrize(("reply", "read_at", "expected"), [([b"7"], 35, ""), ([], 35, "lost"), ([b"7"], 5, "lost")])
+def test_a_destroyed_copy_excuses_only_its_own_writes_and_only_later(reply: list[bytes], read_at: int, expected: str) -> None:
+    losses = losses_after(ALL_DEAD)
+    losses.destroyed_at[SECOND_PUSH] = 10
+    assert verdict("Appends", [PUSH, SECOND_PUSH, read(reply, read_at)], losses, QUORUM) == expected
+
+
+@pytest.mark.parametrize(
+    ("store", "command", "expected"),
+    [
+        (QUORUM, request("ACCEPT-LOSS", 2), ""),
+        (QUORUM, request("ACCEPT-LOSS", 0.5), "lost"),
+        (QUORUM, request("ACCEPT-LOSS", 2, outcome=Outcome.FAILED), "lost"),
+        (SHARDED, request("ACCEPT-LOSS", 2), "lost"),
+    ],
+)
+def test_an_operator_accepts_only_the_loss_of_earlier_writes_to_one_store(
+    store: StoreSpec, command: Request, expected: str
+) -> None:
+    losses = losses_after()
+    losses.acceptances.append((store, command))
+    assert verdict("Appends", [PUSH, read([])], losses, QUORUM) == expected
+
+
+def test_a_copy_is_complete_if_it_has_all_that_clients_have_seen() -> None:
+    group = group_of("Appends", [PUSH, unknown("push", 2, 8), unknown("push", 2, 9), read([b"7", b"8"], 3)], losses_after(), QUORUM)
+    copies = {1: [b"7"], 2: [b"7", b"8"], 3: [b"7", b"8", b"9"], 4: [b"8", b"9"], 5: [b"7", b"9"]}
+    assert group.complete_among(copies, 4.0) == [2, 3]
+    assert [group.writes_in(copies[each], 4.0) for each in (1, 4)] == [[PUSH], []]
 
 
 def test_eviction_excuses_a_miss_but_no_old_value() -> None:
@@ -164,27 +226,6 @@ def test_a_transaction_may_be_torn_only_if_no_replica_was_in_sync(fault: Any, ex
     assert verdict("Transfers", [request("multi", 9.9, 7), read([[], [b"7"]])], losses_after(fault)) == expected
 
 
-@pytest.mark.parametrize(("crashed", "expected"), [({1}, False), ({1, 2}, True)])
-def test_a_quorum_store_may_need_recovery_only_if_a_majority_has_lost_writes(crashed: set[int], expected: bool) -> None:
-    losses = losses_after(ALL_DEAD)
-    losses.timeline.outages[0].crashed = crashed
-    assert losses.may_need_recovery(QUORUM) is expected
-
-
-@pytest.mark.parametrize(("created_at", "expected"), [(5, False), (15, True)])
-def test_a_node_that_has_missed_the_creation_of_a_quorum_store_counts_in_no_majority(created_at: int, expected: bool) -> None:
-    losses = losses_after((10, 20, "dead", {2}), (10, 40, "paused", {3}))
-    losses.created_between[QUORUM] = created_at, created_at + 1
-    assert losses.may_need_recovery(QUORUM, {3}) is expected
-
-
-@pytest.mark.parametrize(("cut_until", "expected"), [(12, False), (20, True)])
-def test_a_restarted_node_gets_no_quorum_writes_back_while_another_is_away(cut_until: int, expected: bool) -> None:
-    losses = losses_after((10, 11, "dead", {2}), (10, cut_until, "cut", CUT_OFF[3]), (18, 40, "paused", {3}))
-    losses.timeline.outages[0].crashed = {2}
-    assert losses.may_need_recovery(QUORUM, {3}) is expected
-
-
 @pytest.mark.parametrize(
     ("reply", "is_closed", "expected"),
     [
@@ -193,6 +234,7 @@ def test_a_restarted_node_gets_no_quorum_writes_back_while_another_is_away(cut_u
         (ReplyError("CLUSTERDOWN no leader"), False, Outcome.FAILED),
         (ReplyError("CLUSTERDOWN no leader"), True, Outcome.UNKNOWN),
         (ReplyError("UNKNOWN no majority"), False, Outcome.UNKNOWN),
+        (ReplyError("ERR store 'a' has no reported loss to accept"), False, Outcome.FAILED),
         (ReplyError("WRONGTYPE not a list"), False, Outcome.OK),
     ],
 )
@@ -212,6 +254,12 @@ def test_a_slot_election_needs_an_outage_of_all_replicas(fault: Any, time: int, 
     assert losses_after(fault).may_elect(SHARDED, time) is expected
 
 
+@pytest.mark.parametrize(("replicas", "dead", "expected"), [(2, {1}, True), (2, set(), False), (3, {1, 2}, False)])
+def test_a_partition_without_a_majority_may_drop_only_a_sole_replica(replicas: int, dead: set[int], expected: bool) -> None:
+    losses = losses_after((10, 20, "cut", ALL_LINKS), (21, 23, "dead", dead))
+    assert losses.may_elect(StoreSpec("a", replicas=replicas), 22) is expected
+
+
 def test_a_minoritys_flush_has_no_excuse_with_a_tier():
     requests = [request("flush", 5, 7, confirmed=2), request("flush", 10.5, 8, machine=1), read([None] * 3)]
     assert verdict("Flushes", requests, losses_after(CUT_OFF, persistence="storage"), UNSHARDED) == "lost"
@@ -228,14 +276,17 @@ def test_only_a_resolver_may_prefer_the_write_of_an_empty_node(has_resolver: boo
     losses = losses_after(CUT_OFF)
     losses.timeline.outages[0].emptied = emptied
     requests = [request("push", 5, 7, confirmed=2), request("push", 10.5, 8, machine=1), read([b"8"])]
-    assert verdict("Appends", requests, losses, StoreSpec("a", has_resolver=has_resolver)) == expected
+    assert verdict("Appends", requests, losses, StoreSpec("a", Level.ASYNC, has_resolver=has_resolver)) == expected
 
 
 @pytest.mark.parametrize(("has_resolver", "has_few_tombstones"), [(True, True), (True, False), (False, True)])
 def test_only_a_merged_copy_may_revive_a_key_without_a_tombstone(has_resolver: bool, has_few_tombstones: bool) -> None:
     losses = losses_after(CUT_OFF, has_few_tombstones=has_few_tombstones)
     found = verdict(
-        "Register", [SET, request("delete", 15, confirmed=1), read([b"7"])], losses, StoreSpec("a", has_resolver=has_resolver)
+        "Register",
+        [SET, request("delete", 15, confirmed=1), read([b"7"])],
+        losses,
+        StoreSpec("a", Level.ASYNC, has_resolver=has_resolver),
     )
     assert found == ("" if has_resolver and has_few_tombstones else "deleted key is back")
 
@@ -244,7 +295,7 @@ def test_only_a_merged_copy_may_revive_a_key_without_a_tombstone(has_resolver: b
 def test_a_revived_key_may_undo_only_the_writes_before_a_missed_deletion(deleted_at: int, expected: str) -> None:
     losses = losses_after(CUT_OFF, has_few_tombstones=True)
     requests = [SET, request("set", 15, 8, confirmed=1), request("delete", deleted_at, confirmed=1), read([b"7"])]
-    assert verdict("Register", requests, losses, StoreSpec("a", has_resolver=True)) == expected
+    assert verdict("Register", requests, losses, StoreSpec("a", Level.ASYNC, has_resolver=True)) == expected
 
 
 @pytest.mark.parametrize(
@@ -252,20 +303,9 @@ def test_a_revived_key_may_undo_only_the_writes_before_a_missed_deletion(deleted
 )
 def test_only_a_resolver_may_prefer_the_expire_of_a_minority_to_a_deletion(has_resolver, machine, expected):
     requests = [request("set", 1, 7), request("delete", 11.5), request("prolong", 12, machine=machine), read([b"7"])]
-    assert verdict("Sessions", requests, losses_after(CUT_OFF), StoreSpec("a", has_resolver=has_resolver)) == expected
+    assert verdict("Sessions", requests, losses_after(CUT_OFF), StoreSpec("a", Level.ASYNC, has_resolver=has_resolver)) == expected
 
 
 def test_the_expire_of_a_minority_writes_no_plain_value():
     requests = [SET, request("set", 11.5, 8, confirmed=1), request("prolong", 12, machine=1), read([b"7"])]
     assert verdict("Sessions", requests, losses_after(CUT_OFF)) == "lost"
-
-
-@pytest.mark.parametrize("has_quorum_store", [False, True])
-def test_a_node_stays_behind_for_longer_if_quorum_slots_are_lost(has_quorum_store: bool) -> None:
-    timeline = Timeline()
-    losses = Losses(SwarmScenario(stores=(QUORUM,) * has_quorum_store), timeline)
-    for time in range(30):
-        dead = {1, 2} if time < 10 else {1} if time < 16 else {1, 3}
-        timeline.record(time, Conditions(NODES, NODES, dead=frozenset(dead)))
-    timeline.outages[0].crashed = {1, 2}
-    assert losses.has_none_in_sync(SHARDED, timeline.outages[0]) is has_quorum_store

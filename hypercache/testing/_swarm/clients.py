@@ -8,7 +8,7 @@ from hypercache.testing.cluster.serving.client import PersistentClient
 from hypercache.testing.cluster.standby.pair import is_error
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
     from hypercache.testing._swarm.history import Command, Request
     from hypercache.testing._swarm.scenario import StoreSpec
@@ -17,6 +17,8 @@ if TYPE_CHECKING:
 
 _REFUSALS: Final = ("CLUSTERDOWN", "TRYAGAIN", "BUSY", "OOM", "LOADING", "READONLY", "EXECABORT")
 """The errors after which a command has not run (docs/reference/errors.md)."""
+
+_NO_LOSS: Final = "has no reported loss to accept"
 
 _WRONG_REPLIES: Final = ("WRONGTYPE", "CROSSSLOT")
 """No fault explains these errors. They count as results, so that the check of a reply's type finds them."""
@@ -33,7 +35,16 @@ class Clients:
         self._world = world
         self._idle: defaultdict[tuple[int, StoreSpec], list[PersistentClient]] = defaultdict(list)
 
-    def send(self, machine: Machine[Any], store: StoreSpec, request: Request, label: str, *, replicas: int = 0) -> None:
+    def send(
+        self,
+        machine: Machine[Any],
+        store: StoreSpec,
+        request: Request,
+        label: str,
+        *,
+        replicas: int = 0,
+        succeeded: Callable[[], object] = bool,
+    ) -> None:
         """Send a request to a machine that is up, and record the outcome in it. With ``replicas``, pipeline WAIT behind it."""
         request.machine, request.sent_at = machine.number, self._world.clock.seconds()
         self.pending[request] = label
@@ -55,6 +66,7 @@ class Clients:
             self._end(request, outcome_of(request, reply, is_closed=client.is_closed), reply)
             if request.is_acknowledged:
                 idle.append(client)
+                succeeded()
             else:
                 client.close()
 
@@ -82,7 +94,8 @@ class Clients:
 def outcome_of(request: Request, reply: Any, *, is_closed: bool) -> Outcome:
     """Return what a reply says about a request."""
     if is_error(reply) and not str(reply).startswith(_WRONG_REPLIES):
-        return Outcome.FAILED if str(reply).startswith(_REFUSALS) and not is_closed else Outcome.UNKNOWN
+        is_refusal = str(reply).startswith(_REFUSALS) or _NO_LOSS in str(reply)
+        return Outcome.FAILED if is_refusal and not is_closed else Outcome.UNKNOWN
     if reply is None and request.commands[0][0] == "WATCH":
         return Outcome.FAILED
     return Outcome.UNKNOWN if isinstance(reply, list) and any(map(is_error, reply)) else Outcome.OK

@@ -42,13 +42,10 @@ def _cluster(rng: random.Random) -> SwarmScenario:
     persistence = rng.choices(("none", "log", "snapshot", "storage"), (3, 5, 1, 1))[0]
     memory = rng.choices(list(Memory), (7, 2, 1))[0]
     has_small_limits = rng.random() < 0.3
-    nodes, proxies, replicas = rng.choices((3, 4, 5), (12, 1, 1))[0], int(rng.random() < 0.3), _replicas(rng)
-    # An unused number. Without it, the seeds that tests pin would draw other clusters.
-    rng.random()
     return SwarmScenario(
-        nodes=nodes,
-        proxies=proxies,
-        replicas=replicas,
+        nodes=rng.choices((2, 3, 4, 5), (2, 12, 1, 1))[0],
+        proxies=int(rng.random() < 0.3),
+        replicas=_replicas(rng),
         persistence=persistence,
         fsync=rng.choice(("always", "everysec")) if persistence == "log" else "everysec",
         memory=memory,
@@ -68,26 +65,30 @@ def _replicas(rng: random.Random) -> int:
 
 
 def _stores(rng: random.Random, scenario: SwarmScenario) -> Iterator[StoreSpec]:
-    default = _async_store(rng, StoreSpec(DEFAULT_STORE, replicas=scenario.replicas))
+    default = _ring_store(rng, scenario, StoreSpec(DEFAULT_STORE, replicas=scenario.replicas))
     yield replace(default, workloads=(*default.workloads, Documents.__name__)) if scenario.has_index else default
-    if rng.random() < 0.6:
+    if rng.random() < 0.7:
         # Neither a tier nor a standby takes version vectors.
         has_resolver = rng.random() < 0.15 and not (scenario.has_tier or scenario.has_standby)
-        yield _async_store(rng, StoreSpec("named", replicas=_replicas(rng), has_resolver=has_resolver))
-    for level in (Level.QUORUM, Level.RAFT):
-        if rng.random() < 0.5:
-            yield _with_workloads(rng, StoreSpec(level.value, level))
+        yield _ring_store(rng, scenario, StoreSpec("named", replicas=_replicas(rng), has_resolver=has_resolver))
     if rng.random() < 0.35:
-        first, second = (StoreSpec(name, replicas=scenario.replicas, sharding="off") for name in SWAPPED_STORES)
+        yield _with_workloads(rng, StoreSpec("raft", Level.RAFT))
+    if rng.random() < 0.35:
+        level = _level(rng, scenario)
+        first, second = (StoreSpec(name, level, scenario.replicas, sharding="off") for name in SWAPPED_STORES)
         if rng.random() < 0.6 or scenario.has_tier:
             yield replace(first, workloads=(Flushes.__name__,))
         else:
             yield from (replace(first, workloads=(Swaps.__name__,)), second)
 
 
-def _async_store(rng: random.Random, store: StoreSpec) -> StoreSpec:
-    sharding = rng.choice(("on", "on", "on", "off", "off"))
-    return _with_workloads(rng, replace(store, sharding=sharding, is_resharded=rng.random() < 0.15))
+def _level(rng: random.Random, scenario: SwarmScenario) -> Level:
+    return Level.QUORUM if rng.random() < 0.8 and Level.QUORUM in scenario.levels else Level.ASYNC
+
+
+def _ring_store(rng: random.Random, scenario: SwarmScenario, store: StoreSpec) -> StoreSpec:
+    level, sharding = _level(rng, scenario), rng.choice(("on", "off"))
+    return _with_workloads(rng, replace(store, level=level, sharding=sharding, is_resharded=rng.random() < 0.15))
 
 
 def _with_workloads(rng: random.Random, store: StoreSpec) -> StoreSpec:

@@ -7,6 +7,7 @@ from functools import partial
 from itertools import count
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+from hypercache.listeners import Listeners
 from hypercache.testing._swarm.clients import Clients
 from hypercache.testing._swarm.history import Request
 from hypercache.testing._swarm.scenario import MAXMEMORY_BYTES, Memory
@@ -59,6 +60,7 @@ class Load:
         self.groups: list[Workload] = []  # also the retired ones, and those of dropped stores
         self.stores: dict[StoreSpec, int] = {}  # those that exist, and the state version that a machine needs to know them
         self.values = count(1)
+        self.succeeded: Listeners[[Workload, Request]] = Listeners()  # called at the reply to a read or a write
         self._world = world
         self._losses = losses
         self._random = random.Random(f"load {world.seed}")
@@ -108,7 +110,7 @@ class Load:
         seconds = _RECONNECT_SECONDS if moment is Burst.START else rng.choice((0.01, 0.1, 0.5))
         groups = self._active
         if moment is Burst.NOTICED:
-            groups = [each for each in self.groups if each.store.is_async and not each.needs_own_store]
+            groups = [each for each in self.groups if each.store.is_on_ring and not each.needs_own_store]
         for group in rng.sample(groups, min(len(groups), _BURST_COUNT)):
             retires = moment is Burst.ONSET and rng.random() < (0.8 if group.needs_own_store else 0.2)
             self._world.clock.schedule(rng.random() * seconds, partial(self._send, group, machine, is_write=True, retires=retires))
@@ -116,7 +118,7 @@ class Load:
     def read(self, group: Workload, machine: Machine[Any]) -> Request:
         """Send a read."""
         group.reads.append(request := group.read())
-        self.clients.send(machine, group.store, request, group.name)
+        self.clients.send(machine, group.store, request, group.name, succeeded=partial(self.succeeded, group, request))
         return request
 
     def write(self, group: Workload, machine: Machine[Any]) -> Request:
@@ -124,7 +126,7 @@ class Load:
         store = group.store
         group.writes.append(request := group.write(next(self.values)))
         replicas = group.random.choice((0, 1, 1, store.replicas - 1)) if store.is_async else 0
-        self.clients.send(machine, store, request, group.name, replicas=replicas)
+        self.clients.send(machine, store, request, group.name, replicas=replicas, succeeded=partial(self.succeeded, group, request))
         return request
 
     def can_use(self, machine: Machine[Any], store: StoreSpec) -> bool:

@@ -26,7 +26,7 @@ class StoreSpec:
     """One incarnation of a store."""
 
     name: str
-    level: Level = Level.ASYNC
+    level: Level = Level.QUORUM
     replicas: int = 3
     sharding: str = "on"
     is_resharded: bool = False  # whether the operator may change `sharding`
@@ -40,9 +40,14 @@ class StoreSpec:
         return self.level is Level.ASYNC
 
     @property
+    def is_on_ring(self) -> bool:
+        """Whether the ring places its slots, as it does unless the level is ``raft``."""
+        return self.level is not Level.RAFT
+
+    @property
     def is_unsharded(self) -> bool:
-        """Whether it is an ``async`` store that has one primary throughout the run."""
-        return self.is_async and self.sharding == "off" and not self.is_resharded
+        """Whether it is on the ring, and has one primary throughout the run."""
+        return self.is_on_ring and self.sharding == "off" and not self.is_resharded
 
     def __str__(self) -> str:
         return f"{self.name} ({_differences(self, 'name')})"
@@ -79,7 +84,7 @@ class SwarmScenario:
     has_few_tombstones: bool = False
     has_index: bool = False  # of the default store
     has_standby: bool = False
-    is_held: bool = False  # whether the cluster starts at `LOWEST_LEVEL`
+    is_held: bool = False  # whether the cluster starts at `LOWEST_LEVEL`, which has no ``quorum`` stores
     out_after: int = 0  # ``raft.out_after``; 0 for a time longer than the run
     skew: float = 0.0  # the maximum difference between two clocks, in seconds
     stores: tuple[StoreSpec, ...] = ()
@@ -89,6 +94,11 @@ class SwarmScenario:
     def has_tier(self) -> bool:
         """Whether there are storage nodes."""
         return self.persistence == "storage"
+
+    @property
+    def levels(self) -> list[Level]:
+        """The levels that a new store can have."""
+        return [each for each in Level if not (self.is_held and each is Level.QUORUM)]
 
     def settings(self) -> list[str]:
         """Return the settings of all nodes. The files are small, so that segments, snapshots and compactions are frequent."""

@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING, Any, Final
 from msgspec.structs import replace
 from zope.interface import implementer
 
-from hypercache.cluster_state.state import Level
 from hypercache.config import PluginSettings, Settings
 from hypercache.interfaces import IConflictResolver
 from hypercache.plugin_loader import Plugins, load_plugins
 from hypercache.store import DEFAULT_STORE
+from hypercache.testing._swarm.checks.copies import CopyWatch
 from hypercache.testing._swarm.checks.losses import Losses
 from hypercache.testing._swarm.checks.timeline import Conditions, Timeline
 from hypercache.testing._swarm.load import Load
@@ -63,8 +63,10 @@ class Stage:
         self.timeline = Timeline(scenario.out_after or inf)
         self.losses = Losses(scenario, self.timeline)
         self.load = Load(world, self.losses)
+        self.copies = CopyWatch(self)
         self.cuts: Counter[tuple[int, int]] = Counter()  # how many faults block each link
         self.stopped: set[int] = set()  # the nodes that are stopping or have stopped gracefully
+        self.slow: set[int] = set()  # the nodes whose acks may be so late that they are taken out of sync
         self.restored: set[int] = set()  # the nodes that may exit once, because they have an old data directory
         self.reserved_until = 0.0  # no step begins before this time
         self.has_mapping = False  # whether the operator has mapped a database number
@@ -94,6 +96,8 @@ class Stage:
         operator.run(_START_SECONDS)
         for store in scenario.stores:
             operator.require(world, *creation_of(store))
+            if store.name in NUMBERED_STORES and store.is_async and not scenario.is_held:
+                operator.require(world, STORE, "SET", store.name, "LEVEL", store.level)
             self.load.add_store(store)
         if scenario.has_index:
             operator.require(world, "FT.CREATE", INDEX, "SCHEMA", "v", "NUMERIC")
@@ -119,6 +123,7 @@ class Stage:
             stopped=nodes & self.stopped,
             paused=frozenset(each.number for each in hosts if each.is_asleep),
             sick=frozenset(each.number for each in hosts if each.has_sick_disk),
+            slow=nodes & self.slow,
             cut=frozenset(pair for pair in self.world.wires.cut if nodes.issuperset(pair)),
         )
         self.timeline.record(self.now, conditions)
@@ -126,15 +131,9 @@ class Stage:
     def note_exit(self, host: WholeHost, *, loses_files: bool = False) -> None:
         """Record what a node may have lost, now that its process has ended or begun to stop."""
         self.observe()
-        outage, scenario = self.timeline.current, self.scenario
-        if outage is None:
-            return
-        has_log = scenario.persistence == "log" and not loses_files
-        was_sick = any(host.number in each.conditions.sick for each in outage.moments)
-        if not has_log:
+        outage = self.timeline.current
+        if outage is not None and (loses_files or self.scenario.persistence != "log"):
             outage.emptied.add(host.number)
-        if not has_log or was_sick or not (scenario.fsync == "always" or host.number in self.stopped):
-            outage.crashed.add(host.number)
 
     def restart(self, host: WholeHost) -> None:
         """Start a node unless it is up or has left."""
@@ -164,9 +163,9 @@ def creation_of(store: StoreSpec) -> Command:
     if store.name in NUMBERED_STORES:
         return (STORE, "SET", store.name, "SHARDING", store.sharding)
     command: list[str | int] = [STORE, "CREATE", store.name, "LEVEL", store.level]
-    if store.level is not Level.RAFT:
+    if store.is_on_ring:
         command += ["REPLICAS", store.replicas]
-    if store.is_async and store.sharding != Settings().cluster.sharding:
+    if store.is_on_ring and store.sharding != Settings().cluster.sharding:
         command += ["SHARDING", store.sharding]
     if store.has_resolver:
         command += ["CONFLICT", "version-vector", "RESOLVER", _LaterWrite.name]

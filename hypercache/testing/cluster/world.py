@@ -78,8 +78,7 @@ class World:
             self._add_host(each, member=True)
         self.proxies: dict[int, ProxyHost] = {}
         self.storage_nodes: dict[int, Machine[Any]] = {}  # see `_storage.add_storage_node`
-        self._table: SlotTable | None = None
-        self._table_of: object = None
+        self._tables: dict[tuple[object, ...], SlotTable] = {}
         self._found(weights)
 
     def _found(self, weights: Sequence[int]) -> None:
@@ -142,15 +141,15 @@ class World:
             )
         return replace(settings, cluster=cluster, node=replace(settings.node, zone=host.zone or settings.node.zone))
 
-    def table(self) -> SlotTable:
-        """Return the slot table of the default store in the latest committed state."""
+    def table(self, store: str = DEFAULT_STORE) -> SlotTable:
+        """Return the slot table of a store in the latest committed state."""
         state = self.log.state
-        if self._table is None or self._table_of != (state.ring, state.layout):
+        anchor = anchor_slot(state.layout, store) if store in state.layout.unsharded else None
+        key = state.ring, state.longest_list(), state.replicas_of(store), anchor
+        if key not in self._tables:
             table = SlotTable.of(state.ring, state.longest_list(), state.placement)
-            if DEFAULT_STORE in state.layout.unsharded:
-                table = table.anchored_at(anchor_slot(state.layout, DEFAULT_STORE), state.replicas)
-            self._table_of, self._table = (state.ring, state.layout), table
-        return self._table
+            self._tables[key] = table if anchor is None else table.anchored_at(anchor, state.replicas_of(store))
+        return self._tables[key]
 
     def shut_down_removed(self, host: Machine[Any]) -> None:
         """Shut down a removed node or proxy gracefully."""

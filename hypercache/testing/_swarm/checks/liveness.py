@@ -6,8 +6,6 @@ from typing import TYPE_CHECKING, Any, Final
 from hypercache.testing._swarm.checks.base import Check
 from hypercache.testing._swarm.checks.timeline import RECOVERY_SECONDS
 from hypercache.testing._swarm.history import Violation
-from hypercache.testing._swarm.scenario import StoreSpec
-from hypercache.testing._swarm.stage import STORE
 from hypercache.testing._swarm.workloads.counters import Counter
 from hypercache.testing._swarm.workloads.registers import SWAPPED_STORES
 
@@ -15,6 +13,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
     from hypercache.testing._swarm.history import Request
+    from hypercache.testing._swarm.scenario import StoreSpec
     from hypercache.testing._swarm.workloads.base import Workload
     from hypercache.testing.cluster.machine import Machine
 
@@ -74,40 +73,26 @@ class MajorityServes(_Requests):
 
     def _has_data(self, store: StoreSpec, absent: set[int]) -> bool:
         losses, outage = self._stage.losses, self._stage.timeline.current
-        if store.is_async:
-            return outage is None or not losses.has_none_in_sync(store, outage)
-        return not losses.may_need_recovery(store, absent)
+        if not store.is_on_ring:
+            return True
+        # A slot needs half of its holders.
+        return 2 * len(absent) <= store.replicas and (outage is None or not losses.has_none_in_sync(store, outage))
 
 
 class ClusterRecovers(_Requests):
     """After the repair of all faults, each request gets its reply, each store accepts writes, and all nodes get in sync."""
 
     def run(self) -> Iterator[Violation]:
-        """Repair the faults, and recover the quorum stores that may need it."""
+        """Repair the faults. No operator command follows."""
         stage = self._stage
         self._nemesis.repair()
         if reason := self._wait(lambda: "a node does not stop" if stage.timeline.current else ""):
             yield Violation("no recovery", reason)
-        used = {each.name: each for each in stage.load.stores}
-        for name, definition in stage.world.log.state.stores.items():
-            # A store whose DROP has failed has no workloads, but it can hold up a plan.
-            store = used.get(name, StoreSpec(name, definition.level))
-            if stage.losses.may_need_recovery(store):
-                self._recover(store)
         yield from self._probe("the cluster does not serve", list(stage.load.stores), set())
         if reason := self._wait(stage.world.unsettled_reason):
             yield Violation("the cluster does not settle", reason)
         if request := self._wait(lambda: str(next(iter(stage.load.clients.pending), ""))):
             yield Violation("no reply", request)
-
-    def _recover(self, store: StoreSpec) -> None:
-        """Run RECOVER twice, as the guide says for a ring that has changed."""
-        stage = self._stage
-        stage.losses.recovered_at[store] = stage.now
-        for _ in range(2):
-            reply = stage.operator.ask(stage.world, STORE, "RECOVER", store.name, "ACCEPT-LOSS")
-            stage.world.trace(f"RECOVER {store.name}: {reply}")
-            self._wait(stage.world.unsettled_reason)
 
 
 class FinalReads(_Requests):

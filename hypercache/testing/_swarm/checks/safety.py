@@ -13,8 +13,16 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 
+class CommittedCopies(Check):
+    """In a ``quorum`` store, each copy in sync has each committed write, and so do half of the holders."""
+
+    def run(self) -> Iterator[Violation]:
+        """Yield what was found during the run."""
+        return iter(self._stage.copies.violations)
+
+
 class EqualCopies(Check):
-    """All replicas of the ``async`` stores become equal, and so does the standby, unless the source may have lost data."""
+    """All replicas of the stores on the ring become equal, and so does the standby, unless the source may have lost data."""
 
     def run(self) -> Iterator[Violation]:
         """Compare the records."""
@@ -22,7 +30,7 @@ class EqualCopies(Check):
         if stage.scenario.has_tier:
             # Each node keeps its own part of the tier in memory.
             return
-        stores = [each.store for each in stage.load.groups if each.store.is_async]
+        stores = [each.store for each in stage.load.groups if each.store.is_on_ring]
         may_be_held = any(stage.losses.has_none_in_sync(store, each) for store in stores for each in stage.timeline.outages)
         # A tombstone that only one replica has kept needs a repair round to reach the primary, and another for the others.
         extra_seconds = ReplicationSettings().repair_interval if stage.scenario.has_few_tombstones else 0.0
@@ -75,7 +83,7 @@ class Elections(Check):
     def run(self) -> Iterator[Violation]:
         """Judge each slot election that a node has reported."""
         stage = self._stage
-        stores = {each.name: each for each in stage.load.stores if each.is_async and not each.incarnation}
+        stores = {each.name: each for each in stage.load.stores if each.is_on_ring and not each.incarnation}
         for time, node, name in stage.elections:
             if name in stores and not stage.losses.may_elect(stores[name], time):
                 yield Violation("needless slot election", f"node {node} in {name} at {time:.3f}", "none", time)

@@ -12,6 +12,9 @@ if TYPE_CHECKING:
 LAG_SECONDS: Final = 1.0
 """The longest replication lag, even on a slow link."""
 
+SYNC_SECONDS: Final = 1.5
+"""A write must be on disk after so long."""
+
 RECOVERY_SECONDS: Final = 4.0
 """A node must be in sync after it has been connected to a majority for so long."""
 
@@ -26,6 +29,7 @@ class Conditions:
     stopped: frozenset[int] = frozenset()  # stopping or stopped gracefully
     paused: frozenset[int] = frozenset()
     sick: frozenset[int] = frozenset()  # with a disk fault
+    slow: frozenset[int] = frozenset()  # with links that are too slow for a replica in sync
     cut: frozenset[tuple[int, int]] = frozenset()  # the blocked links between nodes, by sender and receiver
 
     def majorities(self, among: Collection[int]) -> list[frozenset[int]]:
@@ -55,7 +59,8 @@ class Moment:
     def exposed(self) -> frozenset[int]:
         """The nodes whose writes may not reach the majority. A graceful stop loses nothing if there is no other fault."""
         is_planned = self.separated == self.conditions.stopped != self.conditions.nodes and not self.conditions.cut
-        return frozenset() if is_planned and not (self.conditions.paused or self.conditions.sick) else self.separated
+        is_impaired = self.conditions.paused or self.conditions.sick or self.conditions.slow
+        return frozenset() if is_planned and not is_impaired else self.separated
 
 
 @dataclass
@@ -65,8 +70,7 @@ class Outage:
     start: float
     end: float = inf
     moments: list[Moment] = field(default_factory=list)
-    crashed: set[int] = field(default_factory=set)  # the nodes that may have lost their last writes in a restart
-    emptied: set[int] = field(default_factory=set)  # those that may have lost older writes too
+    emptied: set[int] = field(default_factory=set)  # the nodes that may have lost old writes in a restart
     lacks_majority: bool = False  # at some time
     behind_max: int = 0  # the most nodes that were behind at once
 
@@ -92,7 +96,7 @@ class Timeline:
     def record(self, time: float, conditions: Conditions) -> None:
         """Note the current faults."""
         nodes = conditions.nodes
-        down = conditions.dead | conditions.stopped | conditions.paused | conditions.sick
+        down = conditions.dead | conditions.stopped | conditions.paused | conditions.sick | conditions.slow
         failed = down.union(*(nodes - each for each in conditions.majorities(nodes)))
         has_majority = bool(conditions.majorities(nodes - down))
         behind = failed | {node for node, until in self._recovered_at.items() if until > time}

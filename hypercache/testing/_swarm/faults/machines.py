@@ -28,8 +28,8 @@ class Kill(Fault):
 
     def begin(self) -> None:
         """Kill the node."""
-        self.host.die(durable=not self.loses_files)
         self._stage.stopped.discard(self.host.number)
+        self.host.die(durable=not self.loses_files)
         self._stage.note_exit(self.host, loses_files=self.loses_files)
 
     def end(self) -> None:
@@ -46,6 +46,7 @@ class PowerLoss(Kill):
         """Cut the power."""
         super().begin()
         self.host.directory.lose_power(self._random)
+        self._stage.copies.lose_power(self.host.number)
 
 
 class LostFiles(Kill):
@@ -65,9 +66,15 @@ class LostDirectory(LostFiles):
     may_stay = False
 
     def is_possible(self) -> bool:
-        """Return whether no other node is affected by a fault."""
+        """Return whether the other nodes are a majority, and none of them is affected by a fault."""
         moment = self._stage.timeline.moments[-1]
-        return self.host.alive and not moment.separated and moment.behind <= {self.host.number}
+        others = moment.conditions.voters - {self.host.number}
+        return (
+            self.host.alive
+            and 2 * len(others) > len(moment.conditions.voters)
+            and not moment.separated
+            and moment.behind <= {self.host.number}
+        )
 
     def begin(self) -> None:
         """Restart the node on another directory."""
@@ -157,6 +164,22 @@ class Pause(Fault):
     def end(self) -> None:
         """Resume the node."""
         self.host.wake()
+
+
+class LastCopy(Pause):
+    """A node is frozen, and all others restart without the files of their stores."""
+
+    weight = 1.0
+    may_stay = False
+
+    def begin(self) -> None:
+        """Freeze the node, and restart the others."""
+        super().begin()
+        others = [LostFiles(self._stage, each, self._random) for each in self._stage.hosts if each.alive and each is not self.host]
+        for each in others:
+            each.begin()
+        for each in others:
+            each.end()
 
 
 class Stop(Pause):

@@ -14,12 +14,13 @@ if TYPE_CHECKING:
     from hypercache.testing.cluster._whole.host import WholeHost
 
 _KINDS: Final[tuple[type[Fault], ...]] = (
-    *(network.CutOff, network.PartialCut, network.Split, network.AllLinks, network.Reset, network.SlowLinks, network.StandbyLink),
+    *(network.CutOff, network.PartialCut, network.Split, network.AllLinks, network.Reset, network.StandbyLink),
+    *(network.SlowLinks, network.SlowReplica),
     *(machines.Kill, machines.PowerLoss, machines.Blackout, machines.Pause, machines.Stop, machines.SickDisk),
-    *(machines.LostFiles, machines.LostDirectory, machines.OldDirectory, machines.RestartWhileCutOff),
+    *(machines.LostFiles, machines.LostDirectory, machines.OldDirectory, machines.RestartWhileCutOff, machines.LastCopy),
     *(machines.ProxyFailure, machines.StorageFailure),
     *(operator.Join, operator.Remove, operator.Drain, operator.RollingRestart, operator.RaiseLevel),
-    *(operator.SentinelFailover, operator.Reshard, operator.MapStore, operator.Recreate, operator.FlushAll),
+    *(operator.SentinelFailover, operator.Reshard, operator.MapStore, operator.Recreate, operator.FlushAll, operator.AcceptLoss),
 )
 FAULTS: Final = {each.__name__: each for each in _KINDS}
 

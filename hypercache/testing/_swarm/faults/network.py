@@ -1,7 +1,7 @@
 """Faults of the network."""
 
 from itertools import permutations, product
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from hypercache.testing._swarm.faults.base import Fault
 from hypercache.testing.cluster.faults import ROUND_TRIP_SECONDS
@@ -10,6 +10,9 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from hypercache.testing._swarm.scenario import SwarmScenario
+
+_LATE_ROUND_TRIP_SECONDS: Final = (0.2, 1.2)
+"""From less than the lease to more than the time after which a primary drops a replica."""
 
 
 class CutOff(Fault):
@@ -108,6 +111,28 @@ class SlowLinks(Fault):
     def end(self) -> None:
         """Restore them."""
         self._world.wires.slow_down([self.host.number], self._world.machines, 0.0)
+
+
+class SlowReplica(SlowLinks):
+    """A node's acks are late, although it is never silent for long enough to be marked down."""
+
+    weight = 2.5
+
+    def begin(self) -> None:
+        """Slow its links down."""
+        round_trip = self._random.uniform(*_LATE_ROUND_TRIP_SECONDS)
+        self._world.trace(f"its round trip is {round_trip:.3f} s")
+        self._world.wires.slow_down([self.host.number], self._world.machines, round_trip)
+        self._stage.slow.add(self.host.number)
+
+    def is_possible(self) -> bool:
+        """Return whether it is not slow already."""
+        return self.host.number not in self._stage.slow
+
+    def end(self) -> None:
+        """Restore its links."""
+        super().end()
+        self._stage.slow.remove(self.host.number)
 
 
 class StandbyLink(Fault):

@@ -1,12 +1,10 @@
 """Operator actions. They use the documented commands, which a cluster with faults may refuse."""
 
 from dataclasses import replace
-from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.cluster_state.state import Level
 from hypercache.testing._swarm.faults.base import Fault
-from hypercache.testing._swarm.faults.machines import Stop
+from hypercache.testing._swarm.faults.machines import LastCopy, Stop
 from hypercache.testing._swarm.history import Request
 from hypercache.testing._swarm.stage import NUMBERED_STORES, STORE, creation_of
 from hypercache.testing.cluster.standby.pair import is_error
@@ -194,19 +192,13 @@ class Recreate(StoreAction):
 
     def begin(self) -> None:
         """Send the commands. If one fails, the name is not used again."""
-        old, load, losses = self._store(), self._stage.load, self._stage.losses
-        level = self._random.choice(list(Level))
+        old, load = self._store(), self._stage.load
+        level = self._random.choice(self._stage.scenario.levels)
         new = replace(old, level=level, replicas=3, has_resolver=False, is_resharded=False, incarnation=old.incarnation + 1)
         load.remove_store(old)
-        losses.stores.append(new)
 
         def create() -> None:
-            losses.created_between[new] = self._stage.now, inf
-            self._send(creation_of(new), on_created)
-
-        def on_created() -> None:
-            losses.created_between[new] = losses.created_between[new][0], self._stage.now
-            load.add_store(new, self._world.log.state.version)
+            self._send(creation_of(new), lambda: load.add_store(new, self._world.log.state.version))
 
         self._send((STORE, "DROP", old.name), create)
 
@@ -224,3 +216,31 @@ class FlushAll(Action):
         stage, request = self._stage, Request("FLUSHALL", [("FLUSHALL",)])
         stage.losses.flushes.append(request)
         stage.load.clients.send(self.host, stage.scenario.stores[0], request, "all")
+
+
+class AcceptLoss(LastCopy):
+    """The operator gives up the writes that only the frozen node has. Its copy must not undo later writes."""
+
+    weight = 0.7
+
+    def begin(self) -> None:
+        """Inject the fault, and send the commands soon after the node is marked down."""
+        super().begin()
+        self._await_mark()
+
+    def _await_mark(self) -> None:
+        member = self._world.log.state.members.get(self.host.number)
+        if member is not None and not member.is_alive:
+            self._world.clock.schedule(self._random.random(), self._accept)
+        elif self.host.is_asleep:
+            self._world.clock.schedule(_POLL_SECONDS, self._await_mark)
+
+    def _accept(self) -> None:
+        stage = self._stage
+        hosts = [each for each in stage.hosts if each.is_running]
+        if not (hosts and self.host.is_asleep):
+            return
+        for store in [each for each in stage.load.stores if each.is_on_ring]:
+            request = Request("ACCEPT-LOSS", [(STORE, "RECOVER", store.name, "ACCEPT-LOSS")])
+            stage.losses.acceptances.append((store, request))
+            stage.load.clients.send(self._random.choice(hosts), stage.scenario.stores[0], request, "all")

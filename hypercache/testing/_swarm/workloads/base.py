@@ -1,31 +1,46 @@
 """The base class of workloads."""
 
 from abc import ABC, abstractmethod
-from typing import TYPE_CHECKING, Final
+from dataclasses import replace
+from math import inf
+from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.testing._swarm.checks.losses import Reason
-from hypercache.testing._swarm.history import Violation
+from hypercache.testing._swarm.history import Request, Violation
+from hypercache.testing.checker.histories import NEVER, Operation, Outcome
+from hypercache.testing.checker.linearizability import STEPS_MAX_COUNT, find_violation
+from hypercache.testing.checker.ordering import Search
+from hypercache.testing.checker.registers import RegisterModel
 
 if TYPE_CHECKING:
     import random
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
 
     from hypercache.testing._swarm.checks.losses import Excuse, Losses
-    from hypercache.testing._swarm.history import Command, Request
+    from hypercache.testing._swarm.history import Command
     from hypercache.testing._swarm.scenario import StoreSpec
+    from hypercache.testing.checker.histories import Call
+    from hypercache.testing.checker.registers import Model
 
-_TEARING: Final = (Reason.NONE_IN_SYNC, Reason.RECOVERED, Reason.FLUSHED)
+_TEARING: Final = (Reason.NONE_IN_SYNC, Reason.DESTROYED, Reason.RECOVERED, Reason.FLUSHED)
 """The only reasons for which a part of a transaction may be lost."""
+
+_TICKS_PER_SECOND: Final = 10**9
+_INSTANT_SECONDS: Final = 1e-6
 
 
 class Workload(ABC):
-    """One group of keys, its requests, and the rule for its reads. ``name`` is unique, and part of each key."""
+    """One group of keys, its requests, and the rule for its reads. ``name`` is unique, and part of each key.
+
+    Unless its store is ``async``, its history must also be linearizable, with the group as one object.
+    """
 
     groups = 3  # how many groups are written at a time
     lifetime = 12.0  # the mean number of requests to a group. Retired groups keep the evidence of a fault
     write_share = 0.8  # of its requests
     has_transactions = False
     needs_own_store = False
+    model: Model = RegisterModel()  # of the calls that `call_of` returns
 
     def __init__(self, name: str, store: StoreSpec, rng: random.Random, losses: Losses) -> None:
         self.name = name
@@ -49,6 +64,18 @@ class Workload(ABC):
     @abstractmethod
     def judge(self, read: Request, required: list[Request]) -> Iterator[Violation]:
         """Yield what is wrong with a successful read, which must reflect the ``required`` writes."""
+
+    @abstractmethod
+    def call_of(self, request: Request, reply: Any) -> tuple[Call, Any]:
+        """Return a request as a call of `model`, and the result that a reply stands for. Without a reply, any result will do."""
+
+    def background_calls(self) -> Iterator[tuple[float, Call]]:
+        """Yield the calls that the nodes may make by themselves, each with its earliest time."""
+        return iter(())
+
+    def judge_order(self, reads: Sequence[Request]) -> Iterator[Violation]:
+        """Yield what makes some successful reads not linearizable, although `model` does not show it."""
+        return iter(())
 
     def judge_atomicity(self, read: Request, required: list[Request]) -> Iterator[Violation]:
         """Like `judge`, for the rules that hold only if no part of a transaction may be lost."""
@@ -87,6 +114,68 @@ class Workload(ABC):
             if not any(reason in _TEARING for each in reasons.values() for reason in each):
                 yield from self.judge_atomicity(read, required)
             yield from self.judge(read, required)
+        if not self.store.is_async:
+            yield from self._judge_linearizability(self.exact_until())
+
+    def exact_until(self) -> float:
+        """Return the time from which some write may be missing. The history before it is linearizable."""
+        return min((each.since for write in self.writes for each in self.excuses(write)), default=inf)
+
+    def _judge_linearizability(self, until: float) -> Iterator[Violation]:
+        yield from self.judge_order([each for each in self.reads if each.is_acknowledged and each.ended_at < until])
+        requests = [*self.writes, *self.reads]
+        if found := find_violation(self._operations(requests, until), self.model):
+            yield self.violation("not linearizable", str(found), requests[found.blocked.client])
+
+    def _operations(self, requests: Iterable[Request], until: float = inf) -> list[Operation]:
+        """Return the history as the clients knew it at some time. A request's position is its client."""
+        operations = []
+        for client, request in enumerate(requests):
+            is_known = request.is_acknowledged and request.ended_at < until and isinstance(request.reply, request.reply_type)
+            call, result = self.call_of(request, request.reply if is_known else None)
+            start = _ticks(request.sent_at)
+            operation = Operation(client, self.key, call, Outcome.UNKNOWN, None, start, NEVER, request.sent_at)
+            if is_known:
+                end = _ticks(request.ended_at) + 1
+                operation = Operation(client, self.key, call, Outcome.OK, result, start, end, request.sent_at, request.ended_at)
+            if request.outcome is not Outcome.FAILED:
+                operations.append(operation)
+        for time, call in self.background_calls():
+            operations.append(Operation(-1, self.key, call, Outcome.UNKNOWN, None, _ticks(time), NEVER, time))
+        return operations
+
+    # Copies. Each is given as the reply to a read of it.
+
+    def complete_among(self, copies: Mapping[int, Any], now: float) -> list[int]:
+        """Return the nodes whose copy reflects each write that a client knows of."""
+        required, reads = ([each for each in some if each.is_acknowledged] for some in (self.writes, self.reads))
+        verdicts: dict[str, bool] = {}
+
+        def is_complete(copy: Any) -> bool:
+            if repr(copy) not in verdicts:
+                read = self._read_of(copy, now)
+                search = Search(self._operations([*self.writes, *self.reads, read]), self.model, steps_max=STEPS_MAX_COUNT)
+                is_consistent = self._reflects(read, required) and not any(self.judge_order([*reads, read]))
+                verdicts[repr(copy)] = is_consistent and search.order() is not None
+            return verdicts[repr(copy)]
+
+        return [node for node, copy in copies.items() if is_complete(copy)]
+
+    def writes_in(self, copy: Any, now: float) -> list[Request]:
+        """Return the oldest acknowledged writes without an excuse, as far as a copy reflects them."""
+        writes = [each for each in self.writes if each.is_acknowledged and not any(self.excuses(each))]
+        writes.sort(key=lambda each: each.ended_at)
+        read = self._read_of(copy, now)
+        while writes and not self._reflects(read, writes):
+            writes.pop()
+        return writes
+
+    def _read_of(self, copy: Any, now: float) -> Request:
+        time = now + _INSTANT_SECONDS
+        return replace(self.read(), sent_at=time, ended_at=time, outcome=Outcome.OK, reply=copy)
+
+    def _reflects(self, read: Request, required: list[Request]) -> bool:
+        return not any(self.judge(read, required)) and not any(self.judge_atomicity(read, required))
 
     def violation(self, kind: str, detail: str, request: Request) -> Violation:
         """Describe a violation that concerns a request."""
@@ -97,3 +186,7 @@ class Workload(ABC):
 def transaction(*commands: Command) -> list[Command]:
     """Return commands between MULTI and EXEC."""
     return [("MULTI",), *commands, ("EXEC",)]
+
+
+def _ticks(seconds: float) -> int:
+    return int(seconds * _TICKS_PER_SECOND)

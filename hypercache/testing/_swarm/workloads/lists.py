@@ -1,16 +1,19 @@
 """Workloads whose lists collect unique numbers, so that a read names each write that it reflects."""
 
+from itertools import combinations, pairwise
 from types import NoneType
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.cluster_state.state import Level
 from hypercache.testing._swarm.history import Request
 from hypercache.testing._swarm.workloads.base import Workload, transaction
+from hypercache.testing.checker.registers import Effect, States
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Hashable, Iterator, Sequence
 
     from hypercache.testing._swarm.history import Command, Violation
+    from hypercache.testing.checker.histories import Call
 
 _ACCOUNTS_COUNT: Final = 4
 _TRANSFER: Final = (
@@ -44,11 +47,54 @@ class Appends(Workload):
             if write.value and write.value not in found:
                 yield self.violation("lost", f"{write} is missing in {read}, which has {found}", write)
 
+    def call_of(self, request: Request, reply: Any) -> tuple[Call, Any]:
+        """Return a call of a counter, which is the list's length. `judge_order` checks the elements."""
+        if request.kind != "read":
+            return ("incr", 1), reply[-1] if isinstance(reply, list) else reply
+        length = 0 if reply is None else len(self.elements(request))
+        return ("get",), b"%d" % length if length else None
+
+    def judge_order(self, reads: Sequence[Request]) -> Iterator[Violation]:
+        """Check that the list only grows at its end, and has consecutive writes in their order."""
+        reads = sorted(reads, key=lambda each: len(self.elements(each)))
+        for shorter, longer in pairwise(reads):
+            start, whole = self.elements(shorter), self.elements(longer)
+            if start != whole[: len(start)]:
+                yield self.violation("not linearizable", f"{shorter} has {start}, but {longer} has {whole}", shorter)
+        writes = {b"%d" % each.value: each for each in self.writes}
+        for first, second in combinations(self.elements(reads[-1]) if reads else (), 2):
+            if first in writes and second in writes and writes[second].ended_at < writes[first].sent_at:
+                yield self.violation("not linearizable", f"{writes[first]} precedes {writes[second]}", writes[first])
+
+
+class _QueueModel:
+    """The numbers of taken and of waiting jobs."""
+
+    initial = 0, 0
+
+    def apply(self, state: Any, call: Call) -> tuple[Hashable, Any]:
+        taken, waiting = state
+        if call == ("push",):
+            return (taken, waiting + 1), waiting + 1
+        if call == ("take",):
+            return ((taken + 1, waiting - 1), True) if waiting else (state, False)
+        return state, state
+
+    def effect(self, call: Call, answer: Any) -> Effect:
+        return self.unknown_effect(call)
+
+    def unknown_effect(self, call: Call) -> Effect:
+        return Effect(leaves=States.SAME) if call == ("read",) else Effect()
+
+    def marks(self, state: Hashable) -> tuple[Hashable, ...]:
+        return (state,)
+
 
 class Queue(Appends):
     """A job queue with blocking pops. Each job is waiting or taken, and a taken job does not return."""
 
     has_transactions = True
+    model = _QueueModel()
 
     def write(self, value: int) -> Request:
         """Add or take a job."""
@@ -77,6 +123,21 @@ class Queue(Appends):
         yield from super().judge(read, required)
         if len(self.elements(read)) < sum(map(len, read.reply)):
             yield self.violation("torn", f"{read} has a job twice: {read.reply}", read)
+
+    def call_of(self, request: Request, reply: Any) -> tuple[Call, Any]:
+        """Return a call of `_QueueModel`."""
+        if request.kind == "read":
+            return ("read",), tuple(map(len, reply or ()))
+        return (request.kind,), reply is not None if request.kind == "take" else reply
+
+    def judge_order(self, reads: Sequence[Request]) -> Iterator[Violation]:
+        """Check too that no two clients have received the same job."""
+        yield from super().judge_order(reads)
+        until = max((each.ended_at for each in reads), default=0.0)
+        takes = [each for each in self.writes if each.kind == "take" and each.is_acknowledged and each.ended_at < until]
+        for first, second in combinations(takes, 2):
+            if first.reply is not None and first.reply == second.reply:
+                yield self.violation("taken twice", f"{first} and {second} took {first.reply!r}", second)
 
 
 class Transfers(Appends):

@@ -1,7 +1,7 @@
 """Workloads that replace and delete values, so that a read names the last write."""
 
 from math import inf
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.testing._swarm.checks.losses import Excuse
 from hypercache.testing._swarm.history import Request
@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from hypercache.testing._swarm.history import Command, Violation
+    from hypercache.testing.checker.histories import Call
 
 SWAPPED_STORES: Final = ("db1", "db2")
 INDEX: Final = "documents"
@@ -76,6 +77,27 @@ class Register(Workload):
                     kind = "deleted key is back" if write.kind == "delete" else "lost"
                     yield self.violation(kind, f"{read} has {sources[0] if value else 'no value'} after {write}", write)
 
+    def call_of(self, request: Request, reply: Any) -> tuple[Call, Any]:
+        """Return a call of a register. `judge_atomicity` checks the other keys."""
+        match request.kind:
+            case "read":
+                return ("get",), b"%d" % int(reply[0]) if reply and reply[0] else None
+            case "delete":
+                return ("delete",), bool(reply)
+            case "prolong":
+                # It only shows whether there is a value.
+                return ("cas", None, None), not reply
+        return ("set", b"%d" % request.value), True
+
+    def background_calls(self) -> Iterator[tuple[float, Call]]:
+        """Yield the removal of each value that may be evicted or may expire."""
+        lifetime = _SHORT_TTL_SECONDS - _STAMP_SECONDS - self._losses.scenario.skew
+        for write in self.writes:
+            if write.kind == "set briefly":
+                yield write.sent_at + lifetime, ("cas", b"%d" % write.value, None)
+            elif write.value and self.is_evictable:
+                yield write.sent_at, ("delete",)
+
     def _deletions_from(self, write: Request) -> Iterator[Request]:
         return (each for each in self.writes if _may_leave(each, 0) and each.ended_at >= write.sent_at)
 
@@ -94,7 +116,7 @@ class Sessions(Register):
     @property
     def is_evictable(self) -> bool:
         """Whether the nodes evict keys with a TTL."""
-        return self.store.is_async and self._losses.scenario.memory is Memory.EVICTING
+        return self.store.is_on_ring and self._losses.scenario.memory is Memory.EVICTING
 
     def excuses(self, write: Request) -> Iterator[Excuse]:
         """Yield the excuses. With a resolver, a later EXPIRE may keep its node's value."""

@@ -73,6 +73,7 @@ class WholeHost(Host):
         return self.node
 
     def _crash_disk(self, node: SimulatedNode, *, durable: bool) -> None:
+        self._world.ended(self, node, durable)
         # The objects of the dead process keep the original, so their finalizers cannot change the next process's files.
         self.directory = self.directory.copy()
         if not durable:

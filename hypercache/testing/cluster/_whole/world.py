@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from hypercache.config import Settings
     from hypercache.testing.cluster.host import Host
     from hypercache.testing.cluster.machine import Machine
+    from hypercache.testing.cluster.node import SimulatedNode
     from hypercache.testing.cluster.raft_log import SimulatedLog
 
 
@@ -27,6 +28,7 @@ class WholeWorld(World):
 
     def _found(self, weights: Sequence[int]) -> None:
         self.exited: Listeners[[WholeHost, BaseException]] = Listeners()  # called when a fatal error has ended a node
+        self.ended: Listeners[[WholeHost, SimulatedNode, bool]] = Listeners()  # called at each exit, with whether the files remain
         self.committed: Listeners[[ControlState, ControlState]] = Listeners()  # called when the first node applies a change
         self.log = cast("SimulatedLog", ObservedLog(self))
         self.founders = {}

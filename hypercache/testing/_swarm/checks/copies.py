@@ -1,0 +1,195 @@
+"""Looks into the nodes' memory, to see which copies of a ``quorum`` store have the committed writes.
+
+A copy is *complete* if a read of it could end the clients' history. The cluster state says who holds a slot and who claims to be in
+sync. That accuses a node, and excuses nothing.
+"""
+
+from math import inf
+from typing import TYPE_CHECKING, Any, cast
+
+from hypercache.cluster_state.state import Level
+from hypercache.slots import slot_of
+from hypercache.store.replica import Record
+from hypercache.testing._swarm.checks.timeline import SYNC_SECONDS
+from hypercache.values.registry import decoded
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from hypercache.cluster_state.state import ControlState
+    from hypercache.roles.wiring.persistence import LocalPersistence
+    from hypercache.storage_tier.records import StoredRecord
+    from hypercache.store import Store
+    from hypercache.testing._swarm.history import Command, Request, Violation
+    from hypercache.testing._swarm.stage import Stage
+    from hypercache.testing._swarm.workloads.base import Workload
+    from hypercache.testing.cluster._whole.host import WholeHost
+    from hypercache.testing.cluster.node import SimulatedNode
+
+
+class CopyWatch:
+    """Checks the copies at each reply and whenever a node gets in sync, and finds the writes whose last copy a fault destroys."""
+
+    def __init__(self, stage: Stage) -> None:
+        self.violations: list[Violation] = []
+        self._stage = stage
+        self._world = world = stage.world
+        self._files: dict[int, dict[Workload, Any]] = {}  # by node, what a read of its intact files would return
+        self._destroyed_at: dict[int, float] = {}  # by node, when it last lost data
+        self._in_sync_since: dict[int, float] = {}  # by node in sync, since when it has been so with the same slots
+        self._ring_changed_at = -inf
+        world.committed.subscribe(self._committed)
+        world.ended.subscribe(self._ended)
+        stage.load.succeeded.subscribe(self._succeeded)
+
+    # Copies in sync
+
+    def _succeeded(self, group: Workload, request: Request) -> None:
+        if not self._is_watched(group) or group.exact_until() < inf:
+            return
+        holders, copies = self._holders(group), self._copies(group)
+        complete = set(group.complete_among(copies, self._stage.now))
+        destroyed = [each for each in holders if self._destroyed_at.get(each, -inf) >= request.sent_at]
+        if not complete and 2 * len(destroyed) >= len(holders):
+            # The reply was on its way when that happened.
+            self._note_loss(group, copies, min(self._destroyed_at[each] for each in destroyed))
+            return
+        in_sync = {each for each in holders if self._in_sync_since.get(each, inf) < request.sent_at}
+        for number in sorted(filter(self._is_marked_boot, in_sync - complete)):
+            detail = f"node {number} has {copies[number]!r:.100} at the reply to {request}"
+            self.violations.append(group.violation("a copy in sync lacks a write", detail, request))
+        counted = (complete | in_sync).intersection(holders)
+        if request.value and self._ring_changed_at < request.sent_at and 2 * len(counted) < len(holders):
+            detail = f"of the nodes {holders}, only {sorted(counted)} have {request}"
+            self.violations.append(group.violation("too few copies", detail, request))
+
+    def _committed(self, before: ControlState, state: ControlState) -> None:
+        now = self._stage.now
+        if before.ring_version != state.ring_version:
+            self._ring_changed_at = now
+        earlier = self._in_sync_since
+        kept = earlier if (before.ring, before.layout) == (state.ring, state.layout) else {}
+        self._in_sync_since = {number: kept.get(number, now) for number, each in state.members.items() if each.may_be_primary}
+        for number in sorted(filter(self._is_marked_boot, self._in_sync_since.keys() - earlier.keys())):
+            self.violations += self._check_joined(number)
+
+    def _check_joined(self, number: int) -> Iterator[Violation]:
+        """Yield the groups that are complete only at other nodes in sync. While a slot waits for a holder, none of them may be."""
+        for group in self._groups_of(number):
+            copies = {node: copy for node, copy in self._copies(group).items() if self._is_marked_boot(node)}
+            if any(each != copies[number] for each in copies.values()) and group.exact_until() == inf:
+                complete = group.complete_among(copies, self._stage.now)
+                if complete and number not in complete:
+                    detail = f"node {number} has {copies[number]!r:.100} at {self._stage.now:.3f}"
+                    yield group.violation("in sync too early", detail, group.writes[-1])
+
+    def _is_marked_boot(self, number: int) -> bool:
+        """Return whether a node is in sync, and the process that has said so is still up."""
+        host = self._world.hosts.get(number)
+        if host is None or not host.alive or number not in self._in_sync_since:
+            return False
+        return self._world.log.state.members[number].boot == host.identity.boot
+
+    # Destroyed copies
+
+    def _ended(self, host: WholeHost, node: SimulatedNode, has_files: bool) -> None:
+        """Record what the files of a process have. Only a log or a last snapshot on a healthy disk keeps all its writes."""
+        stage, number = self._stage, host.number
+        if not _is_loading(node):
+            self._files[number] = {group: self._read(group, node) for group in self._groups_of(number)}
+        is_saved = stage.scenario.persistence == "log" or (stage.scenario.persistence == "snapshot" and number in stage.stopped)
+        was_sick = any(number in each.conditions.sick for each in stage.timeline.during(stage.now - SYNC_SECONDS, stage.now))
+        if was_sick or not (has_files and is_saved):
+            self._destroy(number, list(self._files.get(number, ())))
+
+    def lose_power(self, number: int) -> None:
+        """Destroy the copies that a node which has just died may not have synced."""
+        if self._stage.scenario.fsync == "always":
+            return
+        since = self._stage.now - SYNC_SECONDS
+        groups = list(self._files.get(number, ()))
+        if self._in_sync_since.get(number, inf) < since:
+            groups = [each for each in groups if any(since < one.ended_at for one in (*each.writes, *each.reads))]
+        self._destroy(number, groups)
+
+    def _destroy(self, number: int, groups: list[Workload]) -> None:
+        now = self._destroyed_at[number] = self._stage.now
+        for group in groups:
+            destroyed = self._files[number].pop(group)
+            if not self._is_watched(group):
+                continue
+            copies = self._copies(group)
+            if destroyed in copies.values():
+                continue
+            if group.exact_until() < inf or group.complete_among({**copies, number: destroyed}, now) == [number]:
+                self._note_loss(group, copies, now)
+
+    def _note_loss(self, group: Workload, copies: dict[int, Any], time: float) -> None:
+        """Excuse the writes that none of the remaining copies has."""
+        kept = max((group.writes_in(each, self._stage.now) for each in copies.values()), key=len, default=[])
+        self._world.trace(f"[{group.name}] the last complete copy is destroyed; {len(kept)} writes remain")
+        for write in group.writes:
+            if write not in kept:
+                self._stage.losses.destroyed_at.setdefault(write, time)
+
+    # Reading a copy
+
+    def _is_watched(self, group: Workload) -> bool:
+        return group.store.level is Level.QUORUM and group.store in self._stage.load.stores and bool(group.writes)
+
+    def _groups_of(self, number: int) -> list[Workload]:
+        return [each for each in self._stage.load.groups if self._is_watched(each) and number in self._holders(each)]
+
+    def _holders(self, group: Workload) -> tuple[int, ...]:
+        name = group.store.name
+        return self._world.table(name).replicas(slot_of(group.key.encode()), self._world.log.state.replicas_of(name))
+
+    def _copies(self, group: Workload) -> dict[int, Any]:
+        """Return what a read would get from each holder's memory or intact files, and under 0 from the storage tier."""
+        copies = {0: self._read(group, None)} if self._stage.scenario.has_tier else {}
+        for number in self._holders(group):
+            node = self._world.hosts[number].node
+            if node is not None and not _is_loading(node):
+                copies[number] = self._read(group, node)
+            elif group in self._files.get(number, ()):
+                copies[number] = self._files[number][group]
+        return copies
+
+    def _read(self, group: Workload, node: SimulatedNode | None) -> Any:
+        """Return the reply to a group's read, without the side effects of running it."""
+        name = group.store.name
+        store = None if node is None else node.keyspace.stores.get(name)
+
+        def reply_to(command: Command) -> Any:
+            value = self._value(name, store, str(command[1]).encode())
+            match command[0]:
+                case "MGET":
+                    return [self._value(name, store, str(each).encode()) for each in command[1:]]
+                case "HMGET":
+                    return [value and value[str(command[2]).encode()]]
+                case "LRANGE":
+                    return list(value or ())
+            return value
+
+        commands = group.read().commands
+        return [reply_to(each) for each in commands[1:-1]] if len(commands) > 1 else reply_to(commands[0])
+
+    def _value(self, name: str, store: Store | None, key: bytes) -> Any:
+        record: Record | StoredRecord | None = None
+        if store is not None and (found := store.table.record(key)) is not None:
+            record = Record(*found)
+        elif store is None or not store.tombstone(key) or store.is_evicted(key):
+            record = self._record_in_tier(name, key, 0 if store is None else store.floor)
+        if record is None or record.value is None:
+            return None
+        has_expired = 0 < record.deadline <= 1000 * max(each.wall() for each in self._world.hosts.values())
+        return None if has_expired else decoded(record.value)
+
+    def _record_in_tier(self, name: str, key: bytes, floor: int) -> StoredRecord | None:
+        hosts: Any = self._world.storage_nodes.values()
+        records = [record for each in hosts if (record := each.backend.record(name, key)) is not None and record.stamp > floor]
+        return max(records, key=lambda each: each.stamp, default=None)
+
+
+def _is_loading(node: SimulatedNode) -> bool:
+    return cast("LocalPersistence", node.parts.data.persistence).loading
