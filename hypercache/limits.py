@@ -137,6 +137,8 @@ REPLICATION_RETRY_MAX_MS: Final = 5000
 RECONNECT_FIRST_SECONDS: Final = 0.1
 RECONNECT_MAX_SECONDS: Final = 5.0
 CLOCK_SKEW_MAX_SECONDS: Final = 60.0
+STAMP_MAX_MS: Final = 1 << 46
+"""The latest time of a valid stamp, in the year 4199. Batches use the clock's highest bit as a flag."""
 MAX_NODES_COUNT: Final = 1024
 VNODES_COUNT: Final = 128
 VNODES_MAX_COUNT: Final = 4096

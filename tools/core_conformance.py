@@ -61,6 +61,7 @@ if TYPE_CHECKING:
     from hypercache.resp.lua.runner import Scripting, ScriptRun
     from hypercache.resp.parser import RequestParser
     from hypercache.resp.pubsub.channels import Channels
+    from hypercache.resp.pubsub.held_messages import HeldMessages
     from hypercache.resp.pubsub.remote import NoRemoteChannels
     from hypercache.resp.pubsub.tracking import Trackers, Tracking
     from hypercache.resp.session import Session
@@ -138,6 +139,7 @@ if TYPE_CHECKING:
     server_stats: list[contracts.ServerStatsLike[Command]] = [cast("ServerStats", ...)]
     remote_channels: list[contracts.RemoteChannelsLike] = [cast("ClusterPubSub", ...), cast("NoRemoteChannels", ...)]
     tracking: list[contracts.TrackingLike] = [cast("Tracking", ...)]
+    held_messages: list[contracts.HeldMessagesLike] = [cast("HeldMessages", ...)]
     globs: list[contracts.GlobLike] = [cast("Glob", ...)]
     channels: list[contracts.ChannelsLike[Session]] = [cast("Channels", ...)]
     trackers: list[contracts.TrackersLike] = [cast("Trackers", ...)]

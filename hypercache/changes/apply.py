@@ -6,9 +6,10 @@ from hypercache.changes.merge import VersionedStore, receive, received_vector
 from hypercache.changes.message_builder import FLUSH_COMMAND, RecordLike
 from hypercache.changes.record_batches import apply_records
 from hypercache.changes.record_codec import EVICTED, SETS, stamp_in, value_in, value_set
-from hypercache.changes.stamps import STAMP_MAX_MS, deadline_of, is_valid_stamp, milliseconds_of
+from hypercache.changes.stamps import deadline_of, is_valid_stamp, milliseconds_of
 from hypercache.changes.version_vectors import Version
 from hypercache.errors import MalformedMessageError
+from hypercache.limits import STAMP_MAX_MS
 from hypercache.values import Encoded
 from hypercache.values._decoded_ahead import DecodedAhead
 from hypercache.wire import ErrorCode, Operation, Status

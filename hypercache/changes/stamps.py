@@ -6,11 +6,11 @@ ints compares (hlc, origin).
 
 from typing import Final
 
+from hypercache.limits import STAMP_MAX_MS
+
 COUNTER_BITS: Final = 16
 ORIGIN_BITS: Final = 64
 ORIGIN_MASK: Final = (1 << ORIGIN_BITS) - 1
-STAMP_MAX_MS: Final = 1 << 46
-"""The latest time of a valid stamp, in the year 4199. Batches use the clock's highest bit as a flag."""
 _MS_SHIFT: Final = COUNTER_BITS + ORIGIN_BITS
 _NS_PER_MS: Final = 1_000_000
 _TTL_BITS: Final = 64

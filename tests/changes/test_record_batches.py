@@ -6,13 +6,13 @@ from typing import Any
 import pytest
 
 from hypercache.changes import apply
-from hypercache.changes.apply import DONE, FULL, REFUSED, RETRY_LATER, Applier
+from hypercache.changes.apply import DONE, FULL, REFUSED, Applier
 from hypercache.changes.message_builder import deletion_of
 from hypercache.changes.outbox import Change
 from hypercache.changes.record_batches import apply_records, encode_keys_batch, encode_records_batch
 from hypercache.changes.record_codec import EVICTED, RECORD, TOMBSTONE, entry
 from hypercache.changes.stamps import make_stamp
-from hypercache.limits import DELTA_VALUE_MIN_BYTES, REPLICATION_RUN_BYTES
+from hypercache.limits import DELTA_VALUE_MIN_BYTES, REPLICATION_RUN_BYTES, STAMP_MAX_MS
 from hypercache.store import Keyspace
 from hypercache.values import Encoded, encoded, type_of
 from hypercache.values.hashes import Hash
@@ -188,13 +188,14 @@ def test_received_record_turns_a_journaled_deadline_change_into_a_full_record() 
     assert store.dirty == {b"k": 0}
 
 
-def test_batch_stops_at_a_future_stamp_or_a_full_store() -> None:
+def test_batch_stops_at_an_invalid_stamp_or_a_full_store() -> None:
     target = keyspace(5)
     store = store_of(target)
     records = [entry(RECORD, b"%d" % number, make_stamp(NOW_MS, 6, number), 0, b"v") for number in range(3)]
     ahead = entry(RECORD, b"ahead", make_stamp(NOW_MS + 3_600_000, 6), 0, b"v")
-    assert applied(target, SlotRecords("default", (records[0], ahead, records[1])).encode_payload()) is RETRY_LATER
-    assert [store.peek(b"%d" % number) for number in range(2)] == [b"v", None]
+    invalid = entry(RECORD, b"invalid", make_stamp(STAMP_MAX_MS + 1, 6), 0, b"v")
+    assert applied(target, SlotRecords("default", (records[0], ahead, invalid, records[1])).encode_payload()) is REFUSED
+    assert [store.peek(key) for key in (b"0", b"ahead", b"invalid", b"1")] == [b"v", b"v", None, None]
     target.maxmemory = 1
     assert applied(target, SlotRecords("default", (records[2],)).encode_payload()) is FULL
     assert store.peek(b"2") is None

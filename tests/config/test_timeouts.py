@@ -16,12 +16,12 @@ def test_derived_values_equal_the_declared_defaults() -> None:
 @pytest.mark.parametrize(
     ("given", "expected"),
     [
-        ("cluster.failover_after=0.6", (0.6, 0.25, 0.5, 0.5)),
-        ("cluster.failover_after=3", (3, 0.5, 2, 1)),
-        ("cluster.heartbeat=2", (4.8, 2, 2, 1)),
-        ("cluster.heartbeat=0.1", (1.2, 0.1, 1, 1)),
+        ("cluster.failover_after=0.6", (0.6, 0.25, 0.15, 0.5)),
+        ("cluster.failover_after=3", (3, 0.5, 0.75, 1)),
+        ("cluster.heartbeat=2", (4.8, 2, 1.2, 1)),
+        ("cluster.heartbeat=0.1", (1.2, 0.1, 0.3, 1)),
         ("cluster.failover_after=0.6 cluster.heartbeat=0.1 replication.lease=5 raft.election=3", (0.6, 0.1, 5, 3)),
-        ("cluster.failover_after=0.6 raft.lease=true", (0.6, 0.25, 0.5, 1)),
+        ("cluster.failover_after=0.6 raft.lease=true", (0.6, 0.25, 0.15, 1)),
     ],
 )
 def test_only_the_settings_that_are_not_given_are_derived(given: str, expected: tuple[float, ...]) -> None:

@@ -170,7 +170,8 @@ def test_wait_does_not_count_a_replica_until_it_accepts_a_write(monkeypatch: pyt
     def refuse(data: bytes) -> None:
         raise MalformedMessageError("unknown value type code")
 
-    cluster = SimulatedCluster(3)
+    cluster = SimulatedCluster(3, level="async")
+    assert cluster.wait_reply(cluster.send(1, b"EXISTS", b"n")) == 0  # The primary renews its lease.
     with monkeypatch.context() as earlier_release:
         earlier_release.setattr(replica, "decoded_or_opaque", refuse)
         assert cluster.ask_and_run(1, b"NOTE.SET", b"n", b"text") == b"OK"

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from hypercache.changes.stamps import is_valid_stamp
 from hypercache.errors import CommandError
 from hypercache.levels import RAFT, level_of
+from hypercache.limits import STAMP_MAX_MS
 from hypercache.resp._limits import DUMP_PAGE_BYTES
 from hypercache.resp.arguments import parse_int
 from hypercache.resp.array_reply import ArrayBuilder
@@ -45,6 +45,7 @@ _ALL: Final = 1 << 62
 _STEP_KEYS_COUNT: Final = 128
 _STAMP_DIGITS: Final = 39
 # A stamp has its clock above the 64-bit origin. The clock has its milliseconds above a 16-bit counter.
+_STAMP_END: Final = (STAMP_MAX_MS + 1) << 80
 
 
 def checked_slots(session: Session, version: bytes, first: int = 0, end: int = SLOTS) -> Sequence[int] | None:
@@ -213,7 +214,7 @@ def share_clock(session: Session, args: list[bytes]) -> bytes:
 
 
 def _flush_stamp(session: Session, stamp: bytes) -> int:
-    if not stamp.isdigit() or len(stamp) > _STAMP_DIGITS or not is_valid_stamp(int(stamp)):
+    if not stamp.isdigit() or len(stamp) > _STAMP_DIGITS or not 0 < int(stamp) < _STAMP_END:
         raise CommandError("ERR the flush stamp is invalid")
     return int(stamp)
 
