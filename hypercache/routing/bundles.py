@@ -14,7 +14,7 @@ from hypercache.errors import BusyError, DeadlineError, LinkLostError, MessageTo
 from hypercache.resp.execution.local_run import NOT_YET_REPLY
 from hypercache.resp.parser import RequestParser
 from hypercache.routing._origins import note_timeout
-from hypercache.routing.forwarding import CommandTask, did_not_run, positions_flag, refuse
+from hypercache.routing.forwarding import CommandTask, did_not_run, is_lost, positions_flag, refuse
 from hypercache.routing.pending_batch import collect_replies
 from hypercache.routing.retry_queue import RetryQueue
 from hypercache.wire.codes import CommandFlag
@@ -122,7 +122,7 @@ class Bundles:
         lost, first = self._forwarding.lost_request(bundle.node, link, number, bundle.deadline - self._timeout), 0
         for forwarded_batch in bundle.untaken():
             session, tasks = forwarded_batch.session, _tasks(forwarded_batch, bundle.deadline)
-            if number and isinstance(response, LinkLostError):
+            if number and is_lost(response):
                 self._forwarding.note_lost(lost, session, tasks, first)
             first += len(tasks)
             self._forwarding.handle_response(bundle.node, session, tasks, response)

@@ -255,7 +255,7 @@ class Forwarding:
                 response = wire.CommandReply(replies)
                 if writes:
                     session.writes.ended_at(store, node, position)
-            elif isinstance(response, LinkLostError):
+            elif is_lost(response):
                 self.note_lost(self.lost_request(node, link, number, sent_at), session, tasks)
             elif isinstance(response, DeadlineError):
                 note_timeout(session, number, session)
@@ -350,7 +350,7 @@ class Forwarding:
         return LostRequest(node, number, self._version_at(sent_at), link_id)
 
     def note_lost(self, lost: LostRequest | None, session: Session, tasks: list[CommandTask], first: int = 0) -> None:
-        """Set `CommandTask.lost` if the writes of a request may be resent. Call it before `handle_response` gets the lost link.
+        """Set `CommandTask.lost` if the writes of a request may be resent. Call it before `handle_response`, if `is_lost`.
 
         ``first`` is the index of the first task in the request.
         """
@@ -364,6 +364,7 @@ class Forwarding:
 
     def handle_response(self, node: int, session: Session, tasks: list[CommandTask], response: Message | RequestError) -> None:
         """Handle a node's response to tasks, and retry those that may be retried."""
+        may_resend = is_lost(response) and lost_request_of(tasks) is not None
         if isinstance(response, wire.GenericError):
             response = RefusedError(response.error_code, response.message)
         if isinstance(response, wire.CommandReply):
@@ -371,7 +372,7 @@ class Forwarding:
         elif isinstance(response, BusyError) or (isinstance(response, RefusedError) and response.code in _NOT_RUN):
             did_not_run(node, session, tasks)
             self.schedule_retry(session, tasks)
-        elif isinstance(response, LinkLostError) and lost_request_of(tasks) is not None:
+        elif may_resend:
             # They run at the next primary, or the client learns that their outcome is unknown. WAIT need not doubt them.
             did_not_run(node, session, tasks)
             self.schedule_retry(session, tasks)
@@ -439,6 +440,11 @@ class Forwarding:
         """Route tasks again after a delay."""
         self.retried += len(tasks)
         self._retry(session, tasks)
+
+
+def is_lost(response: Message | RequestError) -> bool:
+    """Return whether a request has ended in such a way that the next primary may know its outcome."""
+    return isinstance(response, LinkLostError) or response == wire.GIVEN_UP
 
 
 def lost_request_of(tasks: Iterable[CommandTask]) -> LostRequest | None:

@@ -70,6 +70,26 @@ def test_transaction_or_script_gets_its_reply(kind: str, entry: str) -> None:
     assert scene.final_values() == {b"2"}
 
 
+@pytest.mark.parametrize("entry", ["successor", "third", "proxy"])
+@pytest.mark.parametrize("mode", [("PING",), ("CLIENT", "IMPORT-SOURCE", "ON")], ids=["compiled", "Python"])
+def test_write_that_its_primary_has_given_up_gets_its_reply_from_the_next_one(entry: str, mode: tuple[str, ...]) -> None:
+    scene = Scene()
+    cluster = scene.cluster
+    number, (client,) = connect(scene, entry)
+    client.ask(*mode)
+    scene.cut_off(scene.successor if entry == "third" else scene.third)
+    client.send("INCR", scene.key)
+    cluster.run(0.05)
+    forwarding = cluster.world.machines[number].node.server.router.forwarding
+    assert forwarding.waiting == 1
+    cluster.node(scene.primary).sharding.replication.committer.discard()
+    cluster.wait(lambda: not forwarding.waiting, step=0.0001)
+    cluster.kill(scene.primary)
+    cluster.heal()
+    assert scene.replies(client) == [2]
+    assert scene.final_values() == {b"2"}
+
+
 def test_replies_travel_on_the_python_paths_too() -> None:
     scene = Scene()
     number = scene.cluster.add_proxy()

@@ -221,4 +221,4 @@ class GenericError(Message, frozen=True, gc=False):
 
 
 GIVEN_UP: Final = GenericError(ErrorCode.INTERNAL_ERROR, 0, "its replicas have not confirmed it as their primary")
-"""The response to commands whose wait for a commit has failed. The sender repeats reads, and reports writes as unknown."""
+"""The response to commands whose wait for a commit has failed. The sender treats them like those of a lost link."""
