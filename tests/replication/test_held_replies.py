@@ -1,5 +1,6 @@
 """No reply leaves a node before the writes that it reflects are committed, and the lease is valid."""
 
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -165,6 +166,56 @@ def test_a_plugin_sees_the_reply_to_its_call_only_after_the_commit() -> None:
     trio.withhold_acks()
     trio.cluster.send(trio.primary, "LATER.INCR", "k")
     assert trio.held_until_acks(seen_by_plugin) == [b":1\r\n"]
+
+
+@pytest.mark.parametrize("runs", [1, 2], ids=["Python", "compiled"])
+@pytest.mark.parametrize("end", ["", "redis.call('SELECT', 'b')"], ids=["stays", "returns"])
+def test_a_script_waits_for_the_store_that_it_selects(end: str, runs: int) -> None:
+    trio = Trio()
+    assert trio.cluster.ask(1, "HYPERCACHE.STORE", "CREATE", "b", "REPLICAS", 1) == b"OK"
+    trio.cluster.run(1.0)
+    assert trio.cluster.primary("b") == trio.primary
+    client = trio.cluster.client(trio.primary, "b")
+    script = "EVAL", f"redis.call('SELECT', 0) local n = redis.call('INCR', 'k') {end} return n", 0
+    assert runs == 1 or client.ask(*script) == 1
+    assert trio.cluster.ask(trio.primary, "SET", "earlier", 2) == b"OK"
+    trio.withhold_acks()
+    assert trio.held_until_acks(client.send(*script)) == [runs]
+
+
+@entry_nodes
+@pytest.mark.parametrize("is_given_up", [False, True])
+def test_migrate_sends_only_a_committed_value(node: str, is_given_up: bool) -> None:
+    trio, sent = Trio(), []
+    for number in trio.nodes.values():
+        trio.cluster.node(number).server.local.targets = SimpleNamespace(send=lambda _, requests, done: sent.append(requests))
+    trio.withhold_acks()
+    trio.cluster.send(trio.primary, "SET", "k", 1)
+    trio.cluster.run(0.01)
+    replies = trio.cluster.send(trio.nodes[node], "MIGRATE", "target.invalid", 6379, "k", 0, 1000)
+    if is_given_up:
+        trio.cluster.run(0.01)
+        trio.cluster.node(trio.primary).sharding.replication.committer.discard()
+        assert is_unknown(trio.cluster.wait_reply(replies))
+        assert not sent
+    else:
+        assert trio.held_until_acks(sent)[0][-1][:2] == [b"RESTORE", b"k"]
+
+
+@entry_nodes
+@pytest.mark.parametrize("stops", ["primary", "other"])
+def test_a_graceful_stop_sends_the_held_replies(node: str, stops: str) -> None:
+    trio = Trio()
+    trio.withhold_acks()
+    replies = trio.cluster.send(trio.nodes[node], "INCR", "k")
+    trio.cluster.run(0.01)
+    machine = trio.cluster.world.machines[trio.nodes[stops]]
+    machine.stop(durable=False)
+    trio.cluster.run(SHORT_SECONDS)
+    assert not replies
+    trio.cluster.resume(trio.slow)
+    trio.cluster.wait(lambda: not machine.alive)
+    assert replies == [1]
 
 
 def test_the_dashboard_waits_for_the_commit() -> None:

@@ -15,6 +15,7 @@ from hypercache.resp.acl._audit import is_audited, outcome_of
 from hypercache.resp.commands.cluster.shard_queries import share_request
 from hypercache.resp.contracts import StoreLike
 from hypercache.resp.execution.call import OUT_OF_MEMORY, call
+from hypercache.resp.execution.dependencies import depend_on_stores
 from hypercache.resp.execution.engine_factory import engine_for
 from hypercache.resp.execution.internal_request import needs_declared_keys
 from hypercache.resp.execution.read_only import writes_selected_store
@@ -198,13 +199,18 @@ class Scripting:
 
     def ended(self) -> bool:
         """Handle the end of a script that the compiled core ran. Return True if it was suspended, so its reply is deferred."""
-        self._run = None
+        self._end_run()
         self._script_session().resp = 2
         if self._has_selected and (copies := self._server.cluster.copies) is not None:
             # The position in the script's reply must cover its writes to the other store.
             copies.written.position()
         self._has_selected = False
         return self._server.scheduler.suspended
+
+    def _end_run(self) -> None:
+        run, self._run = self._run, None
+        if run is not None and run.store is not run.caller.store:
+            depend_on_stores(run.caller, run.store, writes=not run.reads_only)
 
     def _perform(self, session: Session, run: ScriptRun) -> bytes:
         internal = self._script_session()
@@ -216,7 +222,7 @@ class Scripting:
         try:
             result = script.runtime.run(script.body, session.resp, int(request[2]), request[3:], named=script.named)
         finally:
-            self._run = None
+            self._end_run()
             internal.store, internal.resp, internal.no_touch = before, 2, False
             if session.tracking is not None:
                 for store, keys in run.reads.items():
@@ -403,6 +409,9 @@ class Scripting:
             if not (run.reads_only or session.keyspace.numbers_of(run.store.name)):
                 # A script that starts in a database was noticed then.
                 self._server.admission.write_watch.notice_store(session.store.name, f"a script of client {run.caller.address}")
+            for store in (run.store, session.store):
+                # The caller's own store may have no replicas, and then adds no dependency.
+                depend_on_stores(run.caller, store, writes=not run.reads_only)
             run.store, self._has_selected = session.store, True
         return True
 

@@ -1,7 +1,7 @@
 """MIGRATE: moves keys to another HyperCache or Redis server.
 
 Other clients are served meanwhile, so a key may change in transit. A key is deleted locally only if it is unchanged; otherwise it
-is sent again.
+is sent again. A value is sent only after its commit.
 """
 
 from functools import partial
@@ -13,10 +13,13 @@ from hypercache.core.dumps import crc64, restore
 from hypercache.errors import CommandError, MalformedMessageError
 from hypercache.resp.arguments import SYNTAX_ERROR, parse_int
 from hypercache.resp.execution.batch import batch_request, marks_request, run_batch
+from hypercache.resp.execution.dependencies import depend_on_stores
+from hypercache.resp.execution.failover import NOT_COMMITTED
 from hypercache.resp.execution.internal_request import submit
 from hypercache.resp.metadata.traits import AUDITED
 from hypercache.resp.replies import OK, error, null_array, simple
 from hypercache.resp.reply_scanner import elements, text_of
+from hypercache.resp.session import internal_session
 from hypercache.resp.table import command
 from hypercache.values.rdb import module_code, with_footer
 
@@ -82,6 +85,16 @@ class _Migration:
     def start(self, keys: Sequence[bytes]) -> None:
         self._rounds += 1
         read: dict[bytes, _SentKey] = {}
+        session = self._session
+        # The client's own dependencies are taken only with its reply.
+        reader = internal_session(session.server, session.store, session.last_ms)
+        depend_on_stores(reader, reader.store, writes=False)
+
+        def send(is_committed: bool) -> None:
+            if is_committed:
+                self._send({key: read[key] for key in keys})
+            else:
+                self._end(error(f"ERR {NOT_COMMITTED}"))
 
         def on_dump(key: bytes, reply: bytes) -> None:
             if not self._rounds:
@@ -92,12 +105,17 @@ class _Migration:
             mark, dumped, deadline = elements(reply)
             exists = not dumped.startswith((b"$-1", b"_"))
             read[key] = _SentKey(text_of(elements(mark)[0]), text_of(dumped) if exists else None, max(0, int(deadline[1:])))
-            if len(read) == len(keys):
-                self._send({key: read[key] for key in keys})
+            if len(read) < len(keys):
+                return
+            depend_on_stores(reader, reader.store, writes=False)
+            if (wait := reader.dependencies.take()) is None:
+                send(is_committed=True)
+            else:
+                wait.hold(send)
 
         for key in keys:
             parts = [marks_request([key]), [b"DUMP", key], [b"PEXPIRETIME", key]]
-            submit(self._session, batch_request({}, [key], parts), partial(on_dump, key))
+            submit(session, batch_request({}, [key], parts), partial(on_dump, key))
 
     def _end(self, reply: bytes) -> None:
         self._rounds = 0
