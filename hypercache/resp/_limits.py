@@ -26,6 +26,11 @@ WAIT_REPEATED_RESPONSE_SECONDS: Final = 1.0
 # The arguments of all commands between MULTI and EXEC, except for the largest command.
 TRANSACTION_MAX_BYTES: Final = 256 * MIB
 
+# Pub/sub
+
+# While this much waits for a commit on a node, a PUBLISH that would wait too is refused.
+HELD_MESSAGES_MAX_BYTES: Final = 256 * MIB
+
 # Commands on all nodes
 
 # Approximate number of keys per page when a node lists its share of a store.

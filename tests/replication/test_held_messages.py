@@ -4,6 +4,7 @@ from typing import Any
 
 import pytest
 
+from hypercache.resp.pubsub import held_messages
 from tests.replication.test_held_replies import SHORT_SECONDS, Trio, entry_nodes, is_unknown
 
 SET, PUBLISH = ("SET", "k", 1), ("PUBLISH", "news", "hello")
@@ -86,6 +87,24 @@ def test_a_message_does_not_wait_for_the_writes_of_others(commands: list[Any]) -
     trio.cluster.run(0.01)
     trio.cluster.client(trio.primary).send_all(*commands)
     assert trio.messages() == [b"hello"]
+
+
+@pytest.mark.parametrize("is_given_up", [False, True])
+def test_a_message_is_refused_while_too_many_are_held(is_given_up: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(held_messages, "HELD_MESSAGES_MAX_BYTES", 10_000)
+    trio, large = Audience("SUBSCRIBE", "news"), b"x" * 10_000
+    first, second = (trio.cluster.client(trio.primary) for _ in range(2))
+    first.send_all(SET, ("PUBLISH", "news", large))
+    trio.cluster.run(0.01)
+    if is_given_up:
+        trio.cluster.node(trio.primary).sharding.replication.committer.discard()
+        trio.cluster.run(0.01)
+    second.send_all(SET, PUBLISH)
+    trio.cluster.run(0.01)
+    assert trio.after_acks() == [b"hello" if is_given_up else large]
+    assert str(second.replies[1]).startswith("OOM ") is not is_given_up
+    first.send_all(SET, ("PUBLISH", "news", "later"))
+    assert trio.messages()[-1] == b"later"
 
 
 def test_the_messages_of_writes_that_are_given_up_are_dropped() -> None:

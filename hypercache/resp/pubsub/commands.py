@@ -184,6 +184,8 @@ def _publish(session: Session, kind: int, channel: bytes, message: bytes) -> int
     if commits is None or not position or not channels.held.must_hold(commits, position):
         dependencies.write_position = 0
         return channels.publish(kind, channel, message)
+    if channels.held.is_full:
+        raise CommandError("OOM too many messages are waiting for the commit of earlier writes")
     channels.held.add(commits, position, kind, channel, message)
     if not session.scripted:
         dependencies.add_message()

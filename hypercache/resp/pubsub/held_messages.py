@@ -4,15 +4,19 @@ They wait at most ``cluster.forward_timeout``. If the writes are given up, so ar
 """
 
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import msgspec
+
+from hypercache.resp._limits import HELD_MESSAGES_MAX_BYTES
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from hypercache.core._compiled import Commits
     from hypercache.resp.pubsub.channels import Channels
+
+_MESSAGE_OVERHEAD_BYTES: Final = 150
 
 
 class _Batch(msgspec.Struct, eq=False):
@@ -22,6 +26,7 @@ class _Batch(msgspec.Struct, eq=False):
     position: int
     discards: int  # `Commits.discards` at its start
     messages: list[tuple[int, bytes, bytes]] = []
+    size: int = 0  # the memory of its messages, in bytes
     sent_count: int = 0  # `Channels.sent_count` after its last message for another node
 
     @property
@@ -35,6 +40,12 @@ class HeldMessages:
     def __init__(self, channels: Channels) -> None:
         self._channels = channels
         self._batches: list[_Batch] = []
+        self._size = 0
+
+    @property
+    def is_full(self) -> bool:
+        """Whether commands must add no further messages. Keyspace events are still added, because their writes have run."""
+        return self._size >= HELD_MESSAGES_MAX_BYTES
 
     def must_hold(self, commits: Commits, position: int) -> bool:
         """Return whether a message after a position must wait. It must not overtake those that are about to be released."""
@@ -47,6 +58,9 @@ class HeldMessages:
             batches.append(_Batch(commits, position, commits.discards))
             commits.hold(position, partial(self._release, batches[-1]))
         batches[-1].messages.append((kind, channel, message))
+        size = _MESSAGE_OVERHEAD_BYTES + len(channel) + len(message)
+        batches[-1].size += size
+        self._size += size
         if channels.may_have_remote_subscribers and channels.remote.has_subscribers(kind, channel):
             # The reply to the command then waits for the delivery.
             batches[-1].sent_count = channels.count_sent()
@@ -67,5 +81,6 @@ class HeldMessages:
 
     def _release(self, batch: _Batch, is_committed: bool) -> None:
         self._batches.remove(batch)
+        self._size -= batch.size
         for each in batch.messages if is_committed else ():
             self._channels.publish(*each)
