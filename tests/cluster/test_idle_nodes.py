@@ -88,3 +88,13 @@ def test_loading_the_stores_is_not_reported_as_a_stall() -> None:
         monitor.tick()
         stalls.append(monitor.stalls)
     assert stalls == [0, 1]
+
+
+def test_a_node_that_stops_reports_no_stall() -> None:
+    running, clock = SimulatedCluster(2).node(1).routing.view_monitor, Clock()
+    monitor = ViewMonitor(running._log, running._ring, running.serving, running._contact, clock=clock)
+    monitor.tick()
+    monitor.stop()
+    clock.advance(10)
+    monitor.check()
+    assert monitor.stalls == 0

@@ -112,7 +112,7 @@ class ViewMonitor:
         gap = now - self._ticked_at
         if gap > self.seconds and self._has_stalled(now) and self._ring.view.other_nodes():
             self._ticked_at = now
-            if self._has_ticked:
+            if self._has_ticked and not self._is_stopped:
                 self.stalls += 1
                 _log.warn("this node stalled for {seconds:.1f} s; it confirms its view before it serves its slots", seconds=gap)
             self.confirm(Event.STALLED)
@@ -140,7 +140,7 @@ class ViewMonitor:
         self.serving.record(cause, self._clock.seconds())
 
     def stop(self) -> None:
-        """Cancel the confirmation that is under way, and begin no other."""
+        """Cancel the confirmation that is under way, and begin no other. Without ticks, a later gap is not reported as a stall."""
         self._is_stopped = True
         self._abandon_read()
         self._cancel_retry()
