@@ -80,6 +80,8 @@ class Backup(msgspec.Struct):
     token: bytes  # identifies its leases
     timer: Any = None  # renews them
     cursors: dict[str, Cursor] = {}  # by store name
+    last_ms: int = 0  # `Session.last_ms` at the last renewal
+    idle_seconds: float = 0.0  # counted in renewals, because the node's clock may be wrong or step
 
 
 class Snapshots:

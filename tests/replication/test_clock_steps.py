@@ -3,6 +3,7 @@
 import pytest
 
 from hypercache.changes.stamps import milliseconds_of
+from hypercache.resp.commands.cluster import snapshot
 from tests.harness.simulated import SimulatedCluster
 
 HOUR = 3600.0
@@ -134,3 +135,17 @@ def test_stamps_overtake_the_clock_of_a_failed_primary():
     cluster.kill(fast)
     cluster.wait(lambda: fast not in cluster.node(healthy).sharding.ring.view.live)
     assert stamp_lead(cluster, healthy) > 29
+
+
+@steps
+def test_a_wrong_clock_does_not_change_when_a_backup_is_idle(step, monkeypatch):
+    monkeypatch.setattr(snapshot, "BACKUP_IDLE_SECONDS", 3.0)
+    cluster, wrong, _, _ = trio("primary")
+    cluster.world.hosts[wrong].ahead = step
+    client = cluster.client(wrong)
+    assert client.ask("HYPERCACHE.SNAPSHOT", "OPEN") == b"OK"
+    for _ in range(3):
+        cluster.run(2.0)
+        assert not isinstance(client.ask("HYPERCACHE.SNAPSHOT", "READ"), Exception)
+    cluster.run(4.5)
+    assert str(client.ask("HYPERCACHE.SNAPSHOT", "READ")).startswith("NOSNAPSHOT ")

@@ -51,10 +51,12 @@ def _backup_of(session: Session) -> Backup:
 def _renew(session: Session) -> None:
     """Keep a connection's snapshots on all nodes, unless it has closed or is idle."""
     snapshots = snapshots_of(session)
-    if session.closing or session.keyspace.now_ms - session.last_ms > BACKUP_IDLE_SECONDS * 1000:
+    backup = snapshots.backups[session]
+    backup.idle_seconds = backup.idle_seconds + BACKUP_RENEW_SECONDS if session.last_ms == backup.last_ms else 0.0
+    backup.last_ms = session.last_ms
+    if session.closing or backup.idle_seconds >= BACKUP_IDLE_SECONDS:
         _broadcast(session, queries.share_release, snapshots.backups.pop(session))
     else:
-        backup = snapshots.backups[session]
         backup.timer = snapshots.clock.callLater(BACKUP_RENEW_SECONDS, _renew, session)
         _broadcast(session, queries.share_renew, backup)
 
