@@ -68,7 +68,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.member }} lags {{ $value | humanizeDuration }} behind {{ $labels.instance }}"
-          description: "Check its load and its network. A failover now would lose these writes."
+          description: "Check its load and its network. In an async store, a failover now would lose these writes."
       - alert: HyperCacheMemoryFull
         expr: hypercache_memory_used_bytes / (hypercache_memory_max_bytes > 0) > 0.95 unless on (instance) rate(hypercache_store_evicted_keys_total[10m]) > 0
         for: 5m

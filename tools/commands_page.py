@@ -76,11 +76,10 @@ DIFFERENCES = {
     "set": "has the conditions IFEQ, IFNE, IFDEQ and IFDNE. Digests are those of Redis",
     "slowlog|get": "lists the commands that this node ran",
     "subscribe": "is confirmed when [all nodes know](../guide/clients.md#changes-that-concern-all-nodes) the subscription",
-    "swapdb": "needs two `async` stores without a storage tier or loader. In a cluster both must be "
+    "swapdb": "needs two `quorum` or `async` stores without a storage tier or loader. In a cluster both must be "
     "[unsharded](../guide/stores.md#sharded-and-unsharded-stores), as it is by default; "
     "the Redis Cluster port refuses it",
-    "wait": "covers [all earlier writes to the store](../guide/stores.md#level-async); "
-    "in a pipeline behind its connection's writes, only those",
+    "wait": "returns the [number of replicas in sync](store-commands.md#wait). Only an `async` store needs it",
     "waitaof": "covers all earlier writes to the store, and [starts an fsync](../guide/persistence.md#waiting-for-the-disk) itself",
     "watch": (
         "also aborts EXEC if the key's primary changes, or if a store has more than 32 MiB of watched missing keys. "

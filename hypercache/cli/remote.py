@@ -55,7 +55,7 @@ def remote() -> None:
 @remote.command()
 @click.argument("name")
 @click.argument("addresses", metavar="HOST:PORT...", nargs=-1, required=True)
-@click.option("--store", "stores", multiple=True, metavar="STORE", help="Copy only this store; repeatable. [default: all async]")
+@click.option("--store", "stores", multiple=True, metavar="STORE", help="Copy only this store; repeatable. [default: all but raft]")
 @client_options(*_WAIT_OPTIONS)
 def add(name: str, addresses: tuple[str, ...], stores: tuple[str, ...], as_json: bool, **options: Any) -> None:
     """At the source: make another cluster its standby.

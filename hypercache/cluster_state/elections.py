@@ -1,4 +1,4 @@
-"""Decides which slots must wait for a holder, after all their holders have ceased to be in sync (docs/internals/control-plane.md).
+"""Decides which slots must wait for a holder, after all their holders have ceased to be in sync (docs/internals/replication.md).
 
 The entry that takes the mark from a slot's last holder records that the slot waits for each of its holders. So the wait begins
 before any of them can get in sync again. The holders then merge their copies as usual. Each one's record ends when it is in sync.

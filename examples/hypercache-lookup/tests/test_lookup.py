@@ -47,7 +47,6 @@ def test_user_needs_access_to_the_keys(hypercache_node, clients):
 
 
 def test_index_survives_a_failover(hypercache_node, clients):
-    assert clients[0].wait(2, 5000) == 2
     os.kill(hypercache_node.nodes[0].pid, signal.SIGKILL)
     # The query fails, rather than missing keys, if the failover takes longer than the node retries.
     retry = Retry(ConstantBackoff(0.5), 20, (redis.ResponseError,))
