@@ -35,8 +35,7 @@ _FULL_CACHES: Final = {
 }
 _FAILOVERS: Final = {
     "sharded async store": ("sharded `async`",),
-    "unsharded async store (default)": ("unsharded `async`",),
-    "quorum store": ("`quorum`",),
+    "unsharded async store (0.7.0)": ("unsharded `async`",),
     "raft store": ("`raft`",),
     "Valkey, fastest safe Sentinel settings": ("Valkey with Sentinel, fastest safe settings",),
 }

@@ -20,7 +20,7 @@ def test_the_chart_compares_with_the_better_peer() -> None:
     assert figures == [["5", "900"], ["1", "2"]]
 
 
-@pytest.mark.parametrize("removed", ["## Failover", "| `quorum` |", "| frozen node |"])
+@pytest.mark.parametrize("removed", ["## Failover", "| `raft` |", "| frozen node |"])
 def test_a_missing_section_row_or_column_is_an_error(removed: str) -> None:
     with pytest.raises(LookupError, match="Failover"):
         chart.bands_of(PAGE.replace(removed, "| other |"))
