@@ -643,8 +643,9 @@ class Router:
         """Return whether a READONLY client may run this command on the local replica."""
         if "readonly" not in entry.flags or NEEDS_PRIMARY in entry.traits:
             return False
-        has_loader = getattr(store.source, "origin", None) is not None
-        if has_loader and any(store.peek(request[pos]) is None for pos in key_positions(entry, request)):
+        origin = getattr(store.source, "origin", None)
+        may_load = origin is not None and entry.needs_of(request) >= origin.needs
+        if may_load and any(store.peek(request[pos]) is None for pos in key_positions(entry, request)):
             # Only the primary may load a key, because a replica does not see the deletions that invalidate a load.
             return False
         slots = self._consistent_slots(store)
