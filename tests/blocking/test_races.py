@@ -91,12 +91,14 @@ def test_no_wake_up_is_lost(monkeypatch: pytest.MonkeyPatch, kind: str, title: s
 @pytest.mark.parametrize("name", ["unsharded node", "sharded node"])
 def test_a_reader_of_a_lagging_replica_is_served_when_the_write_arrives(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
     route = Route(name)
+    assert route.writer.ask("HYPERCACHE.STORE", "SET", "default", "LEVEL", "async") == b"OK"
     clients = [route.connect() for _ in range(3)]
     for client, line in zip(clients, ("XREAD BLOCK 0 STREAMS @s $", "PLUG.EXISTS 0 @k", "XREAD BLOCK 0 STREAMS @s $"), strict=True):
         assert client is clients[2] or client.ask("READONLY") == b"OK"
         client.send(*route.words(line))
     route.cluster.run(SETTLE_SECONDS)
     replicator = route.cluster.node(route.primary).sharding.replication.replicator
+    route.cluster.renew_leases()
     with monkeypatch.context() as lag:
         for peer in replicator.peers.values():
             lag.setattr(peer.feed.window, "max_count", 0)

@@ -61,12 +61,12 @@ def test_mget_never_sees_half_an_mset(size: int) -> None:
     cluster = SimulatedCluster(size, sharded=False)
     cluster.slow_down(0.004)
     writer, readers = cluster.client(1), [cluster.client(number) for number in cluster.running()]
-    for value in range(30):
+    for value in range(60):
         writer.send("MSET", *[word for key in KEYS for word in (key, value)])
         for reader in readers:
             reader.send("MGET", *KEYS)
             cluster.run(0.001)
-    cluster.wait(lambda: all(len(each.replies) == 30 for each in (writer, *readers)))
+    cluster.wait(lambda: all(len(each.replies) == 60 for each in (writer, *readers)))
     seen = {frozenset(reply) for reader in readers for reply in reader.replies}
     assert {len(values) for values in seen} == {1}
     assert len(seen) > 10

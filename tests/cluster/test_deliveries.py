@@ -23,10 +23,10 @@ INVALIDATION = [b"invalidate", [b"key"]]
 
 
 class Triangle:
-    """A client, the primary and a subscriber on three nodes."""
+    """A client, the primary and a subscriber on three nodes. The store is `async`, so no reply waits for a slow link's acks."""
 
-    def __init__(self, *settings: str) -> None:
-        self.cluster = cluster = SimulatedCluster(3, "cluster.sharding=off", *settings)
+    def __init__(self, *settings: str, level: str = "async") -> None:
+        self.cluster = cluster = SimulatedCluster(3, "cluster.sharding=off", *settings, level=level)
         self.primary = cluster.primary()
         self.origin, self.third = sorted({1, 2, 3} - {self.primary})
         self.client = cluster.client(self.origin)
@@ -44,6 +44,7 @@ class Triangle:
 
     def delay_messages_of(self, number: int, seconds: float) -> None:
         world = self.cluster.world
+        self.cluster.extend_leases()
         world.wires.separate([number], [self.third], one_way=True)
         world.clock.schedule(seconds, world.wires.heal)
 
@@ -291,10 +292,13 @@ def test_a_client_gets_no_null_for_a_flush_before_its_node_tracked_keys() -> Non
     assert listener.take_all() == []
 
 
-def test_a_served_move_gets_the_invalidation_of_its_source_before_its_reply_and_of_its_destination_after() -> None:
-    triangle = Triangle()
+@pytest.mark.parametrize("level", ["async", "quorum"])
+def test_the_invalidation_of_a_served_moves_destination_follows_its_reply_unless_that_waits_for_a_commit(level: str) -> None:
+    triangle = Triangle(level=level)
     worker = triangle.connect(triangle.third, ("CLIENT", "TRACKING", "ON"), ("LLEN", "from"), ("LLEN", "to"))
     worker.send("BLMOVE", "from", "to", "LEFT", "LEFT", 0)
     triangle.cluster.run(0.1)
+    triangle.cluster.renew_leases()
     triangle.run([("RPUSH", "from", "job")])
-    assert worker.take_all() == [[b"invalidate", [b"from"]], b"job", [b"invalidate", [b"to"]]]
+    source, destination = ([b"invalidate", [key]] for key in (b"from", b"to"))
+    assert worker.take_all() == ([source, b"job", destination] if level == "async" else [source, destination, b"job"])

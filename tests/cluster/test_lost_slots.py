@@ -115,7 +115,7 @@ def test_a_loss_is_total_only_once_the_last_holder_has_returned_empty():
     cluster.run(0.2)
     cluster.kill(1, 2, 3)
     cluster.start(1, 2)
-    cluster.wait(lambda: losses(cluster))
+    cluster.wait(lambda: losses(cluster) and all(cluster.state.members[each].may_be_primary for each in (1, 2)))
     assert losses(cluster)["default"] == (0, 0, SLOTS)
     cluster.start(3)
     cluster.wait(lambda: all(cluster.node(1).control.state.members[each].may_be_primary for each in (1, 2, 3)))

@@ -24,6 +24,7 @@ def test_a_database_that_is_created_on_demand_has_its_level(options: dict[str, s
 @pytest.mark.parametrize("through", ["node", "proxy"])
 def test_all_members_have_a_new_level_before_the_reply(through: str) -> None:
     cluster = SimulatedCluster(3)
+    cluster.world.log.reads_wait = True  # as in Raft; the barrier catches up with a read
     proxy = cluster.add_proxy()
     number = proxy if through == "proxy" else 2
     assert cluster.ask(number, STORE, "CREATE", "carts", "EVICTION", "lru") == b"OK"

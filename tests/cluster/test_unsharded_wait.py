@@ -12,6 +12,15 @@ def cluster():
     return cluster
 
 
+@pytest.fixture
+def async_cluster():
+    """A cluster whose primary acknowledges a write just after it is cut off."""
+    cluster = SimulatedCluster(3, "cluster.sharding=off", level="async")
+    cluster.run(1)
+    cluster.renew_leases()
+    return cluster
+
+
 def replicas(cluster):
     return [number for number in cluster.running() if number != cluster.primary()]
 
@@ -34,7 +43,8 @@ def test_a_frozen_replica_does_not_delay_wait_at_the_other_replica(cluster):
 
 
 @pytest.mark.medium
-def test_wait_does_not_confirm_the_write_of_a_primary_that_was_replaced_meanwhile(cluster):
+def test_wait_does_not_confirm_the_write_of_a_primary_that_was_replaced_meanwhile(async_cluster):
+    cluster = async_cluster
     primary = cluster.primary()
     client = cluster.client(primary)
     cluster.partition([primary], replicas(cluster))
@@ -47,7 +57,8 @@ def test_wait_does_not_confirm_the_write_of_a_primary_that_was_replaced_meanwhil
 
 
 @pytest.mark.parametrize("later", [0.0, 0.05, 10.0])
-def test_wait_does_not_confirm_the_write_of_a_primary_that_was_replaced_while_it_was_frozen(cluster, later):
+def test_wait_does_not_confirm_the_write_of_a_primary_that_was_replaced_while_it_was_frozen(async_cluster, later):
+    cluster = async_cluster
     primary = cluster.primary()
     client, host = cluster.client(primary), cluster.world.hosts[primary]
     cluster.partition([primary], replicas(cluster))

@@ -316,9 +316,10 @@ def test_failed_primary_causes_a_full_copy(fault):
     assert_equal(cluster, replica)
 
 
-def test_write_that_a_failover_discards_leaves_the_replica():
-    cluster = sharded(3)
+def test_async_write_that_a_failover_discards_leaves_the_replica():
+    cluster = SimulatedCluster(3, level="async")
     replica, key = following(cluster), cluster.key_of(1)
+    cluster.renew_leases()
     cluster.partition([1], [2, 3])
     cluster.ask(1, "SET", key, "lost")
     cluster.wait(lambda: replica.get(key))

@@ -1,6 +1,7 @@
 """A cluster of simulated nodes in virtual time."""
 
 from itertools import count
+from math import inf
 from typing import TYPE_CHECKING, Any
 
 from hypercache.cluster_state.commands import SetLevel
@@ -140,6 +141,20 @@ class SimulatedCluster(Cluster):
     def slow_down(self, round_trip: float, some: Collection[int] = (), others: Collection[int] = ()) -> None:
         """Add seconds to the round trip between two groups, by default of all nodes and proxies. 0 restores the links."""
         self.world.wires.slow_down(some or self.world.machines, others or self.world.machines, round_trip)
+
+    def renew_leases(self) -> None:
+        """Give the primaries a new lease, so that they reply for almost `replication.lease` without a further ack."""
+        for number in self.running():
+            committer = self.node(number).sharding.replication.committer
+            committer.refresh()
+            committer.commits.position_for_all()
+        self.run(STEP_SECONDS)
+
+    def extend_leases(self, *numbers: int) -> None:
+        """Let the leases of some nodes, by default of all, last until the ring changes."""
+        for number in numbers or self.running():
+            commits = self.node(number).sharding.replication.committer.commits
+            commits.lease_until = commits.renew_at = inf
 
     def step_clocks(self, seconds: float, within: float = 0.0) -> None:
         """Move all wall clocks forward or back: at once, or each at its own time ``within`` seconds."""

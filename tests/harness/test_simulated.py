@@ -51,6 +51,7 @@ def test_a_proxy_has_its_own_settings_and_stops_when_it_is_removed() -> None:
 
 def test_a_slow_link_delays_only_the_commands_that_cross_it() -> None:
     cluster = SimulatedCluster(3)
+    cluster.renew_leases()
     cluster.slow_down(0.3, [1], [2])
     assert seconds_of(cluster, 1, "GET", cluster.key_of(2)) == pytest.approx(0.3, abs=0.02)
     assert seconds_of(cluster, 1, "GET", cluster.key_of(3)) < 0.02

@@ -185,6 +185,7 @@ def test_index_hides_expired_fields_and_does_not_read_them_again(monkeypatch, ot
 def test_writer_that_is_about_to_block_gets_the_error(place):
     cluster = simulated(3)
     entrance = cluster.add_proxy() if place == "proxy" else 2
+    cluster.renew_leases()
     cluster.slow_down(0.2)
     replies = cluster.send(entrance, "BLPOP", cluster.key_of(1), 0)
     cluster.run(0.15)

@@ -8,7 +8,7 @@ from hypercache.slots import slot_of
 from hypercache.wire.codes import CommandFlag
 from hypercache.wire.messages import Command
 from tests.harness.simulated import SimulatedCluster
-from tests.replication.test_wait_queries import WRITES, ask_all, extend_leases, steady_cluster, withhold_from_replicas
+from tests.replication.test_wait_queries import WRITES, ask_all, steady_cluster, withhold_from_replicas
 
 
 def keep_writing(cluster, number, key, interval=0.05):
@@ -27,7 +27,7 @@ def keep_writing(cluster, number, key, interval=0.05):
 @pytest.mark.parametrize("primary", [1, 2])
 def test_wait_confirms_on_a_slow_link_while_others_write(primary, pipelined, window):
     cluster = SimulatedCluster(2, f"replication.window={window}", level="async")
-    extend_leases(cluster)
+    cluster.extend_leases()
     cluster.slow_down(0.3)
     key = cluster.key_of(primary)
     keep_writing(cluster, primary, b"{%b}counter" % key)
@@ -45,7 +45,7 @@ def test_wait_keeps_its_positions_while_a_replica_lags_for_longer_than_any_query
     for round_trip in (0.4, 0.8, 1.2):
         cluster.slow_down(round_trip, [primary], [primary % 3 + 1])
         cluster.run(2.0)
-    extend_leases(cluster)
+    cluster.extend_leases()
     keep_writing(cluster, primary, "counter")
     assert cluster.ask((primary + 1) % 3 + 1, "WAIT", 2, 8000) == 2
 
@@ -94,7 +94,7 @@ def test_a_replaced_primary_knows_whether_the_writes_of_its_own_client_have_surv
     cluster = SimulatedCluster(3, "cluster.sharding=off", level="async")
     cluster.run(1.0)
     primary = cluster.primary()
-    extend_leases(cluster)
+    cluster.extend_leases()
     client, others = cluster.client(primary), [number for number in (1, 2, 3) if number != primary]
     assert client.ask(*command) in (b"OK", 1)
     cluster.partition([primary], others)
@@ -116,7 +116,7 @@ def test_a_later_command_does_not_hide_the_fate_of_a_local_write(command, pipeli
     cluster = SimulatedCluster(3, "cluster.sharding=off", level="async")
     cluster.run(1.0)
     primary = cluster.primary()
-    extend_leases(cluster)
+    cluster.extend_leases()
     client, others = cluster.client(primary), [number for number in (1, 2, 3) if number != primary]
     if is_lost:
         cluster.partition([primary], others)
@@ -137,7 +137,7 @@ def test_a_repeated_wait_confirms_a_write_whose_pipelined_wait_got_no_acks():
     cluster = SimulatedCluster(3, "cluster.sharding=off", level="async")
     cluster.run(1.0)
     primary = cluster.primary()
-    extend_leases(cluster)
+    cluster.extend_leases()
     client, others = cluster.client(primary), [number for number in (1, 2, 3) if number != primary]
     cluster.partition(others, [primary], one_way=True)
     replies = client.send_all(("SET", "key", 1), ("WAIT", 2, 0))
@@ -198,7 +198,7 @@ def test_with_more_nodes_than_replicas_the_position_of_one_replica_confirms_noth
     cluster = SimulatedCluster(4, "replication.replicas=2", level="async")
     client, key = cluster.client(1), cluster.key_of(4)
     holder = cluster.node(1).sharding.ring.view.holders(slot_of(key), 2)[1]
-    extend_leases(cluster)
+    cluster.extend_leases()
     cluster.node(4).sharding.replication.replicator.feeds[holder].window.max_count = 0
     assert client.ask("SET", key, "lost") == b"OK"
     cluster.fill()

@@ -1,7 +1,5 @@
 """A pipelined WAIT asks only the nodes that have run its writes. Any WAIT misses none, and is woken by the replicas' acks."""
 
-from math import inf
-
 import pytest
 
 from hypercache.limits import ANSWERS_DELAY_SECONDS, WAIT_RESPONSE_SECONDS
@@ -9,18 +7,11 @@ from hypercache.wire.messages import Command
 from tests.harness.simulated import SimulatedCluster
 
 
-def extend_leases(cluster):
-    """Let the leases last until the ring changes, so that the primaries keep replying without their replicas."""
-    for number in cluster.running():
-        commits = cluster.node(number).sharding.replication.committer.commits
-        commits.lease_until = commits.renew_at = inf
-
-
 def steady_cluster():
     cluster = SimulatedCluster(3, "cluster.sharding=on", level="async")
     cluster.fill()
     cluster.run(1.0)
-    extend_leases(cluster)
+    cluster.extend_leases()
     return cluster
 
 
@@ -36,7 +27,7 @@ def forwarded(cluster, number=1):
 
 def withhold_from_replicas(cluster, number):
     """Keep a node's changes from reaching any replica. It still gets and answers the commands of the others."""
-    extend_leases(cluster)
+    cluster.extend_leases()
     for peer in cluster.node(number).sharding.replication.replicator.peers.values():
         peer.feed.window.max_count = 0
 

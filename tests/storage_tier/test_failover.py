@@ -144,14 +144,16 @@ def test_a_stale_swap_is_refused_until_the_keys_of_the_tier_are_rewritten() -> N
     assert cluster.stored(b"k") == cluster.ask(old, "GET", "k") == b"old"
 
 
-def test_a_silent_replica_holds_the_queue_until_it_is_marked_down() -> None:
+def test_a_silent_replica_holds_the_queue_until_it_is_out_of_sync() -> None:
     cluster = TierCluster(3)
     key = cluster.key_of(1)
     cluster.pause(3)
-    assert cluster.ask(1, "SET", key, "v") == b"OK"
+    replies = cluster.send(1, "SET", key, "v")
+    cluster.run(0.7)
+    assert (replies, cluster.stored(key), cluster.tier(1).stats()["storage_keys_held"]) == ([], None, 1)
+    assert cluster.wait_reply(replies) == b"OK"
+    assert not cluster.state.members[3].may_be_primary
     cluster.run(1.0)
-    assert (cluster.stored(key), cluster.tier(1).stats()["storage_keys_held"]) == (None, 1)
-    wait_until_down(cluster, 3)
     assert (cluster.stored(key), cluster.tier(1).stats()["storage_keys_held"]) == (b"v", 0)
 
 

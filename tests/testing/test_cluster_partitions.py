@@ -87,7 +87,7 @@ def test_a_short_stall_costs_no_error_and_at_most_a_few_round_trips(seconds: flo
     assert cluster.node(3).routing.view_monitor.stalls == stalls
 
 
-def test_a_stalled_follower_does_not_wait_for_another_follower_that_is_busy() -> None:
+def test_a_stalled_follower_runs_commands_although_another_follower_is_busy() -> None:
     cluster = settled(3)
     table = cluster.node(1).sharding.ring.view.table
     key = next(key for each in count() if table.lists[slot_of(key := b"key%d" % each)][:2] == (3, 2))
@@ -96,6 +96,10 @@ def test_a_stalled_follower_does_not_wait_for_another_follower_that_is_busy() ->
     cluster.run(1.2)
     cluster.pause(2)
     cluster.resume(3)
+    cluster.run(0.1)
+    assert (cluster.node(3).keyspace.stores["default"].peek(key), write) == (b"v", [])
+    # The reply needs the replica's ack.
+    cluster.resume(2)
     cluster.run(0.1)
     assert write == [b"OK"]
 

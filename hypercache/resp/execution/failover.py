@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 NO_PRIMARY: Final = "CLUSTERDOWN this node cannot reach the store's primary"
 """A command did not run, because its unsharded store has no primary or this node is cut off. The client should try another node."""
 
-NO_LEASE: Final = "CLUSTERDOWN this node's lease has ended: another one may serve the key; try again"
+NO_LEASE: Final = "CLUSTERDOWN this node's lease has ended: another one may serve the key; try again"  # only from 0.7.0
 SLOT_LOST: Final = "TRYAGAIN another node serves the key by now"
 STALE_READS: Final = frozenset((error(NO_LEASE), error(SLOT_LOST)))
 """The replies to reads that ran on a node which was no longer the primary. Such a read is routed again."""

@@ -21,7 +21,7 @@ from tests.replication.sync.bank import Bank, await_agreement, await_balances, a
 
 
 def separate(cluster, number):
-    """Block all links of a node. It serves its slots for another second, and a failover discards those writes."""
+    """Block all links of a node. It acknowledges `async` writes until its lease ends, and a failover discards them."""
     cluster.partition([number], [each for each in cluster.world.hosts if each != number])
 
 
@@ -496,12 +496,13 @@ def test_a_change_of_the_ring_ends_the_back_off_after_refusals() -> None:
 @pytest.mark.parametrize("command", [("SWAPDB", 0, 1), ("MSET", *KEYS)], ids=["swap", "write"])
 def test_a_failed_node_does_not_send_its_backlog_again(command) -> None:
     """Each attempt would stall it, in proportion to the keys."""
-    cluster = SimulatedCluster(3)
+    cluster = SimulatedCluster(3, level="async")
     for store in ("default", "db1"):
         cluster.set_sharding("off", store)
     cluster.fill()
     cluster.run(1.0)
     old = cluster.primary()
+    cluster.renew_leases()
     cluster.partition([old], {1, 2, 3} - {old})
     assert cluster.ask(old, *command) == b"OK"
     cluster.run(8.0)

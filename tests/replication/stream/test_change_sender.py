@@ -19,6 +19,9 @@ if TYPE_CHECKING:
 
     from tests.cluster.network import Network
 
+MESSAGES_PER_UNIT = 2
+"""In a `quorum` store, an ack request follows each unit."""
+
 
 class Steady(ReplicaRing):
     """Cluster in sync. Later writes on the first node schedule no flush, as on the compiled client path."""
@@ -56,12 +59,12 @@ class Steady(ReplicaRing):
 
 
 @pytest.mark.parametrize(("count", "replicas"), [(3, 3), (3, 2), (5, 3)])
-def test_each_member_gets_one_message_with_the_keys_of_its_slots(net: Network, count: int, replicas: int) -> None:
+def test_each_member_gets_one_unit_with_the_keys_of_its_slots(net: Network, count: int, replicas: int) -> None:
     cluster = Steady(net, count, replicas)
     before = cluster.sent()
     cluster.store.put(cluster.keys.pop(), b"for a while", cluster.writer.now_ms() + 60_000)
     assert cluster.send()
-    assert cluster.sent() - before == count - 1
+    assert cluster.sent() - before == (count - 1) * MESSAGES_PER_UNIT
     cluster.store.delete(cluster.keys[1])
     assert cluster.told()
     assert not cluster.store.dirty
@@ -79,12 +82,12 @@ def test_changes_in_two_stores_are_left_to_the_feed_together(net: Network) -> No
     assert set(cluster.store.dirty) == set(cluster.keys)
 
 
-def test_large_batch_is_one_message(net: Network) -> None:
+def test_large_batch_is_one_unit(net: Network) -> None:
     cluster = Steady(net)
     before = cluster.sent()
     assert cluster.send(bytes(4000))
     assert len(cluster.keys) * 4000 > REPLICATION_RUN_BYTES
-    assert cluster.sent() - before == 2
+    assert cluster.sent() - before == 2 * MESSAGES_PER_UNIT
     cluster.assert_same()
 
 

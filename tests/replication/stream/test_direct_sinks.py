@@ -1,12 +1,13 @@
 """The event loop passes changes to the replicas and to direct sinks, such as the log, without a dispatch."""
 
 from contextlib import closing
+from math import inf
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from tests.net.reactor.test_event_loop import Served
-from tests.replication.stream.test_change_sender import Steady
+from tests.replication.stream.test_change_sender import MESSAGES_PER_UNIT, Steady
 from tests.replication.test_change_dispatcher import Recorder
 from tests.resp.exchange import request
 
@@ -32,7 +33,7 @@ def test_local_changes_reach_the_replicas_and_a_direct_sink(net: Network) -> Non
     cluster.store.put(second, b"v")
     before = cluster.sent()
     assert flushed(cluster.store)
-    assert (sink.seen, cluster.sent() - before) == ([("changed", "default", [second], [first]), ("turned",)], 2)
+    assert (sink.seen, cluster.sent() - before) == ([("changed", "default", [second], [first]), ("turned",)], 2 * MESSAGES_PER_UNIT)
     cluster.assert_same()
 
 
@@ -40,12 +41,14 @@ def test_local_changes_reach_the_replicas_and_a_direct_sink(net: Network) -> Non
 def test_changes_are_batched_for_longer_after_a_flush_to_many_members(net: Network, nodes: int, batch_ms: int) -> None:
     cluster = Steady(net, nodes, nodes)
     cluster.store.replicas = nodes
+    commits = cluster.writer.replication.committer.commits
+    commits.lease_until = commits.renew_at = inf  # a renewal leaves through Python
     before = cluster.sent()
     with closing(Served()) as served:
         served.node.keyspace = cluster.writer.keyspace
         served.connect().sendall(request("SET", cluster.keys[0], "v"))
         served.event_loop.serve()
-    assert (cluster.sent() - before, served.event_loop.batch_ns) == (nodes - 1, batch_ms * 1_000_000)
+    assert (cluster.sent() - before, served.event_loop.batch_ns) == ((nodes - 1) * MESSAGES_PER_UNIT, batch_ms * 1_000_000)
 
 
 def test_received_changes_reach_a_direct_sink(net: Network) -> None:

@@ -10,10 +10,13 @@ from tests.harness.simulated import SimulatedCluster
 
 
 class Bank(SimulatedCluster):
-    """Three accounts in one slot, or in an unsharded store. `first`, `second` and `third` are their replicas, in order."""
+    """Three accounts in one slot, or in an unsharded store. `first`, `second` and `third` are their replicas, in order.
+
+    The store is `async` and the lease is new, so that a primary can acknowledge a transfer that its replicas lack.
+    """
 
     def __init__(self, sharding: str, *settings: str, size: int = 3) -> None:
-        super().__init__(size, "replication.repair_interval=2", *settings)
+        super().__init__(size, "replication.repair_interval=2", *settings, level="async")
         self.set_sharding(sharding)
         self.accounts = [f"{'{bank}' * (sharding == 'on')}{name}" for name in "abc"]
         view = self.node(1).sharding.ring.view.of("default")
@@ -21,6 +24,7 @@ class Bank(SimulatedCluster):
         self.first, self.second, self.third = (*self.replicas, 0)[:3]
         assert self.ask(self.first, "MSET", *[word for key in self.accounts for word in (key, 100)]) == b"OK"
         self.run(0.1)
+        self.renew_leases()
 
     def transfer(self, number: int, source: int, target: int, amount: int) -> None:
         client = self.client(number)
@@ -34,6 +38,7 @@ class Bank(SimulatedCluster):
 
     def stall(self, *replicas: int) -> None:
         """Keep the primary's changes from some replicas, without any node noticing."""
+        self.extend_leases(self.first)
         for number in replicas:
             feed: Any = self.node(self.first).sharding.replication.replicator.feeds[number]
             feed.window.max_count = 0

@@ -8,6 +8,7 @@ from twisted.internet.defer import Deferred, maybeDeferred
 
 from hypercache.cluster.control.reconciler import Reconciler
 from hypercache.replication.stream.peer_feed import AckWatch
+from hypercache.replication.sync._limits import LEASE_MARGIN
 from hypercache.replication.sync.failover import Outcome
 from hypercache.replication.sync.transfer import RecordTransfer
 from hypercache.slots import slot_of
@@ -29,10 +30,11 @@ def test_a_write_that_only_the_other_replica_has_confirmed_survives(sharding: st
     bank.transfer(bank.first, 0, 1, 10)
     bank.wait(lambda: bank.balances(bank.third) == [90, 110, 100])
     bank.kill(bank.first)
+    lease_ends = bank.world.clock.seconds() + LEASE_MARGIN * bank.world.settings.replication.lease
     if restart:
         bank.start(bank.first)
     bank.wait(lambda: is_replaceable(bank), step=0.002)
-    began = bank.world.clock.seconds()
+    began = max(bank.world.clock.seconds(), 0 if restart else lease_ends)
     assert bank.successor() == bank.second
     assert bank.world.clock.seconds() - began < 0.1
     assert bank.balances(bank.second) == [90, 110, 100]

@@ -4,8 +4,10 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from hypercache.config import Settings
 from hypercache.limits import FORWARD_RETRY_MAX_SECONDS
 from hypercache.replication._limits import HANDOVER_MAX_SECONDS
+from hypercache.replication.sync._limits import LEASE_MARGIN
 from hypercache.resp.replies import OK, bulk, integer
 from hypercache.slots import SLOTS, slot_of
 from tests.cluster.nodes import GivenRing
@@ -211,17 +213,22 @@ def test_handover_request_is_resent_after_reconnect(pair: Pair) -> None:
     assert pair.new.contents() == {b"k": (b"late", 0)}
 
 
-def test_handover_does_not_wait_for_a_source_that_is_already_down(pair: Pair) -> None:
-    pair.pass_on(pair.new, live=[pair.new])
-    pair.new.net.clock.advance(0)
+def assert_waits_for_the_lease(pair: Pair) -> None:
+    pair.net.clock.advance(0)
+    assert pair.handover.waiting is not None
+    pair.net.clock.advance(LEASE_MARGIN * Settings().replication.lease)
     assert pair.handover.waiting is None
+
+
+def test_handover_waits_only_for_the_lease_of_a_source_that_is_already_down(pair: Pair) -> None:
+    pair.pass_on(pair.new, live=[pair.new])
+    assert_waits_for_the_lease(pair)
 
 
 def test_handover_stops_waiting_for_a_dead_source(pair: Pair) -> None:
     pair.pass_on(pair.new)
     pair.pass_on(pair.new, live=[pair.new])
-    pair.new.net.clock.advance(0)
-    assert pair.handover.waiting is None
+    assert_waits_for_the_lease(pair)
 
 
 def test_handover_stops_waiting_for_slots_that_move_again(pair: Pair) -> None:
