@@ -103,6 +103,7 @@ class Feed:
         self.writer = RequestWriter(self.framer, self.window)
         self.floors = FloorQueue()
         self.retries = PendingRetries()
+        self._last_prompt = 0  # the number of the last ack request
         self._background = BackgroundTraffic(self.writer)
         self._flush_deletions = FlushDeletions(outbox_max)
 
@@ -305,10 +306,13 @@ class Feed:
             A list of at most one payload.
         """
         frames: list[Payload] = []
-        if self.extended and self.window.requests and (self.wants_acks or not self.window.is_open):
-            store = stores.get(next(reversed(self.window.requests.values())).store)
+        last = next(reversed(self.window.requests), None)
+        # Ack requests count towards the window, so repeated ones could keep it full.
+        is_due = self.wants_acks if self.window.is_open else last != self._last_prompt
+        if self.extended and last is not None and is_due:
+            store = stores.get(self.window.requests[last].store)
             if store is not None:
-                self.writer.number = number
+                self.writer.number = self._last_prompt = number
                 self.writer.write(store.name, b"", records_request(store.name, PROMPT, number), COPIED, None, frames)
         self.wants_acks = False
         return frames
