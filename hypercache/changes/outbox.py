@@ -68,10 +68,12 @@ class Outbox[Group]:
     Attributes:
         overflows: number of times the limit was exceeded.
         count: number of queued keys.
+        limit_factor: raises the limit for a while.
     """
 
     def __init__(self, limit: int) -> None:
         self.limit = limit
+        self.limit_factor = 1
         self.overflows = 0
         self._pending: OrderedDict[Group, dict[bytes, Change]] = OrderedDict()
         self._group: Any = None
@@ -117,7 +119,7 @@ class Outbox[Group]:
         if discount and added > 1:
             self._exempt += added - max(1, min(added, self.limit) // REPLICATION_OUTBOX_DISCOUNT_COUNT)
         self.count += added
-        if self.count - self._exempt > self.limit:
+        if self.count - self._exempt > self.limit * self.limit_factor:
             self.clear()
             self.overflows += 1
             return False

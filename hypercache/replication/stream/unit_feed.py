@@ -237,9 +237,11 @@ class UnitFeed(Feed):
         """Send a unit even if nothing changes, so that the member knows its position and that it is in sync."""
         self._wants_unit = self.was_linked
 
-    def resume_units(self) -> bool:
-        """Return to units if the backlog that made them impossible is sent. Returns whether it did."""
-        if self._mode is not _Mode.SINGLE or self.has_unsent or self.overflowed or self.recipient.is_resyncing():
+    def resume_units(self, *, with_backlog: bool = False) -> bool:
+        """Return to units once the backlog is sent, or ``with_backlog`` as the first unit. Returns whether it did."""
+        if self._mode is not _Mode.SINGLE or self.overflowed or self.recipient.is_resyncing():
+            return False
+        if self.has_unsent and not with_backlog:
             return False
         self._mode = _Mode.DRAINING
         self._wants_unit = self.wants_acks = True

@@ -52,6 +52,8 @@ LEASE_MARGIN: Final = 1.1
 # A primary waits for a joining replica once that has at most so many keys queued, or else after this time.
 JOIN_BACKLOG_MAX_COUNT: Final = 8192
 JOIN_DRAIN_SECONDS: Final = 2.0
+# The outbox of a replica that asks to join may be so many times as large, to outlast the sync that repairs its last overflow.
+JOIN_OUTBOX_FACTOR: Final = 16
 # After a joining replica was late, a primary lets it join again only after a pause, which doubles up to the limit.
 JOIN_PAUSE_FIRST_SECONDS: Final = 2.0
 JOIN_PAUSE_MAX_SECONDS: Final = 8.0

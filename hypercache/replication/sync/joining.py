@@ -13,9 +13,11 @@ from hypercache.backoff import Backoff
 from hypercache.errors import HyperCacheError
 from hypercache.listeners import Listeners
 from hypercache.replication.stream.feed import is_success
+from hypercache.replication.stream.unit_feed import UnitFeed
 from hypercache.replication.sync._limits import (
     JOIN_BACKLOG_MAX_COUNT,
     JOIN_DRAIN_SECONDS,
+    JOIN_OUTBOX_FACTOR,
     JOIN_PAUSE_FIRST_SECONDS,
     JOIN_PAUSE_MAX_SECONDS,
 )
@@ -55,6 +57,8 @@ class Joining:
     def _forget(self) -> None:
         self._asked, self._waiting = set(), set()
         self._paused = {node_id: pause for node_id, pause in self._paused.items() if node_id not in self._replicator.ring.view.live}
+        for feed in self._replicator.feeds.values():
+            feed.outbox.limit_factor = 1
 
     # The replica
 
@@ -110,6 +114,9 @@ class Joining:
         if self._anti_entropy.clock.seconds() < paused_until and not self._committer.needs_replicas():
             return succeed(_NOT_YET)
         response: Deferred[Message] = Deferred()
+        if (feed := self._replicator.feeds.get(node_id)) is not None:
+            # Under sustained writes, each sync would otherwise end with another overflow.
+            feed.outbox.limit_factor = JOIN_OUTBOX_FACTOR
 
         def has_drained() -> bool:
             peer = self._replicator.peers.get(node_id)
@@ -123,6 +130,9 @@ class Joining:
                 response.callback(_NOT_YET)
             else:
                 self._committer.await_member(node_id, lambda has_all: response.callback(DONE if has_all else _NOT_YET))
+                if isinstance(feed, UnitFeed):
+                    # Single changes may be slower than the clients.
+                    feed.resume_units(with_backlog=True)
 
         # Clients wait while an awaited member gets its backlog. If it never gets short, they must, or the member would never join.
         self._replicator.progress.wait(has_drained, begin, JOIN_DRAIN_SECONDS)

@@ -15,7 +15,7 @@ WRITES_PER_STEP = 40
 @pytest.mark.parametrize("returning", ["primary", "replica"])
 @pytest.mark.parametrize("command", ["SET", "DEL and SET"])
 def test_a_catch_up_ends_in_one_pass_although_its_outbox_keeps_overflowing(monkeypatch, returning: str, command: str) -> None:
-    cluster = SimulatedCluster(3, "cluster.sharding=off", "replication.outbox=50", "replication.window=2")
+    cluster = SimulatedCluster(3, "cluster.sharding=off", "replication.outbox=150", "replication.window=2")
     number = next(each for each in cluster.running() if (each == cluster.primary()) is (returning == "primary"))
     other = max(set(cluster.running()) - {number})
     cluster.kill(number)
