@@ -111,6 +111,7 @@ def test_a_pipeline_continues_while_its_replies_wait() -> None:
 @pytest.mark.parametrize("command", [SCRIPT, *AT_CLIENT], ids=["script", "PUBLISH"])
 def test_a_frozen_node_delays_only_the_first_reply_and_only_up_to_the_limit(command: tuple[object, ...]) -> None:
     triangle = Triangle("cluster.heartbeat=5")
+    triangle.cluster.extend_leases()
     triangle.cluster.pause(triangle.third)
     assert DELIVERY_MAX_SECONDS <= triangle.run([command]) < 1.35
     assert triangle.run([command] * 3) < 0.2
@@ -124,6 +125,7 @@ def test_a_frozen_node_delays_only_the_first_reply_and_only_up_to_the_limit(comm
 @pytest.mark.medium
 def test_a_node_that_has_recovered_while_nothing_was_published_is_waited_for() -> None:
     triangle = Triangle("cluster.heartbeat=5")
+    triangle.cluster.extend_leases()
     triangle.cluster.pause(triangle.third)
     triangle.run(AT_CLIENT)
     triangle.cluster.resume(triangle.third)
