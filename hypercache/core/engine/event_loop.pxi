@@ -540,7 +540,7 @@ cdef class EventLoop:
 
     cdef bint serve_peer(self, int fd, PeerConnection conn) except -1:
         """Read and process a peer's frames. Return False on EOF or an error, which Python handles."""
-        cdef OutputBuffer* partial
+        cdef OutputBuffer* unfinished
         cdef size_t room, missing
         cdef ssize_t size
         cdef char* buffer
@@ -549,15 +549,15 @@ cdef class EventLoop:
             for i in range(PEER_READS_MAX_COUNT):
                 # The rest of a large frame is read directly behind its start.
                 missing = conn.missing_bytes()
-                partial = &conn.partial if conn.unsealer is None else &conn.unverified
+                unfinished = &conn.partial if conn.unsealer is None else &conn.unverified
                 room = wire_bytes(conn.tls, missing) if missing else PEER_READ_BYTES
-                buffer = reserve_input(partial, room + TLS_RECORD_BYTES) if missing else self.peer_buffer
+                buffer = reserve_input(unfinished, room + TLS_RECORD_BYTES) if missing else self.peer_buffer
                 size = self.receive(fd, conn.tls, buffer, room)
                 if size <= 0:
                     # After the first read, epoll reports an EOF again.
                     return size == 0 or i > 0
                 if missing:
-                    partial.size += size
+                    unfinished.size += size
                 conn.loop = self
                 if conn.unsealer is None:
                     conn.receive(self.peer_buffer, 0 if missing else size, wall_ms())

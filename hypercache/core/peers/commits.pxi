@@ -105,7 +105,7 @@ cdef class Commits:
         return position if position > self.committed else 0
 
     cpdef int hold(self, uint64_t position, callback) except -1:
-        """Call ``callback`` later and between two commands: with True once a position is committed, with False if it is given up."""
+        """Call ``callback`` later, between two commands: with True once a position is committed, with False if it is given up."""
         self.held.append((position, callback))
         self.highest_held = max(self.highest_held, position)
         if not self.is_send_scheduled:
