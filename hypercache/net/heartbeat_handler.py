@@ -48,7 +48,9 @@ class HeartbeatHandler:
         refusal = check_sender(context.link, message.node_id)
         if refusal is not None:
             return refusal
-        self._on_peer_clock(message.node_id, message.timestamp // _NS_PER_MS)
+        # A late heartbeat may have waited in the socket, and the peer's clock would seem to be behind by that long.
+        if not context.link.is_late:
+            self._on_peer_clock(message.node_id, message.timestamp // _NS_PER_MS)
         more = None if context.extension is None else context.extension.more
         is_promised = more is None or more.view is None or self._promise(message.node_id, more.view)
         return HeartbeatResponse(message.timestamp, Status.SUCCESS if is_promised else Status.RETRY_LATER)

@@ -149,3 +149,17 @@ def test_a_wrong_clock_does_not_change_when_a_backup_is_idle(step, monkeypatch):
         assert not isinstance(client.ask("HYPERCACHE.SNAPSHOT", "READ"), Exception)
     cluster.run(4.5)
     assert str(client.ask("HYPERCACHE.SNAPSHOT", "READ")).startswith("NOSNAPSHOT ")
+
+
+@roles
+def test_heartbeats_that_have_waited_for_a_frozen_node_do_not_set_its_time_back(role):
+    cluster = SimulatedCluster(3, "replication.clock_skew_max=2", sharded=False)
+    frozen = next(each for each in NODES if (each == cluster.primary()) == (role == "primary"))
+    host, monitor = cluster.world.hosts[frozen], cluster.node(frozen).sharding.clock_skew
+    cluster.pause(frozen)
+    cluster.run(12.0)
+    cluster.resume(frozen)
+    for _ in range(100):
+        cluster.run(0.01)
+        now_ms = int(host.wall() * 1000)
+        assert (monitor.check(), monitor.adjusted(now_ms)) == ("", now_ms)
