@@ -96,10 +96,6 @@ class TargetKeyspace(Protocol):
         """Return whether memory use is within the reserve for replica records."""
         ...
 
-    def fits_without_eviction(self, store: Any, size: int) -> bool:
-        """Return True if ``size`` bytes of replica records fit, and no key has to be evicted for them."""
-        ...
-
     def takes_copies(self, store: Any, size: int) -> bool:
         """Return True if a store takes ``size`` bytes of replica records without a memory check per record."""
         ...

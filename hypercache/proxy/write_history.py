@@ -38,8 +38,8 @@ class ProxyWriteHistory(WriteHistory):
         """Return False, because a proxy is no replica."""
         return False
 
-    def is_fenced(self, store: Any) -> bool:
-        """Return True if no node is known to serve the store."""
+    def holds_confirmations(self) -> bool:
+        """Return True if no node is known to be in sync."""
         return not self._ring.view.live
 
     def count(

@@ -32,7 +32,7 @@ class ReplicaAcks(WriteHistory):
 
     Args:
         voters: returns the voting members of the Raft group.
-        is_fenced: returns `is_fenced` for the name of a store.
+        holds_confirmations: returns the result of the method of that name.
         has_received: returns `has_received` for the name of a store, a node and a position.
     """
 
@@ -43,7 +43,7 @@ class ReplicaAcks(WriteHistory):
         *,
         clock: IReactorTime,
         voters: Callable[[], Sequence[int]],
-        is_fenced: Callable[[str], bool],
+        holds_confirmations: Callable[[], bool],
         has_received: Callable[[str, int, int], bool | None] = lambda *_: False,
     ) -> None:
         super().__init__(anti_entropy.replicator.ring, anti_entropy.replicator.replicas_of, voters)
@@ -51,7 +51,7 @@ class ReplicaAcks(WriteHistory):
         self._anti_entropy = anti_entropy
         self._replicator = anti_entropy.replicator
         self._progress = self._replicator.progress
-        self._is_fenced = is_fenced
+        self._holds_confirmations = holds_confirmations
         self._has_received = has_received
         self._clock = clock
         # By token, oldest first: until when its watches are kept, and those.
@@ -71,11 +71,11 @@ class ReplicaAcks(WriteHistory):
 
     def has_received(self, store: Any, node_id: int, position: int) -> bool | None:
         """Return whether this node has kept another's changes up to a position; None while a failover has yet to decide that."""
-        return None if self._is_fenced(store.name) else self._has_received(store.name, node_id, position)
+        return None if self._holds_confirmations() else self._has_received(store.name, node_id, position)
 
-    def is_fenced(self, store: Any) -> bool:
+    def holds_confirmations(self) -> bool:
         """Return whether this node must confirm that its ring is current. Replicas discard the writes of a replaced primary."""
-        return self._is_fenced(store.name)
+        return self._holds_confirmations()
 
     def count(
         self,
@@ -175,7 +175,7 @@ class ReplicaAcks(WriteHistory):
 
     def _min_replicas(self, store: Any, in_sync: frozenset[int]) -> int:
         """Return the minimum, over this node's slots, of the number of other replicas that are in ``in_sync``."""
-        if self._is_fenced(store.name):
+        if self._holds_confirmations():
             return 0
         if self._ring.view is not self._counted_view or len(self._counts) >= _COUNTS_MAX_COUNT:
             self._counted_view, self._counts = self._ring.view, {}

@@ -223,7 +223,7 @@ def test_a_failure_during_a_wait_is_reported_only_by_that_wait(cluster):
 @pytest.mark.parametrize("pipelined", [False, True])
 def test_a_node_that_may_have_missed_a_failover_confirms_no_forwarded_write(cluster, pipelined):
     client, commands = cluster.client(1), [("SET", cluster.key_of(2), 1), ("WAIT", 1, 300)]
-    cluster.node(1).server.cluster.copies.written.is_fenced = lambda store: True
+    cluster.node(1).server.cluster.copies.written.holds_confirmations = lambda: True
     replies = ask_all(cluster, client, *commands) if pipelined else [client.ask(*each) for each in commands]
     assert replies == [b"OK", 0]
 

@@ -6,7 +6,7 @@ import pytest
 
 from hypercache.limits import FORWARD_TIMEOUT_SECONDS, PIPELINE_SPLIT_MIN_BYTES
 from hypercache.resp._limits import PIPELINE_SPLIT_MAX_MS
-from hypercache.resp.execution.failover import NO_LEASE, NO_PRIMARY, SLOT_LOST
+from hypercache.resp.execution.failover import NO_PRIMARY, SLOT_LOST
 from hypercache.resp.replies import OK, bulk, error
 from hypercache.ring import View
 from tests.resp.exchange import request
@@ -109,10 +109,9 @@ def test_read_that_times_out_is_retried_at_the_new_primary() -> None:
     assert client.raw(b"") == bulk(b"v")
 
 
-@pytest.mark.parametrize("failure", [SLOT_LOST, NO_LEASE])
-def test_forwarded_read_that_ran_without_a_lease_is_repeated(failure: str) -> None:
+def test_forwarded_read_that_ran_without_a_lease_is_repeated() -> None:
     net = RouterNet(2)
-    key, failures = net.key_of(2), [failure]
+    key, failures = net.key_of(2), [SLOT_LOST]
 
     class Guard:
         def hold(self, entries: Any, requests: Any, done: Any) -> bool:

@@ -106,7 +106,7 @@ class CopiedStore:
         self._recorder.take()
 
     def clock_stepped_back(self) -> None:
-        """Compare again, because a clock correction lowers stamps and floors."""
+        """Compare again, because a cluster of 0.7.0 then lowers its stamps and floors."""
         self._standby_floor = 0
         self.reset()
 

@@ -284,7 +284,7 @@ class Sender:
             raise RemoteError(reason, HELD)
 
     def _note_time(self, now_ms: int) -> None:
-        """Compare again if a clock of either cluster has stepped back so far that it rewrites stamps that were sent."""
+        """Compare again if a clock of either cluster has stepped back so far that the times of earlier cuts are void."""
         if self._latest_cut_ms - now_ms > self._settings.clock_skew_max * 1000:
             self._latest_cut_ms = self._complete_ms = 0
             self._end_session()

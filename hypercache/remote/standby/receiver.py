@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 _CHECK_SECONDS: Final = 2.0
 """A primary that waits for its replicas checks this often whether one is out of memory."""
 
-_FENCE_CHECK_SECONDS: Final = 0.02
+_VIEW_CHECK_SECONDS: Final = 0.02
 """A primary that must confirm its view checks this often whether it has."""
 
 _UNSERVED: Final = "slots of the standby are being handed over or flushed"
@@ -106,7 +106,7 @@ class Receiver:
                 self._scripts.after(self._task.run_now)
                 return
             if any(map(self._is_unserved, part.unit.sections)) and self._may_wait(part.ring_version, arrived_at):
-                self._task.schedule(_FENCE_CHECK_SECONDS)
+                self._task.schedule(_VIEW_CHECK_SECONDS)
                 return
             turn.callback(None)
             self._waiting.popleft()
@@ -194,15 +194,15 @@ class Receiver:
             acks.count(store, wanted, _CHECK_SECONDS, partial(counted, wanted, clock.seconds()), token=result)
 
         def counted(asked_for: int, asked_at: float, count: int) -> None:
-            now, is_fenced = clock.seconds(), acks.is_fenced(store)
-            # That number is 0 while this node is fenced.
+            now, is_held = clock.seconds(), acks.holds_confirmations()
+            # That number is 0 while this node must confirm its view.
             wanted = max(asked_for, acks.live_replicas(store))
-            if count >= wanted and not is_fenced and self._cluster.is_current:
+            if count >= wanted and not is_held and self._cluster.is_current:
                 result.callback(None)
             elif eviction.refusals != refusals:
                 result.errback(RemoteError(_OUT_OF_MEMORY, FULL))
-            elif (is_fenced or wanted > asked_for) and self._may_wait(ring_version, began):
-                clock.callLater(_FENCE_CHECK_SECONDS, ask, wanted)
+            elif (is_held or wanted > asked_for) and self._may_wait(ring_version, began):
+                clock.callLater(_VIEW_CHECK_SECONDS, ask, wanted)
             elif now < asked_at + _CHECK_SECONDS / 2 or now > began + REMOTE_REPLICAS_SECONDS:
                 # The count ends early if a replica is out of reach.
                 result.errback(RemoteError("a replica at the standby does not acknowledge"))

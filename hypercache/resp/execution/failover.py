@@ -24,10 +24,8 @@ if TYPE_CHECKING:
 NO_PRIMARY: Final = "CLUSTERDOWN this node cannot reach the store's primary"
 """A command did not run, because its unsharded store has no primary or this node is cut off. The client should try another node."""
 
-NO_LEASE: Final = "CLUSTERDOWN this node's lease has ended: another one may serve the key; try again"  # only from 0.7.0
 SLOT_LOST: Final = "TRYAGAIN another node serves the key by now"
-STALE_READS: Final = frozenset((error(NO_LEASE), error(SLOT_LOST)))
-"""The replies to reads that ran on a node which was no longer the primary. Such a read is routed again."""
+"""A read ran on a node that was no longer the primary, or a command did not run there. It is routed again."""
 
 NOT_COMMITTED: Final = "the replicas have not confirmed this node as their primary"
 """Why the replies whose `CommitWait` has failed are replaced with errors."""
@@ -44,6 +42,7 @@ RECONNECT: Final = ", over a new connection"
 _RECONNECT: Final = RECONNECT.encode() + b"\r\n"
 _STANDBY: Final = b"READONLY this cluster is "
 _NO_PRIMARY: Final = error(NO_PRIMARY)
+_SLOT_LOST: Final = error(SLOT_LOST)
 _UNKNOWN: Final = b"-UNKNOWN "
 
 
@@ -100,7 +99,7 @@ def as_given_up(session: Session, output: bytes, wait: CommitWait) -> bytes:
     """Replace the replies whose wait has failed. Reads fail as without a primary, unless a write may be among them."""
     if wait.has_write or wait.has_pop or session.writes.pipeline_wrote:
         return as_unknown(output, NOT_COMMITTED)
-    return _replaced(output, error(SLOT_LOST) if session.forwarded else _NO_PRIMARY)
+    return _replaced(output, _SLOT_LOST if session.forwarded else _NO_PRIMARY)
 
 
 def closes_for_given_up(session: Session, errors: bytes, wait: CommitWait, *, is_last: bool) -> bool:
@@ -120,7 +119,7 @@ def _replaced(output: bytes, reply: bytes) -> bytes:
 
 def must_reroute(reply: bytes) -> bool:
     """Return whether a reply says that the command reached a node which is not its primary, and had no effect."""
-    return reply[:1] == b"-" and (reply.startswith(b"-MOVED ") or reply in STALE_READS)
+    return reply[:1] == b"-" and (reply.startswith(b"-MOVED ") or reply == _SLOT_LOST)
 
 
 def may_block(entry: Command, request: list[bytes]) -> bool:

@@ -21,8 +21,8 @@ class ReplicationProgress(FailureHistory, Protocol):
     def has_changed(self, since_ms: int) -> bool:
         """Return whether the ring has changed or a member has restarted since a time."""
 
-    def is_fenced(self, store: Any) -> bool:
-        """Return whether this node must confirm nothing, because it may have missed a failover of a store."""
+    def holds_confirmations(self) -> bool:
+        """Return whether this node must confirm nothing, because it may have missed a failover."""
 
     def is_live(self, node_id: int) -> bool:
         """Return whether a node is up and in sync."""

@@ -117,7 +117,7 @@ class WaitService:
             return None
         else:
             needed = max(1, min(wanted, max_replicas))
-            if has_changed or writes.copies.get(OTHERS, needed) < needed or written.is_fenced(store):
+            if has_changed or writes.copies.get(OTHERS, needed) < needed or written.holds_confirmations():
                 writes.reset_counts(self._writers(store, since_ms))
             elif not writes.is_pipelined:
                 counted_here = writes.copies.get(HERE, 0) if writes.queried_ms else 0
@@ -265,7 +265,7 @@ class WaitService:
 
     def _finish(self, round_: _Round, waiters: list[_Waiter], results: dict[int, Copies]) -> None:
         store, written = round_.store, self.written
-        if written.is_fenced(store):
+        if written.holds_confirmations():
             results = dict.fromkeys(results, NOWHERE)
         counts = {node: each.replicas for node, each in results.items()}
         reached, wanted = least(results.values()), min(round_.wanted.replicas, written.max_replicas(store))

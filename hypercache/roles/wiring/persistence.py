@@ -111,7 +111,7 @@ class LocalPersistence:
         self._is_incomplete = False
         self._high_water = _as_storage_error(lambda: HighWaterMark(make_disk(data_dir)))
         self.loading = self.mode in _PERSISTENT_MODES  # whether the stores are still loading
-        # Whether every write that this node ever acknowledged was recovered (consistency.md, rule 3). Valid after loading.
+        # Whether every write that this node ever acknowledged is certain to be recovered, for INFO. Valid after loading.
         self.complete = False
         self.stamp = 0  # the newest recovered stamp, which gives the age of the data
         self._recovery: StoreRecovery | None = None

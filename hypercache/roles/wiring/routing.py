@@ -191,7 +191,7 @@ class RoutingWiring:
             replication.anti_entropy,
             clock=self._reactor,
             voters=lambda: self._control.state.voters,
-            is_fenced=lambda store: serving.holds(StoreKind.RING, Request.CONFIRMATION),
+            holds_confirmations=lambda: serving.holds(StoreKind.RING, Request.CONFIRMATION),
             has_received=replication.groups.has_received,
         )
         self._sharding.ring.changed.subscribe(lambda old, new: acks.ring_changed(old, new, int(self._wall() * 1000)))

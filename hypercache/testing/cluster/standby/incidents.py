@@ -267,7 +267,7 @@ def clock_skew(stage: Stage) -> None:
 
 
 def clock_correction(stage: Stage) -> None:
-    """The clocks of both clusters step back together, so that both rewrite their stamps."""
+    """The clocks of both clusters step back together, so that the stamps of both are ahead."""
     _flush_at_times(stage)
     for world in stage.worlds:
         world.step_clocks(-2 * _SKEW_SECONDS, stage.random.choice((0.0, 0.3)))
