@@ -19,8 +19,9 @@ VALUE = "v" * 2000
 sharded_or_not = pytest.mark.parametrize("sharding", ["on", "off"])
 
 
-def limited(policy, sharding="on", *settings, size=3):
-    return SimulatedCluster(size, f"cluster.sharding={sharding}", f"memory.maxmemory={LIMIT}", f"memory.policy={policy}", *settings)
+def limited(policy, sharding="on", *settings, size=3, level=""):
+    settings = (f"cluster.sharding={sharding}", f"memory.maxmemory={LIMIT}", f"memory.policy={policy}", *settings)
+    return SimulatedCluster(size, *settings, level=level)
 
 
 def write(cluster, prefix, count, *options, store=None, value=VALUE, through=1):
@@ -54,6 +55,13 @@ def refusals(cluster):
 def usage(cluster, number):
     keyspace = cluster.node(number).keyspace
     return keyspace.used_bytes() / keyspace.maxmemory
+
+
+def keep_out_of_sync(cluster, *numbers):
+    for number in numbers:
+        cluster.node(number).sharding.is_in_sync = bool
+        cluster.world.log.append(MemberLevel(number, 1, level=False))
+    cluster.run(0.5)
 
 
 def shrink(cluster, number):
@@ -182,12 +190,11 @@ def test_an_elected_primary_does_not_wait_until_a_smaller_node_has_its_keys():
     primary = next(each for each in cluster.running() if store_at(cluster, each).owned is None)
     other, small = (each for each in cluster.running() if each != primary)
     cluster.node(small).keyspace.maxmemory = LIMIT // 4
-    for number in (small, other, primary):
-        cluster.node(number).sharding.is_in_sync = bool
-        cluster.world.log.append(MemberLevel(number, 1, level=False))
-    cluster.run(2.0)
+    keep_out_of_sync(cluster, small)
     with patch.object(MemoryReporter, "_check"), patch.object(RingReplicator, "evict_for"):
         write(cluster, "a", 400, through=primary)
+        keep_out_of_sync(cluster, other, primary)
+        cluster.run(1.5)
         results = []
         anti_entropy = cluster.node(primary).sharding.replication.anti_entropy
         anti_entropy.replacer.not_awaited = lambda *_: 0
@@ -201,15 +208,12 @@ def test_an_elected_primary_waits_for_the_other_copies_only_while_it_has_memory(
     cluster = limited("lru", "off")
     written = write(cluster, "a", 400)
     primary = next(each for each in cluster.running() if store_at(cluster, each).owned is None)
-    for number in set(cluster.running()) - {primary}:
-        cluster.node(number).sharding.is_in_sync = bool
-        cluster.world.log.append(MemberLevel(number, 1, level=False))
-    cluster.run(0.5)
+    keep_out_of_sync(cluster, *set(cluster.running()) - {primary})
     cluster.kill(primary)
     cluster.start(primary)
     cluster.node(primary).keyspace.maxmemory = LIMIT if fits else LIMIT // 4
     cluster.run(2.0)
-    assert store_at(cluster, primary).owned is None
+    assert all(store_at(cluster, primary).owned)
     assert (cluster.node(primary).sharding.replication.groups.given_up == 0) == fits
     assert (set(store_at(cluster, primary).keys()) == written) == fits
 

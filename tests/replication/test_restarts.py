@@ -183,7 +183,8 @@ def test_the_wait_of_the_last_complete_copy_is_limited(
 @pytest.mark.medium
 @pytest.mark.parametrize("keeper", [1, 2, 3])
 def test_an_empty_replica_never_wins_after_all_nodes_restart(keeper: int) -> None:
-    cluster = SlowCopies()
+    # Commands wait until the keeper has sent both copies, at the limited rate.
+    cluster = SlowCopies("cluster.forward_timeout=10")
     empty = [number for number in cluster.world.hosts if number != keeper]
     for number, host in cluster.world.hosts.items():
         host.die(durable=number == keeper)

@@ -22,6 +22,7 @@ from tests.replication.sync.bank import Bank, await_agreement, await_balances, a
 
 def separate(cluster, number):
     """Block all links of a node. It acknowledges `async` writes until its lease ends, and a failover discards them."""
+    cluster.renew_leases()
     cluster.partition([number], [each for each in cluster.world.hosts if each != number])
 
 
@@ -135,7 +136,7 @@ def test_a_merged_copy_is_not_in_sync_before_the_other_replicas_have_its_writes(
 
 
 @pytest.mark.medium
-def test_the_replica_that_was_last_in_sync_serves_first():
+def test_the_replica_that_was_last_in_sync_is_elected():
     bank = Bank("on", size=7)
     for number in bank.replicas:
         bank.kill(number, durable=True)
@@ -143,7 +144,10 @@ def test_the_replica_that_was_last_in_sync_serves_first():
         bank.run(0.5)
     with patch("hypercache.roles.wiring.sharding.ShardingWiring.is_in_sync", lambda self: False):
         bank.start(bank.first, bank.third)
-        assert bank.successor() == bank.third
+        bank.wait(lambda: all(bank.state.members[each].is_alive for each in (bank.first, bank.third)))
+        bank.run(0.5)
+        view = bank.node(bank.first).sharding.ring.view
+        assert view.primaries[slot_of(bank.accounts[0].encode())] == bank.third
 
 
 def test_a_report_of_being_in_sync_counts_only_in_its_ring_version():
@@ -257,7 +261,8 @@ def test_the_changes_of_a_node_that_catches_up_do_not_tear_its_next_failover():
 @pytest.mark.parametrize("meanwhile", ["nothing", "single changes", "single changes and a unit"])
 def test_a_failover_just_after_a_return_needs_no_step_down(meanwhile, log_lines):
     cluster = SimulatedCluster(5, "cluster.sharding=on")
-    # Each unit goes to two of the others, so their positions differ.
+    # Each unit goes to two of the others, so their positions differ. A renewal of the lease would go to all.
+    cluster.extend_leases(3)
     for number in range(20):
         assert cluster.ask_and_run(3, "SET", b"key:%d" % number, "1") == b"OK"
     streams = [cluster.node(number).sharding.replication.inbound.by_node[3] for number in (1, 2, 4, 5)]

@@ -15,14 +15,15 @@ pytestmark = pytest.mark.medium
 
 
 def full_cache(*settings):
-    """Return the cluster, and 60 keys whose primary is node 2."""
-    cluster = limited("lru", "on", "replication.repair_interval=1000", *settings)
+    """Return the cluster, and 60 keys whose primary is node 2. The store is `async`, so a replica in sync can lack deletions."""
+    cluster = limited("lru", "on", "replication.repair_interval=1000", *settings, level="async")
     write(cluster, "a", 1100)
     owned = store_at(cluster, 2).owned
     return cluster, sorted(key for key in held(cluster) if owned[slot_of(key)])[:60]
 
 
 def delete(cluster, number, keys):
+    cluster.extend_leases(number)
     client = cluster.client(number)
     assert {client.ask("DEL", key) for key in keys} == {1}
     cluster.run(0.05)
@@ -59,6 +60,7 @@ def test_a_follower_that_begins_the_comparison_drops_its_leftovers(occasion):
     miss_deletions(cluster, keys)
     # Node 2 misses these, so it wants them in the same pulls.
     owned = store_at(cluster, 3).owned
+    cluster.extend_leases(3)
     assert cluster.ask(3, "MSET", *[word for key in sorted(expected) if owned[slot_of(key)] for word in (key, "later")]) == b"OK"
     with patch.object(AntiEntropy, "_shared", return_value=[]):
         cluster.heal()

@@ -5,16 +5,17 @@ from msgspec.structs import replace
 
 from hypercache.releases import COPY_HISTORIES_LEVEL
 from tests.harness.simulated import SimulatedCluster
+from tests.replication.copies.test_clusters import separate
 
 
 @pytest.mark.medium
 @pytest.mark.parametrize(("level", "expected"), [(COPY_HISTORIES_LEVEL - 1, b"100"), (COPY_HISTORIES_LEVEL, b"130")])
 def test_a_copy_without_a_history_is_replaced_only_if_its_node_has_missed_the_raise(level: int, expected: bytes) -> None:
-    cluster = SimulatedCluster(3)
+    cluster = SimulatedCluster(3, level="async")
     a, b, c = (b"{%s}%d" % (cluster.key_of(3), each) for each in range(3))
     assert cluster.ask(3, "MSET", a, 100, b, 100, c, 100) == b"OK"
     cluster.run(0.2)
-    cluster.partition([3], [1, 2])
+    separate(cluster, 3)
     assert cluster.ask(3, "MSET", a, 70, b, 130) == b"OK"
     cluster.kill(3, durable=True)
     host = cluster.world.hosts[3]

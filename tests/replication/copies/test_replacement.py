@@ -21,7 +21,7 @@ pytestmark = pytest.mark.medium
 
 
 def sharded(*settings):
-    cluster = SimulatedCluster(3, "cluster.sharding=on", *settings)
+    cluster = SimulatedCluster(3, "cluster.sharding=on", *settings, level="async")
     cluster.fill()
     cluster.run(0.5)
     return cluster
@@ -287,8 +287,10 @@ def test_the_hints_for_dropped_keys_do_not_block_the_feed_of_a_node_that_catches
     cluster = sharded()
     replication = cluster.node(3).sharding.replication
     feed = replication.replicator.feeds[1]
+    separate(cluster, 3)
     window, feed.window.max_count = feed.window.max_count, 0
-    fail_over(cluster, 3, *(("SET", tag_of(cluster, 3) + key, "stale") for key in KEYS))
+    assert cluster.ask(3, "MSET", *[word for key in KEYS for word in (tag_of(cluster, 3) + key, "stale")]) == b"OK"
+    fail_over(cluster, 3)
     # A node also keeps its hints if it learns of its failure during a script.
     with patch.object(Copies, "is_complete", lambda _: False), patch.object(replication.replicator, "forget_queued"):
         cluster.heal()

@@ -389,13 +389,14 @@ def test_the_only_copy_of_a_store_with_one_replica_outlasts_a_restart_of_the_oth
     cluster = SimulatedCluster(3, "replication.replicas=1", "raft.out_after=2", "replication.repair_interval=2")
     cluster.fill()
     cluster.kill(3, durable=True)
-    cluster.wait(lambda: not cluster.state.in_ring(3), step=0.1)
+    cluster.run(5.0)
     cluster.kill(2, durable=True)
     cluster.start(2)
     cluster.run(5.0)
+    # Its slots wait for it, also after `raft.out_after`.
+    assert cluster.state.in_ring(3)
     cluster.start(3)
-    cluster.wait(lambda: cluster.state.in_ring(3), step=0.1)
-    cluster.run(1.0)
+    cluster.wait_ready(3)
     assert cluster.is_filled(1)
 
 
