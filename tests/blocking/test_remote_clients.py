@@ -4,9 +4,10 @@ from typing import Any
 
 import pytest
 
+from hypercache.limits import FORWARD_TIMEOUT_SECONDS
 from hypercache.resp.execution._limits import BLOCKED_PRIORITY_SECONDS
 from tests.blocking.routes import SETTLE_SECONDS, Route, served
-from tests.harness.simulated import SimulatedCluster
+from tests.harness.simulated import SimulatedClient, SimulatedCluster
 
 pytestmark = pytest.mark.usefixtures("no_sweeps")
 
@@ -372,6 +373,33 @@ def test_waits_continue_at_the_next_primary_in_their_order(name: str, fault: str
     assert ([int(each.replies[0][1]) for each in clients], route.writer.replies) == (list(range(6)), [6, 0])
 
 
+def with_uncommitted_attempt(pipeline: str, adds: str) -> tuple[Route, SimulatedClient]:
+    """Return a proxy's client whose blocked command has run at the primary, and whose reply waits for the commit."""
+    route = Route("quorum proxy")
+    client = route.connect()
+    client.ask(*route.words("INCR @n"))
+    client.send_all(*map(route.words, pipeline.split("|")))
+    route.cluster.run(SETTLE_SECONDS)
+    client.replies.clear()
+    route.cluster.slow_down(0.2, [1, 2, 3], [1, 2, 3])
+    route.writer.send(*route.words(adds))
+    await_attempt(route)
+    route.cluster.run(0.15)
+    assert not client.replies
+    return route, client
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(
+    ("command", "adds", "expected"), [("BLMOVE @k @l LEFT LEFT 0", "RPUSH @k v", b"v"), ("PLUG.TAKE @k 1 0", "INCR @k", 0)]
+)
+def test_an_attempt_that_survives_its_primary_gets_its_original_reply(command: str, adds: str, expected: object) -> None:
+    route, client = with_uncommitted_attempt(command, adds)
+    route.cluster.kill(route.primary)
+    route.cluster.slow_down(0)
+    assert (route.cluster.wait_reply(client.replies), client.is_closed) == (expected, False)
+
+
 @pytest.mark.medium
 @pytest.mark.parametrize(
     ("pipeline", "adds", "closes"),
@@ -384,19 +412,10 @@ def test_waits_continue_at_the_next_primary_in_their_order(name: str, fault: str
 )
 def test_an_unknown_outcome_closes_the_connection_only_after_a_lone_pop(pipeline: str, adds: str, closes: bool) -> None:
     """Celery and RQ workers exit at an error reply, and reconnect after a lost connection."""
-    route = Route("quorum proxy")
-    client = route.connect()
-    client.ask(*route.words("INCR @n"))
-    client.send_all(*map(route.words, pipeline.split("|")))
-    route.cluster.run(SETTLE_SECONDS)
-    client.replies.clear()
-    route.cluster.slow_down(0.2, [1, 2, 3], [1, 2, 3])
-    route.writer.send(*route.words(adds))
-    await_attempt(route)
-    route.cluster.run(0.15)
-    assert not client.replies
-    route.cluster.kill(route.primary)
-    route.cluster.slow_down(0)
+    route, client = with_uncommitted_attempt(pipeline, adds)
+    # The proxy waits for the response, and as long again for a link over which it can ask for the outcome.
+    route.cluster.partition([route.via], [1, 2, 3])
+    route.cluster.run(FORWARD_TIMEOUT_SECONDS)
     # A simulated client also gets the error in place of which its connection was closed.
     assert str(route.cluster.wait_reply(client.replies)).startswith("UNKNOWN ")
     assert client.is_closed == closes

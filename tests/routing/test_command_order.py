@@ -178,13 +178,17 @@ def test_a_signal_waits_for_the_earlier_writes_at_other_primaries(path: str, wri
 
 
 @pytest.mark.parametrize("path", ["compiled", "Python"])
-def test_pushes_to_one_primary_and_plain_writes_take_one_round_trip(path: str) -> None:
-    cluster = SimulatedCluster(3)
+@pytest.mark.parametrize(("level", "commit_round_trips"), [("async", 0), ("quorum", 1)])
+def test_pushes_to_one_primary_and_plain_writes_take_one_round_trip_and_one_commit(
+    path: str, level: str, commit_round_trips: int
+) -> None:
+    cluster = SimulatedCluster(3, level=level)
     client, keys = cluster.client(1), [cluster.key_of(each) for each in (1, 2, 3)]
     if path == "Python":
         client.ask("CLIENT", "TRACKING", "ON")
+    cluster.renew_leases()
     cluster.slow_down(ROUND_TRIP_SECONDS)
     pushes = [command for _ in range(50) for command in (["SET", b"{%b}" % keys[1], "v"], ["RPUSH", keys[1], "v"])]
     client.send_all(*pushes, *(["SET", key, "v"] for key in keys))
-    cluster.run(1.5 * ROUND_TRIP_SECONDS)
+    cluster.run((1.5 + commit_round_trips) * ROUND_TRIP_SECONDS)
     assert len(client.replies) == 103

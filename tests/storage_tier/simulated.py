@@ -12,8 +12,8 @@ if TYPE_CHECKING:
 class TierCluster(SimulatedCluster):
     """Cache nodes and one storage node, which is complete."""
 
-    def __init__(self, size: int, *settings: str) -> None:
-        super().__init__(size, "persistence.mode=storage", *settings)
+    def __init__(self, size: int, *settings: str, level: str = "") -> None:
+        super().__init__(size, "persistence.mode=storage", *settings, level=level)
         self.storage = add_storage_node(self.world)
         self.drain()
 

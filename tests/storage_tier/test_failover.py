@@ -7,9 +7,12 @@ import pytest
 
 from hypercache.changes.stamps import ORIGIN_MASK
 from hypercache.slots import slot_of
+from tests.harness.simulated import STEP_SECONDS
 from tests.storage_tier.simulated import TierCluster
 
 ACCOUNTS = (b"{bank}a", b"{bank}b", b"{bank}c")
+
+both_levels = pytest.mark.parametrize("level", ["quorum", "async"])
 
 
 def primary_of(cluster: TierCluster, key: bytes, asked: int = 1, store: str = "default") -> int:
@@ -35,15 +38,40 @@ def recover(cluster: TierCluster) -> None:
     cluster.drain()
 
 
-def transfer(cluster: TierCluster, number: int, source: bytes, target: bytes, amount: int) -> None:
-    replies = cluster.client(number).send_all(["MULTI"], ["DECRBY", source, amount], ["INCRBY", target, amount], ["EXEC"])
-    cluster.wait(lambda: len(replies) == 4)
-    assert isinstance(replies[-1], list), replies
+def write_alone(cluster: TierCluster, number: int, *pipelines: list[list[Any]], replies: list[Any]) -> list[int]:
+    """`cut_off` a primary that has a lease, and let it run some pipelines, one after the other.
+
+    ``replies`` has the last reply to each in an `async` store. In a `quorum` store, their outcomes are unknown.
+    """
+    cluster.renew_leases()
+    others, store = cut_off(cluster, number), cluster.node(number).keyspace.stores["default"]
+    received = []
+    for commands in pipelines:
+        stamp = store.stamp
+        received.append(cluster.client(number).send_all(*commands))
+        cluster.run(STEP_SECONDS)
+        assert store.stamp > stamp
+    cluster.wait(lambda: list(map(len, received)) == list(map(len, pipelines)))
+    if store.level == "async":
+        assert [each[-1] for each in received] == replies
+    else:
+        assert {str(each[-1]).split()[0] for each in received} == {"UNKNOWN"}
+    return others
 
 
-def with_confirmed(key: bytes, *settings: str) -> tuple[TierCluster, int]:
+def transfer(source: bytes, target: bytes, amount: int) -> list[list[Any]]:
+    return [["MULTI"], ["DECRBY", source, amount], ["INCRBY", target, amount], ["EXEC"]]
+
+
+def last_reply(cluster: TierCluster, number: int, commands: list[list[Any]]) -> Any:
+    replies = cluster.client(number).send_all(*commands)
+    cluster.wait(lambda: len(replies) == len(commands))
+    return replies[-1]
+
+
+def with_confirmed(key: bytes, *settings: str, level: str = "") -> tuple[TierCluster, int]:
     """Return three nodes whose tier has a key, and its primary."""
-    cluster = TierCluster(3, *settings)
+    cluster = TierCluster(3, *settings, level=level)
     assert cluster.ask(1, "SET", key, "old") == b"OK"
     cluster.drain()
     return cluster, primary_of(cluster, key)
@@ -52,18 +80,18 @@ def with_confirmed(key: bytes, *settings: str) -> tuple[TierCluster, int]:
 @pytest.mark.medium
 @pytest.mark.parametrize("sharding", ["off", "on"])
 @pytest.mark.parametrize("restarts", [False, True])
-def test_a_discarded_transfer_never_reaches_the_tier(sharding: str, restarts: bool) -> None:
-    cluster = TierCluster(3)
+@both_levels
+def test_a_discarded_transfer_never_reaches_the_tier(sharding: str, restarts: bool, level: str) -> None:
+    cluster = TierCluster(3, level=level)
     cluster.set_sharding(sharding)
     cluster.run(2.0)
     a, b, c = ACCOUNTS
     assert cluster.ask(1, "MSET", a, 100, b, 100, c, 100) == b"OK"
     cluster.drain()
     old = primary_of(cluster, a)
-    others = cut_off(cluster, old)
-    transfer(cluster, old, a, b, 30)
+    others = write_alone(cluster, old, transfer(a, b, 30), replies=[[70, 130]])
     wait_until_down(cluster, old)
-    transfer(cluster, others[0], a, c, 5)
+    assert last_reply(cluster, others[0], transfer(a, c, 5)) == [95, 105]
     if restarts:
         cluster.kill(old, durable=True)
         cluster.start(old)
@@ -76,20 +104,21 @@ def test_a_discarded_transfer_never_reaches_the_tier(sharding: str, restarts: bo
 @pytest.mark.medium
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize("is_replicated", [False, True])
-def test_a_flush_reaches_the_tier_only_with_its_transaction(restarts: bool, is_replicated: bool) -> None:
-    cluster = TierCluster(3)
+@both_levels
+def test_a_flush_reaches_the_tier_only_with_its_transaction(restarts: bool, is_replicated: bool, level: str) -> None:
+    cluster = TierCluster(3, level=level)
     cluster.set_sharding("off")
     cluster.run(2.0)
     a, b, c = ACCOUNTS
     assert cluster.ask(1, "MSET", a, 100, b, 100, c, 100) == b"OK"
     cluster.drain()
     old = primary_of(cluster, a)
-    if not is_replicated:
+    commands: list[list[Any]] = [["INCR", b], ["MULTI"], ["FLUSHDB"], ["SET", a, 300], ["EXEC"]]
+    if is_replicated:
+        assert last_reply(cluster, old, commands) == [b"OK", b"OK"]
         cut_off(cluster, old)
-    replies = cluster.client(old).send_all(["INCR", b], ["MULTI"], ["FLUSHDB"], ["SET", a, 300], ["EXEC"])
-    cluster.wait(lambda: len(replies) == 5)
-    assert replies[-1] == [b"OK", b"OK"]
-    cut_off(cluster, old)
+    else:
+        write_alone(cluster, old, commands, replies=[[b"OK", b"OK"]])
     wait_until_down(cluster, old)
     if restarts:
         cluster.kill(old, durable=True)
@@ -201,24 +230,24 @@ def test_a_cut_off_node_does_not_fetch_the_majoritys_versions_by_backfill() -> N
 
 
 @pytest.mark.medium
-def test_a_discarded_write_that_has_expired_does_not_delete_the_key_in_the_tier() -> None:
+@both_levels
+def test_a_discarded_write_that_has_expired_does_not_delete_the_key_in_the_tier(level: str) -> None:
     key = b"{t}k"
-    cluster, old = with_confirmed(key)
-    cut_off(cluster, old)
-    assert cluster.ask(old, "SET", key, "stale", "PX", 300) == b"OK"
+    cluster, old = with_confirmed(key, level=level)
+    write_alone(cluster, old, [["SET", key, "stale", "PX", 300]], replies=[b"OK"])
     wait_until_down(cluster, old)
     recover(cluster)
     assert (cluster.stored(key), cluster.ask(old, "GET", key)) == (b"old", b"old")
 
 
 @pytest.mark.medium
-def test_discarded_deletions_beyond_the_tombstone_limit_do_not_reach_the_tier() -> None:
+@both_levels
+def test_discarded_deletions_beyond_the_tombstone_limit_do_not_reach_the_tier(level: str) -> None:
     keys = [b"{t}%d" % number for number in range(10)]
-    cluster, old = with_confirmed(keys[0], "replication.tombstones_max=2", "replication.outbox=2")
+    cluster, old = with_confirmed(keys[0], "replication.tombstones_max=2", "replication.outbox=2", level=level)
     assert cluster.ask(old, "MSET", *[word for key in keys for word in (key, "old")]) == b"OK"
     cluster.drain()
-    cut_off(cluster, old)
-    assert {cluster.ask(old, "DEL", key) for key in keys} == {1}
+    write_alone(cluster, old, *([["DEL", key]] for key in keys), replies=[1] * 10)
     wait_until_down(cluster, old)
     cluster.world.wires.reject([pair for each in cluster.world.hosts if each != old for pair in ((old, each), (each, old))])
     recover(cluster)
@@ -229,10 +258,10 @@ def test_discarded_deletions_beyond_the_tombstone_limit_do_not_reach_the_tier() 
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize("is_evicted", [False, True])
 @pytest.mark.parametrize("value", [None, b"new"])
-def test_expire_at_a_cut_off_node_does_not_bring_an_old_value_back(value, is_evicted, restarts) -> None:
-    cluster, old = with_confirmed(b"k")
-    others = cut_off(cluster, old)
-    assert cluster.ask(old, "EXPIRE", "k", 1000) == 1
+@both_levels
+def test_expire_at_a_cut_off_node_does_not_bring_an_old_value_back(value, is_evicted, restarts, level) -> None:
+    cluster, old = with_confirmed(b"k", level=level)
+    others = write_alone(cluster, old, [["EXPIRE", "k", 1000]], replies=[1])
     wait_until_down(cluster, old)
     assert cluster.ask(others[0], *(("SET", "k", value) if value else ("DEL", "k")))
     cluster.run(3.0)
@@ -248,10 +277,10 @@ def test_expire_at_a_cut_off_node_does_not_bring_an_old_value_back(value, is_evi
 
 @pytest.mark.medium
 @pytest.mark.parametrize("limit", ["memory.maxmemory=64mb", "replication.tombstones_max=2"])
-def test_a_queued_write_does_not_replace_a_later_one_that_only_the_absent_tier_has(limit: str) -> None:
-    cluster, old = with_confirmed(b"k", limit, "replication.outbox=2")
-    others = cut_off(cluster, old)
-    assert cluster.ask(old, "SET", "k", "earlier") == b"OK"
+@both_levels
+def test_a_queued_write_does_not_replace_a_later_one_that_only_the_absent_tier_has(limit: str, level: str) -> None:
+    cluster, old = with_confirmed(b"k", limit, "replication.outbox=2", level=level)
+    others = write_alone(cluster, old, [["SET", "k", "earlier"]], replies=[b"OK"])
     wait_until_down(cluster, old)
     assert cluster.ask(others[0], "SET", "k", "later") == b"OK"
     for number in range(8):
@@ -331,14 +360,13 @@ def test_an_expired_write_of_the_only_replica_replaces_the_earlier_value_in_the_
 
 
 @pytest.mark.medium
-def test_discarded_changes_of_a_large_value_leave_the_queue() -> None:
+@both_levels
+def test_discarded_changes_of_a_large_value_leave_the_queue(level: str) -> None:
     key = b"{t}k"
-    cluster, old = with_confirmed(key)
+    cluster, old = with_confirmed(key, level=level)
     cluster.ask(old, "APPEND", key, b"x" * 20_000)
     cluster.drain()
-    cut_off(cluster, old)
-    for _ in range(5):
-        cluster.ask(old, "APPEND", key, "!")
+    write_alone(cluster, old, *[[["APPEND", key, "!"]]] * 5, replies=list(range(20_004, 20_009)))
     wait_until_down(cluster, old)
     recover(cluster)
     assert not any(b"!" in (value or b"") for value in cluster.ever_stored(key))
@@ -346,14 +374,16 @@ def test_discarded_changes_of_a_large_value_leave_the_queue() -> None:
 
 
 @pytest.mark.medium
-def test_a_node_that_cannot_catch_up_drains_the_slots_that_it_serves_and_parks_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster = TierCluster(3, "storage.queue=2")
+@both_levels
+def test_a_node_that_cannot_catch_up_drains_the_slots_that_it_serves_and_parks_the_others(
+    level: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = TierCluster(3, "storage.queue=2", level=level)
     assert cluster.ask(1, "HYPERCACHE.STORE", "CREATE", "single", "REPLICAS", 1) == b"OK"
     cluster.run(1.0)
     plain = cluster.key_of(3)
     tagged = b"{%s}x" % plain
-    cut_off(cluster, 3)
-    assert cluster.ask(3, "MSET", tagged, "stale", tagged + b"y", "stale") == b"OK"
+    write_alone(cluster, 3, [["MSET", tagged, "stale", tagged + b"y", "stale"]], replies=[b"OK"])
     wait_until_down(cluster, 3)
     monkeypatch.setattr(cluster.node(3).sharding, "is_in_sync", lambda: False)
     cluster.heal()

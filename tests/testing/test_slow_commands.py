@@ -155,5 +155,5 @@ def test_a_forwarded_reply_that_was_queued_before_a_failover_does_not_reach_the_
     cluster.run(0.5)
     host.wake()
     cluster.run(10.0)
-    # The next primary has the write, but not its reply.
-    assert client.wire.value().startswith(b"-UNKNOWN ")
+    # The next primary has the write and its original reply.
+    assert client.outcome == (OK, False)
