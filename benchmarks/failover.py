@@ -45,11 +45,11 @@ STORES: Final = {
     "quorum": "LEVEL quorum",
     "raft": "LEVEL raft",
 }
-# Each fault's signal, and its target for each store in seconds.
+# Each fault's signal, and its target in seconds.
 FAULTS: Final = {
-    "kill": (signal.SIGKILL, (0.5, 1.5, 1.5, 0.5)),
-    "freeze": (signal.SIGSTOP, (1.5, 1.5, 1.5, 1.5)),
-    "stop": (signal.SIGTERM, (0.25, 0.25, 0.25, 0.25)),
+    "kill": (signal.SIGKILL, 0.5),
+    "freeze": (signal.SIGSTOP, 1.5),
+    "stop": (signal.SIGTERM, 0.25),
 }
 # Sentinel's down-after-milliseconds. A primary without replicas cannot stop its writes in less than 1 s (min-replicas-max-lag).
 SENTINELS: Final = {"defaults": 30_000, "fastest safe settings": 1000}
@@ -172,10 +172,10 @@ def _our_rows(setup: Setup, directory: Path, faults: list[str], size: int, victi
         create_stores(client)
         _fill(client, size)
         for fault in faults:
-            number, targets = FAULTS[fault]
+            number, target = FAULTS[fault]
+            wanted = target + (_DATA_KILL_SECONDS if size and fault == "kill" else 0.0)
             found = [_fail_node(setup, nodes, nodes.nodes[victim], number) for victim in victims]
-            for store, target in zip(STORES, targets, strict=True):
-                wanted = target + (_DATA_KILL_SECONDS if size and fault == "kill" else 0.0)
+            for store in STORES:
                 times = [each[store] for each in found]
                 note = "by node: " + ", ".join(f"{each:.2f}" for each in times)
                 yield Row(f"{fault}, {store}, s", max(times), wanted, max(times) / wanted, 1.0, at_most=True, note=note)
@@ -216,7 +216,7 @@ def _sentinel_rows(setup: Setup, directory: Path, faults: list[str], size: int, 
             for _ in range(rounds):
                 with _monitored(setup, directory, program, SENTINELS[kind], size) as (primary, monitor):
                     times.append(_fail_primary(setup, primary, monitor, FAULTS[fault][0]))
-            wanted = FAULTS[fault][1][1]
+            wanted = FAULTS[fault][1]
             yield Row(f"{fault}, {peer} with Sentinel, {kind}, s", max(times), wanted, max(times) / wanted, None)
 
 

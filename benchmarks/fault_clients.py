@@ -46,16 +46,16 @@ class _CountingConnection(SentinelManagedConnection):
         super().send_command(*words, **options)
 
 
-def connect(ports: Sequence[int], database: int, sent: Counter[str]) -> Any:
+def connect(ports: Sequence[int], sent: Counter[str]) -> Any:
     """Return a client of the primary that the Sentinels on these ports name. ``sent`` counts its commands."""
     sentinel = redis.Sentinel([("127.0.0.1", port) for port in ports], **_TIMEOUTS)
-    return sentinel.master_for(MASTER_NAME, db=database, connection_class=_CountingConnection, sent=sent)
+    return sentinel.master_for(MASTER_NAME, connection_class=_CountingConnection, sent=sent)
 
 
 class Client(threading.Thread):
     """Sends one operation of each kind per round, until `is_stopped`. It repeats no operation that fails."""
 
-    def __init__(self, number: int, ports: Sequence[int], database: int, seed: int) -> None:
+    def __init__(self, number: int, ports: Sequence[int], seed: int) -> None:
         super().__init__(daemon=True)
         self.history: list[Operation] = []
         self.is_stopped = False
@@ -63,7 +63,7 @@ class Client(threading.Thread):
         self._random = random.Random(f"{seed} {number}")
         self._sent: Counter[str] = Counter()
         first = number % len(ports)
-        self._client = connect([*ports[first:], *ports[:first]], database, self._sent)
+        self._client = connect([*ports[first:], *ports[:first]], self._sent)
 
     def run(self) -> None:
         """Run the rounds."""

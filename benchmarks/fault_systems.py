@@ -28,12 +28,10 @@ class System(ABC):
 
     Attributes:
         sentinel_ports: where the clients ask for the primary, by machine.
-        database: the one that they select.
     """
 
     def __init__(self, directory: Path) -> None:
         self.sentinel_ports: list[int] = []
-        self.database = 0
         self._directory = directory
         self._commands: dict[int, list[list[str]]] = {machine: [] for machine in MACHINES}
         self._processes: dict[int, list[subprocess.Popen[bytes]]] = {machine: [] for machine in MACHINES}
@@ -82,7 +80,7 @@ class System(ABC):
 
     def reader(self) -> Any:
         """Return a client of the primary with a long timeout, for the reads after the last fault."""
-        return _client(self._client_ports[self.primary()], self.database)
+        return _client(self._client_ports[self.primary()])
 
     def start(self, machine: int) -> None:
         """Start the processes of a machine, with the files that they have left."""
@@ -126,11 +124,11 @@ class System(ABC):
 
 
 class HyperCache(System):
-    """Three nodes with default settings. With ``is_quorum``, the clients use a ``quorum`` store instead of the default one."""
+    """Three nodes with default settings. With ``is_async``, the default store gets the level ``async``."""
 
-    def __init__(self, directory: Path, *, is_quorum: bool) -> None:
+    def __init__(self, directory: Path, *, is_async: bool) -> None:
         super().__init__(directory)
-        self.database = int(is_quorum)
+        self._is_async = is_async
         self._admin_ports: list[int] = []
 
     def _set_up(self) -> None:
@@ -140,7 +138,6 @@ class HyperCache(System):
             command = [TWISTD, "-n", "--pidfile=", "hypercache", "node", f"--data-dir={self._directory / str(machine)}"]
             command += [f"--resp={resp}", f"--listen={listen}", f"--admin={admin}", f"--advertise=127.0.0.1:{seed}"]
             command += [f"--set=resp.advertise=127.0.0.1:{client_port}", *(f"--join=127.0.0.1:{each}" for each in seeds[:1])]
-            command += [f"--set=resp.stores={self.database}=quorum"] if self.database else []
             seeds.append(seed)
             self._commands[machine].append(command)
             self._client_ports.append(client_port)
@@ -148,8 +145,8 @@ class HyperCache(System):
             self._admin_ports.append(admin)
             self.start(machine)
             wait_for(self._is_healthy, f"node {machine}", every=0.25)
-        if self.database:
-            _ask(self._client_ports[0], "HYPERCACHE.STORE", "CREATE", "quorum", "LEVEL", "quorum")
+        if self._is_async:
+            _ask(self._client_ports[0], "HYPERCACHE.STORE", "SET", "default", "LEVEL", "async")
 
     def _is_healthy(self) -> bool:
         return all(fetched(f"http://127.0.0.1:{port}/health/ready") for port in self._admin_ports)
@@ -198,8 +195,8 @@ class Sentinels(System):
         )
 
 
-def _client(port: int, database: int = 0) -> Any:
-    return redis.Redis("127.0.0.1", port, database, socket_timeout=_TIMEOUT_SECONDS, retry=Retry(NoBackoff(), 0))
+def _client(port: int) -> Any:
+    return redis.Redis("127.0.0.1", port, socket_timeout=_TIMEOUT_SECONDS, retry=Retry(NoBackoff(), 0))
 
 
 def _ask(port: int, *command: str) -> Any:

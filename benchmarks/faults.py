@@ -7,7 +7,7 @@ caught up. `benchmarks.fault_history` counts the wrong results. ``--only`` takes
 
 - ``kill``, ``freeze`` and ``partition``. In a partition, the clients still reach all machines.
 - ``ours`` for HyperCache alone, or ``sentinel`` for Valkey alone.
-- ``quorum``, to use a ``quorum`` store instead of the default one.
+- ``async``, to compare with that level instead of the default, ``quorum``. It may lose writes, so its counts have no target.
 """
 
 import math
@@ -35,7 +35,7 @@ FAULTS: Final = {
     "freeze": (System.freeze, System.thaw, 1.5),
     "partition": (System.cut_off, System.reconnect, None),
 }
-OPTIONS: Final = ("ours", "sentinel", "quorum")
+OPTIONS: Final = ("ours", "sentinel", "async")
 _FAULT_SECONDS: Final = 5.0
 _CALM_SECONDS: Final = (2.0, 3.0)
 
@@ -76,7 +76,7 @@ def run(rounds: int, quick: bool, only: Sequence[str] = (), seconds: float | Non
     results: dict[str, _Result] = {}
     with tempfile.TemporaryDirectory() as directory:
         if "ours" in systems:
-            results["ours"] = _measure(HyperCache(Path(directory), is_quorum="quorum" in only), faults, seconds, seed)
+            results["ours"] = _measure(HyperCache(Path(directory), is_async="async" in only), faults, seconds, seed)
         if name:
             results[name] = _measure(Sentinels(Path(directory), program), faults, seconds, seed)
     rows = []
@@ -84,7 +84,7 @@ def run(rounds: int, quick: bool, only: Sequence[str] = (), seconds: float | Non
         counts = {system: each.counts[what] for system, each in results.items()}
         ours, peer = (counts[system].certain if system in counts else math.nan for system in ("ours", name))
         note = "; ".join(f"{system}: {each.checked:,} checked, {each.uncertain:,} uncertain" for system, each in counts.items())
-        is_judged = "ours" in counts and counts["ours"].checked > 0
+        is_judged = "async" not in only and "ours" in counts and counts["ours"].checked > 0
         rows.append(Row(what, ours, peer, ours, 0 if is_judged else None, at_most=True, note=note))
     for kind in kinds:
         ours, peer = (results[system].pauses[kind] if system in results else math.nan for system in ("ours", name))
@@ -95,7 +95,7 @@ def run(rounds: int, quick: bool, only: Sequence[str] = (), seconds: float | Non
 
 def _measure(system: System, faults: Sequence[Fault], seconds: float, seed: int) -> _Result:
     with system:
-        clients = [Client(number, system.sentinel_ports, system.database, seed) for number in range(CLIENTS_COUNT)]
+        clients = [Client(number, system.sentinel_ports, seed) for number in range(CLIENTS_COUNT)]
         for client in clients:
             client.start()
         try:

@@ -135,7 +135,7 @@ def test_a_command_that_the_library_sends_again_is_counted_twice(monkeypatch: py
         )
         server, sent = Thread(target=serve, daemon=True), Counter[str]()
         server.start()
-        with fault_clients.connect([listener.getsockname()[1]], 0, sent) as client:
+        with fault_clients.connect([listener.getsockname()[1]], sent) as client:
             client.set_retry(Retry(NoBackoff(), 1))
             client.connection_pool.connection_kwargs["protocol"] = 2
             assert client.lpop("jobs") == b"7"
