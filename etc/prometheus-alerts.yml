@@ -30,6 +30,13 @@ groups:
         annotations:
           summary: "{{ $value }} slots have no primary"
           description: "Start the nodes that are down."
+      - alert: HyperCacheSlotsWaiting
+        expr: max by (job, store) (hypercache_store_awaiting_slots) > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} slots of store {{ $labels.store }} wait for a node that may have acknowledged writes"
+          description: "Run hypercache doctor to find the node, and start it. To give its writes up, run HYPERCACHE.STORE RECOVER {{ $labels.store }} ACCEPT-LOSS."
       - alert: HyperCacheScriptBusy
         expr: hypercache_script_busy_seconds > 15
         labels: {severity: critical}

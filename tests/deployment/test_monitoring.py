@@ -77,6 +77,12 @@ def test_the_alert_for_lost_data_fires_for_one_hour(tmp_path):
     check_alerts(tmp_path, "hypercache_store", "store", samples, {"65m": {}, "75m": {"lost": "HyperCacheDataLost"}, "135m": {}})
 
 
+def test_the_alert_for_waiting_slots_fires_until_the_wait_ends(tmp_path):
+    samples = {"served": {"awaiting_slots": "0x10"}, "waiting": {"awaiting_slots": "0 0 5x3 0x4"}}  # one per minute
+    firing = {"2m": {}, "4m": {"waiting": "HyperCacheSlotsWaiting"}, "7m": {}}
+    check_alerts(tmp_path, "hypercache_store", "store", samples, firing)
+
+
 def test_the_alerts_for_external_replicas_fire_only_for_their_problems(tmp_path):
     samples = {  # one per minute
         "healthy": {"online": "1x10", "lag_seconds": "4x10", "recent_full_copies": "2x10", "left_out_keys": "0x10"},
