@@ -257,7 +257,13 @@ def _password_list(numbers: tuple[int, ...]) -> str:
 
 
 def _wait_reasons(members: list[dict[str, Any]]) -> Iterator[Reason]:
-    """Yield the failovers that wait for a replica, and the dead links that no node relays."""
+    """Yield the slots and the failovers that wait for a replica, and the dead links that no node relays."""
+    if stores := {name for member in members for name in serving_of(member).get("short_of_replicas", ())}:
+        yield (
+            CRITICAL,
+            f"slots of {store_list(stores)} are not served, because fewer than half of their copies are in sync",
+            "start the nodes that are down, and let them catch up; or remove them with hypercache node remove",
+        )
     names = {member["id"]: member_name(member) for member in members}
     unlinked = {member["id"]: serving_of(member).get("unlinked", ()) for member in members}
     for member in members:
@@ -269,7 +275,7 @@ def _wait_reasons(members: list[dict[str, Any]]) -> Iterator[Reason]:
                 yield (
                     CRITICAL,
                     f"the failover of {failed} at {name} waits for {awaited}, which may have writes that {name} lacks",
-                    f"{remedy}; or stop {awaited}, and the failover continues without those writes",
+                    f"{remedy}; or stop {awaited} and remove it, and the failover continues without those writes",
                 )
         for peer in unlinked[member["id"]]:
             if member["id"] < peer and member["id"] in unlinked.get(peer, ()):

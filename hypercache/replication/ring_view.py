@@ -172,6 +172,15 @@ class RingView:
             for view, count in self._placements_in_use(state)
         )
 
+    def stores_short_of_replicas(self, state: ControlState) -> list[str]:
+        """Return the stores in use of which this node, although it is in sync, has slots with too few holders in sync."""
+        short = {
+            (view, count)
+            for view, count in self._placements_in_use(state)
+            if self.is_in_sync and view.short_of_replicas(count) & view.served_by((self.own_id,), count)
+        }
+        return sorted(name for name in ring_stores_in_use(state) if (self.view.of(name), state.replicas_of(name)) in short)
+
     def _placements_in_use(self, state: ControlState) -> set[tuple[View, int]]:
         return {(self.view.of(name), state.replicas_of(name)) for name in ring_stores_in_use(state)}
 

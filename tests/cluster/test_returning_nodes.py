@@ -158,13 +158,10 @@ def test_the_replacement_of_a_dead_node_says_what_it_waits_for_and_what_ends_the
     assert_serve(nodes, keys)
 
 
-def test_a_store_that_waits_for_the_timeout_of_a_killed_node_says_so(net: Network) -> None:
+def test_a_killed_node_is_replaced_long_before_its_timeout(net: Network) -> None:
     nodes, keys = start(net, 3, "cluster.failover_after=20", "cluster.sharding=off", levels=("async",))
     nodes.pop().kill()
-    net.run(5)
-    assert any("stores of n3 and its removal wait until it must have stopped, up to 20 s" in each for each in findings(nodes))
-    net.run(16)
-    assert not any("must have stopped" in each for each in findings(nodes))
+    net.run(3)
     assert_serve(nodes, keys, ("async",))
 
 
@@ -196,5 +193,10 @@ def test_a_failover_across_a_dead_link_says_what_it_waits_for_and_what_ends_the_
     replica.kill()
     nodes.remove(replica)
     net.run(5)
-    assert_serve(nodes, keys, ("async",))
     assert not any("failover" in each for each in findings(nodes))
+    assert findings(nodes)[0].startswith("critical: slots of default, async are not served")
+    for node in (failed, replica):
+        send(nodes[0], "default", "HYPERCACHE.NODE", "REMOVE", node.identity.node_id)
+    net.until(lambda: not findings(nodes), 10)
+    assert {ask(node, "async", "GET", key) for node in nodes for key in keys} == {b"0"}
+    assert_serve(nodes, keys, ("async",))

@@ -211,6 +211,7 @@ class ShardingWiring(DataPlane):
         others = (each.node_id for each in self._state().members.values() if each.is_alive and each.node_id != self.ring.own_id)
         return serving_report(self.serving, self._reactor.seconds()) | {
             "failovers": [{"failed": failed, "waits_for": peers} for failed, peers in self.replication.failover.overdue().items()],
+            "short_of_replicas": self.ring.stores_short_of_replicas(self._state()),
             "unlinked": [each for each in self.neighbors_among(others) if self.links.link_to(each) is None],
         }
 
