@@ -58,6 +58,8 @@ class Committer:
         commits: where output asks what it must wait for, and waits.
         late: the awaited members that must cease to be in sync, because they delay the commit.
         late_found: called when `late` is no longer empty.
+        lessors: the awaited members that hold a slot of this primary.
+        grace_period: returns by how many seconds busy members postpone the timeout of a commit.
     """
 
     def __init__(
@@ -75,8 +77,10 @@ class Committer:
         )
         self.late: frozenset[int] = frozenset()
         self.late_found: Listeners[[]] = Listeners()
+        self.lessors: frozenset[int] = frozenset()
+        self.grace_period: Callable[[], float] = float
         self._awaited: frozenset[int] = frozenset()
-        self._lessors: frozenset[int] = frozenset()  # the awaited members that hold a slot of this primary
+        self._sample = _Send(0, clock.seconds())  # kept until all awaited members have acknowledged it, whether output waits or not
         self._lease_number = 0  # counts the leases that have ended early, so that their renewals are ignored
         self._required: dict[int, int] = {}  # by member, a position that it must acknowledge even if it gets no change
         self._sends: deque[_Send] = deque()  # those that are not committed
@@ -96,7 +100,7 @@ class Committer:
         view = self._replicator.ring.view
         self._awaited = (view.live | self._replicator.joining).intersection(view.other_nodes())
         self._required = {node_id: position for node_id, position in self._required.items() if node_id in self._awaited}
-        self._lessors = self._prepare(self._stores.values())
+        self.lessors = self._prepare(self._stores.values())
         self._end_lease()
         self._replicator.progress.check_soon()
 
@@ -108,15 +112,15 @@ class Committer:
 
     def after_commit(self, done: Callable[[bool], None]) -> None:
         """Call ``done`` with True once the changes so far are committed, in the stores of any level."""
-        if self._lessors:
-            self.commits.hold(self._require(self._lessors), done)
+        if self.lessors:
+            self.commits.hold(self._require(self.lessors), done)
         else:
             done(True)
 
     def _store_created(self, store: Store) -> None:
         lessors = self._prepare((store,))
-        if not lessors <= self._lessors:
-            self._lessors |= lessors
+        if not lessors <= self.lessors:
+            self.lessors |= lessors
             self._end_lease()
 
     def _prepare(self, stores: Iterable[Store]) -> frozenset[int]:
@@ -182,15 +186,24 @@ class Committer:
     def _renew(self) -> None:
         now, commits = self._clock.seconds(), self.commits
         commits.renew_at = now + self._timeouts.lease / 2
-        if self._lessors:
-            commits.renewal = self._require(self._lessors)
+        if self.lessors:
+            commits.renewal = self._require(self.lessors)
             commits.hold(commits.renewal, partial(self._renewed, self._lease_number, now))
         else:
             self._renewed(self._lease_number, now, is_committed=True)
 
     def _renewed(self, number: int, requested_at: float, is_committed: bool) -> None:
         if is_committed and number == self._lease_number:
-            self.commits.lease_until = requested_at + self._timeouts.lease
+            self.commits.lease_until = max(self.commits.lease_until, requested_at + self._timeouts.lease)
+
+    def lease_extension(self) -> Callable[[], None]:
+        """Return the function to call once all `lessors` have answered a request for the lease that leaves now."""
+        return partial(self._extend_lease, self._lease_number, self._clock.seconds())
+
+    def _extend_lease(self, number: int, requested_at: float) -> None:
+        self._renewed(number, requested_at, is_committed=True)
+        # A renewal would only wait behind the units that are stuck.
+        self.commits.renew_at = max(self.commits.renew_at, self.commits.lease_until)
 
     def _require(self, members: Iterable[int]) -> int:
         """Make some members take part in the commit of the next position, and return it."""
@@ -242,10 +255,16 @@ class Committer:
             self._replicator.progress.wait(self._has_progressed, self._on_progress)
 
     def discard(self) -> None:
-        """Give up the writes that are not committed, so that the output that waits for them fails. They may still take effect."""
+        """End the lease, and give up the writes that are not committed."""
+        self._end_lease()
+        self._give_up()
+
+    def _give_up(self) -> None:
+        """Fail the output that waits. Its writes may still take effect."""
         self._sends.clear()
         self._failures = self._count_failures()
-        self._end_lease()
+        # A renewal may be among the callbacks.
+        self.commits.renew_at = self.commits.lease_until
         if callbacks := self.commits.discard():
             # A ring change may be under way, and a callback may run a client's next commands.
             self._after_round(partial(self._call, callbacks, is_committed=False))
@@ -298,12 +317,14 @@ class Committer:
             self._sends.clear()
             return
         self._discount_stall()
+        if not self._owing(self._sample.position):
+            self._sample = _Send(self._replicator.position.last, self._clock.seconds())
         self._send()
         late = self._find_late()
         for node_id in late:
             self._anti_entropy.repair_stream(node_id)
-        if late and self._is_overdue(late, self._timeouts.commit):
-            self.discard()
+        if late and self._is_overdue(late, self._timeouts.commit + self.grace_period()):
+            self._give_up()
         # If too many are late, this node is probably the one that is cut off.
         dropped = late if late and self._keeps_replicas(late) and not self.needs_replicas() else frozenset()
         is_new, self.late = dropped > self.late, dropped
@@ -322,14 +343,19 @@ class Committer:
     def _find_late(self) -> frozenset[int]:
         if not self._sends:
             return frozenset()
-        position, seconds = self._sends[0].position, LATE_ACK_SHARE * self._timeouts.failover_after
-        return frozenset(
-            node_id
-            for node_id in self._awaited
-            if (acknowledged := self._acknowledged(node_id)) is not None
-            and acknowledged < position
-            and self._is_overdue((node_id,), seconds)
-        )
+        seconds = LATE_ACK_SHARE * self._timeouts.failover_after
+        return frozenset(node_id for node_id in self._owing(self._sends[0].position) if self._is_overdue((node_id,), seconds))
+
+    def is_stuck(self) -> bool:
+        """Return whether an ack is late, even if no output waits for it."""
+        waited: float = self._clock.seconds() - self._sample.time
+        return waited > LATE_ACK_SHARE * self._timeouts.failover_after and bool(self._owing(self._sample.position))
+
+    def _owing(self, position: int) -> list[int]:
+        """Return the awaited members that have yet to acknowledge a position."""
+        return [
+            each for each in self._awaited if (acknowledged := self._acknowledged(each)) is not None and acknowledged < position
+        ]
 
     def _is_overdue(self, members: Iterable[int], seconds: float) -> bool:
         """Return whether the oldest send has taken more than some seconds, and the time that large units need."""

@@ -19,6 +19,7 @@ from hypercache.replication._memory.primary import FullReplicas
 from hypercache.replication._memory.replica import MemoryReporter
 from hypercache.replication.commits import Committer, Timeouts
 from hypercache.replication.full_mesh import FullMesh, standalone_state
+from hypercache.replication.lease_confirmation import LeaseConfirmation
 from hypercache.replication.stream.batched_acks import BatchedAcks, handle_batched_acks
 from hypercache.replication.stream.feed import Feed
 from hypercache.replication.stream.handler import ReplicateHandler
@@ -33,7 +34,7 @@ from hypercache.replication.sync.handlers import SyncHandler, ring_version_of, s
 from hypercache.replication.sync.handover_source import HandoverSource
 from hypercache.replication.sync.joining import Joining
 from hypercache.replication.sync.repair import Repair
-from hypercache.wire.messages import AwaitReplica, CopyReport, MemoryReport, RecordsTaken, ReplaceRequest
+from hypercache.wire.messages import AwaitReplica, ConfirmLease, CopyReport, MemoryReport, RecordsTaken, ReplaceRequest
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -125,6 +126,7 @@ class Replication:
         self.committer = Committer(self.anti_entropy, timeouts, clock=clock, boot_of=boot_of)
         self.groups.changed.subscribe(self.committer.refresh)
         self.joining = Joining(self.anti_entropy, self.committer)
+        self._lease_confirmation = LeaseConfirmation(self.replicator, self.committer, settings.lease, clock)
 
     def _add_stream(self, own_id: int, ring: Ring | None, max_frame: int, tracer: Tracer | None) -> None:
         def new_feed(extended: bool, recipient: Recipient) -> Feed:
@@ -235,6 +237,9 @@ class Replication:
         return [
             ReplicateHandler(applier, outside, self.anti_entropy.arrived, acks, self.inbound, self.gate, self._sync),
             SyncHandler(AwaitReplica, lambda context, _: self.joining.respond(context.node_id, ring_version_of(context) or 0)),
+            SyncHandler(
+                ConfirmLease, lambda context, _: self._lease_confirmation.respond(context.node_id, ring_version_of(context))
+            ),
             SyncHandler(CopyReport, self.copies.reports.handle),
             SyncHandler(ReplaceRequest, self._replace_handler.handle),
             SyncHandler(MemoryReport, self._full_replicas.handle),
@@ -317,6 +322,8 @@ class Replication:
     def maintain(self) -> None:
         """Do the periodic checks. Call it several times per second."""
         self.committer.maintain()
+        if self._state().feature_level >= COMMITS_LEVEL:
+            self._lease_confirmation.maintain()
         self.replicator.send_settled()
         for replies in (self.replicator.begun.replies, *(each.replies for each in self.inbound.by_node.values())):
             replies.expire(self._clock.seconds())

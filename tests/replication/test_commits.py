@@ -174,6 +174,42 @@ def test_the_successor_serves_only_after_the_lease_of_a_failed_primary(scene):
     assert lease_until < scene.now() < lease_until + LEASE / 2
 
 
+def stick(scene):
+    """Let both replicas refuse a write, so that neither can leave, and wait until they are late."""
+    for number in (scene.successor, scene.last):
+        scene.refuse_units(number)
+    outcomes = scene.write(b"key")
+    assert scene.is_held(outcomes, 1.2)
+    return outcomes
+
+
+def test_reads_of_committed_keys_continue_while_no_write_is_committed():
+    scene = Scene("cluster.forward_timeout=2")
+    outcomes = stick(scene)
+    for _ in range(40):
+        assert scene.result(scene.cluster.send(scene.primary, "GET", "earlier")) == b"v"
+        scene.cluster.run(MOMENT)
+    assert outcomes == [False]
+    assert scene.is_held(scene.cluster.send(scene.primary, "GET", "key"))
+
+
+@pytest.mark.parametrize("replica", ["successor", "last"])
+def test_a_primary_whose_commits_are_stuck_needs_each_replica_for_its_lease(scene, replica):
+    stick(scene)
+    scene.cluster.pause(getattr(scene, replica))
+    scene.cluster.run(LEASE)
+    assert scene.is_held(scene.cluster.send(scene.primary, "GET", "earlier"))
+
+
+def test_no_replica_confirms_the_lease_of_a_primary_that_has_missed_its_failover(scene):
+    stick(scene)
+    scene.cluster.world.log.lagging.add(scene.primary)
+    scene.cluster.world.log.append(SetMemberState(scene.primary, MemberState.DOWN))
+    scene.cluster.run(LEASE + MOMENT)
+    assert scene.is_in_sync(scene.primary)
+    assert scene.commits.lease_until < scene.now()
+
+
 # Leaving
 
 

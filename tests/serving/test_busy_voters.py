@@ -74,5 +74,7 @@ def test_the_wait_for_busy_voters_is_limited():
     primary, busy = cluster.primary(), others_of(cluster)
     run_while_busy(cluster, busy, 1.5)
     replies = cluster.send(primary, "EVAL", INCR, 1, "n")
-    run_while_busy(cluster, busy, BUSY_TIMEOUT_SECONDS + BUSY_RECENT_SECONDS)
-    assert str(replies[0]).startswith("CLUSTERDOWN")
+    run_while_busy(cluster, busy, BUSY_TIMEOUT_SECONDS)
+    assert not replies
+    run_while_busy(cluster, busy, BUSY_RECENT_SECONDS)
+    assert str(replies[0]).startswith("UNKNOWN")

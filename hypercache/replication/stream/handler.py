@@ -1,5 +1,6 @@
 """Handler that applies a member's ReplicateData to the named store."""
 
+from collections import Counter
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from twisted.internet.defer import Deferred
@@ -84,7 +85,7 @@ class ReplicateHandler(ReplicationFastPath):
         self._gate = gate
         self._outside = outside
         self._sync = sync
-        self._unsynced_count = 0  # the acks that wait for the disk
+        self._unsynced: Counter[int] = Counter()  # by member, the acks that wait for the disk
 
     def store_for(
         self, link: PeerLink, name: bytes, size: int, now_ms: int
@@ -159,9 +160,14 @@ class ReplicateHandler(ReplicationFastPath):
             if acks is not None:
                 acks.end(link)
             return response
-        # An empty unit needs no disk, but its ack also confirms the earlier units.
-        if self._sync is not None and stream is not None and not is_part and (self._unsynced_count or _has_changes(message)):
-            return self._when_durable(self._sync)
+        # An empty unit needs no disk, but its ack also confirms the sender's earlier units.
+        if (
+            self._sync is not None
+            and stream is not None
+            and not is_part
+            and (self._unsynced[link.node_id] or _has_changes(message))
+        ):
+            return self._when_durable(self._sync, link.node_id)
         is_batched = is_part or message.operation in (_RECORDS, UNIT)
         if acks is not None and is_batched and extension.exchange is not None:
             acks.answer(link, extension.exchange)
@@ -171,15 +177,15 @@ class ReplicateHandler(ReplicationFastPath):
         link.outgoing.patient += 1
         return response
 
-    def _when_durable(self, sync: Sync) -> Deferred[ReplicateResponse]:
+    def _when_durable(self, sync: Sync, node_id: int) -> Deferred[ReplicateResponse]:
         """Acknowledge a request once the changes so far are on disk. If the disk fails, the sender must retry."""
         response: Deferred[ReplicateResponse] = Deferred()
 
         def synced(is_durable: bool) -> None:
-            self._unsynced_count -= 1
+            self._unsynced[node_id] -= 1
             response.callback(DONE if is_durable else RETRY_LATER)
 
-        self._unsynced_count += 1
+        self._unsynced[node_id] += 1
         sync(synced)
         return response
 

@@ -122,6 +122,7 @@ class RoutingWiring:
             may_run_again=replication.lost_writes.may_run_again,
             replies_to=replication.lost_writes.replies_to,
         )
+        replication.committer.grace_period = self._grace_period
         self._near = Invalidator(replication.changes, clock=reactor, view_of=ring.latest_view_of)
         self._filtering = Filtering(ring, clock=reactor, keyspace=keyspace, changes=replication.changes)
         # The INFO sections and the collaborators for the server context.
@@ -174,8 +175,10 @@ class RoutingWiring:
     def _has_long_work(self) -> bool:
         steps = self._server.local.steps
         replication = self._sharding.replication
-        if replication.committer.commits.held and any(map(replication.replicator.lags, replication.replicator.peers)):
-            return True
+        if replication.committer.commits.held:
+            waits_for_busy = replication.committer.is_stuck() and self._cluster_port.busy.grace_period() > 0
+            if waits_for_busy or any(map(replication.replicator.lags, replication.replicator.peers)):
+                return True
         return self._server.scheduler.suspended or (steps is not None and steps.is_running)
 
     def _send_before_script(self) -> bool:

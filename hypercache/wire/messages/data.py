@@ -498,6 +498,16 @@ class AwaitReplica(Message, frozen=True, gc=False):
     PARTS = ()
 
 
+class ConfirmLease(Message, frozen=True, gc=False):
+    """Asks a replica to confirm that it and the sender are in sync in the sender's ring version (MORE tag 4).
+
+    It is answered by ReplicateResponse, without a wait for earlier changes.
+    """
+
+    TYPE, ANSWER, IDEMPOTENT = 0x5F, 0x21, True
+    PARTS = ()
+
+
 class HandoverLagRequest(Message, frozen=True, gc=False):
     """Asks a former primary whether it has sent all its accepted writes to the sender, the new primary.
 
