@@ -1,6 +1,7 @@
 """A cluster on a `Network` with a store of each level, and what its clients and operators see."""
 
 from itertools import count
+from math import inf
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
@@ -28,7 +29,10 @@ def send(node: Node, store: str, *command: object) -> list[Any]:
         (replies if selected else selected).append(reply)
         assert selected == [b"OK"]
 
-    Connection(process, node.clock, done, clustered=False, store=None).ask_all([encoded(("SELECT", store)), encoded(command)])
+    # Two writes, because a write that is given up fails all commands that have arrived with it.
+    connection = Connection(process, node.clock, done, clustered=False, store=None)
+    connection.ask(*encoded(("SELECT", store)))
+    connection.ask(*encoded(command))
     return replies
 
 
@@ -36,6 +40,13 @@ def ask(node: Node, store: str, *command: object) -> Any:
     replies = send(node, store, *command)
     node.net.until(lambda: replies)
     return replies[0]
+
+
+def extend_leases(net: Network) -> None:
+    """Let the primaries answer for `async` stores without any ack, until the ring changes."""
+    for node in net.nodes:
+        commits = node.replication.committer.commits
+        commits.lease_until = commits.renew_at = inf
 
 
 def not_ready(node: Node) -> str:

@@ -136,11 +136,10 @@ def test_a_quorum_replica_that_has_missed_deletions_brings_no_key_back_in_a_take
     cluster.wait(lambda: cluster.state.members[3].may_be_primary)
     assert cluster.client(2, "safe").ask("MGET", *KEYS) == [None] * len(KEYS)
     # As in a full memory.
-    assert not store.shed_tombstones()
+    assert store.shed_tombstones()
     cluster.start(1)
     settle(cluster)
-    cluster.run(15.0)
-    assert store.shed_tombstones()
+    assert cluster.counts("safe") == [0, 0, 0]
 
 
 def test_healthy_nodes_do_not_step_down_for_two_failed_replicas_of_a_quorum_store():

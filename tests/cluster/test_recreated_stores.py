@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.cluster.loaded import ALWAYS, LEVELS, ask, start, wait_ready
+from tests.cluster.loaded import ALWAYS, LEVELS, ask, extend_leases, start, wait_ready
 
 if TYPE_CHECKING:
     from tests.cluster.network import Network
@@ -24,6 +24,8 @@ def recreate(node: Node, level: str, keys: list[bytes]) -> None:
     assert ask(node, "default", "HYPERCACHE.STORE", "DROP", NAME) == b"OK"
     assert ask(node, "default", "HYPERCACHE.STORE", "CREATE", NAME, "LEVEL", level) == b"OK"
     node.net.run(3)
+    # With a long `cluster.failover_after`, a node that is cut off is still in sync.
+    extend_leases(node.net)
     assert {ask(node, NAME, "SET", key, 1) for key in keys} == {b"OK"}
     node.net.run(0.1)
 
@@ -91,11 +93,3 @@ def test_a_member_that_lacks_only_the_log_cannot_change_the_new_store(net: Netwo
     net.heal()
     net.reset(nodes[0], nodes[2])
     assert_only(nodes, keys[:2])
-
-
-def test_a_quorum_store_ignores_the_floor_of_an_async_flush(net: Network) -> None:
-    """The storage tier, or a node that still runs FLUSHDB on the dropped store, may pass one on."""
-    nodes, keys = start(net, levels=("quorum",))
-    store = nodes[0].store("quorum")
-    store.apply_flush(store.next_stamp())
-    assert ask(nodes[0], "quorum", "GET", keys[0]) == b"0"

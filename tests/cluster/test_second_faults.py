@@ -79,7 +79,7 @@ def test_a_restarted_node_that_knows_no_members_passes_no_probe() -> None:
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("level", ["async", "quorum"])
+@pytest.mark.parametrize("level", ["async", "quorum", "raft"])
 def test_probes_tolerate_an_election_but_not_one_without_end(level: str) -> None:
     cluster = SimulatedCluster(3)
     assert cluster.ask(1, "HYPERCACHE.STORE", "CREATE", "locks", "LEVEL", level) == b"OK"
@@ -89,5 +89,5 @@ def test_probes_tolerate_an_election_but_not_one_without_end(level: str) -> None
         cluster.run(3.0)
         assert probes(cluster, 2) == (True, True)
         cluster.run(READY_NO_LEADER_SECONDS)
-        assert probes(cluster, 2) == (level == "async", False)
+        assert probes(cluster, 2) == (level != "raft", False)
     cluster.wait(lambda: probes(cluster, 2) == (True, True), step=0.1)

@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.cluster.loaded import ALWAYS, LEVELS, ask, assert_serve, send, start, wait_ready
+from tests.cluster.loaded import ALWAYS, LEVELS, ask, assert_serve, key_of, send, start, wait_ready
 
 if TYPE_CHECKING:
     from tests.cluster.network import Network
@@ -33,38 +33,43 @@ def assert_complete(nodes: list[Node], keys: list[bytes]) -> None:
 @pytest.mark.parametrize(
     ("size", "settings"), [(3, ()), (3, ALWAYS), (3, ("cluster.sharding=off",)), (3, ("replication.replicas=2",)), (5, ())]
 )
-def test_a_returning_node_replaces_the_failed_half_at_once(net: Network, size: int, settings: tuple[str, ...]) -> None:
+def test_the_surviving_half_serves_as_soon_as_a_returning_node_restores_the_majority(
+    net: Network, size: int, settings: tuple[str, ...]
+) -> None:
     settings = (OUT_AFTER, f"replication.replicas={size}", *settings)
     nodes, keys = start(net, size, *settings)
     shrink(nodes, keys)
     failed, nodes = nodes[: size // 2], nodes[size // 2 :]
     for node in failed:
         node.kill()
-    # These writes miss their majority, and block their keys until they have one.
+    # These writes cannot be committed.
     for key in keys:
         send(nodes[0], "quorum", "SET", key, 1)
     net.run(3)
     for key in keys:
         send(nodes[0], "async", "SET", key, 1)
     nodes.append(net.node(size, join=(nodes[0],), overrides=settings))
-    began = net.clock.seconds()
-    wait_ready(nodes)
-    assert net.clock.seconds() - began < OUT_AFTER_SECONDS
+    net.run(OUT_AFTER_SECONDS / 2)
     assert_complete(nodes, keys)
+    assert all(nodes[0].cluster_state.in_ring(each.identity.node_id) for each in failed)
+    wait_ready(nodes)
     nodes += [net.node(each.number, join=(nodes[0],), overrides=settings) for each in failed]
     wait_ready(nodes)
     assert {ask(node, "quorum", "GET", key) for node in nodes for key in keys} == {b"0"}
 
 
-def test_a_failed_node_with_the_only_copy_of_a_store_keeps_its_slots_until_it_is_out(net: Network) -> None:
+def test_a_failed_node_with_the_only_copy_of_a_store_keeps_its_slots_until_the_loss_is_accepted(net: Network) -> None:
     nodes, keys = start(net, 3, OUT_AFTER)
     shrink(nodes, keys)
     assert ask(nodes[0], "default", "HYPERCACHE.STORE", "CREATE", "single", "REPLICAS", 1) == b"OK"
     failed = nodes.pop()
+    key = key_of(failed)
     failed.kill()
     nodes.append(net.node(3, join=(nodes[0],), overrides=(OUT_AFTER,)))
-    net.run(OUT_AFTER_SECONDS - 1)
+    net.run(OUT_AFTER_SECONDS + 8)
     assert nodes[0].cluster_state.in_ring(failed.identity.node_id)
+    assert "RECOVER single ACCEPT-LOSS" in str(ask(nodes[0], "single", "GET", key))
+    assert ask(nodes[0], "default", "HYPERCACHE.STORE", "RECOVER", "single", "ACCEPT-LOSS") == b"OK"
     wait_ready(nodes)
     assert {ask(nodes[1], "quorum", "GET", key) for key in keys} == {b"1"}
 

@@ -17,8 +17,8 @@ STORES = {
 COMMANDS = [("GET",), ("SET", "minority"), ("DEL",), ("BLPOP", 0)]
 
 
-def started(size, *settings):
-    cluster = SimulatedCluster(size, "resp.databases=1", "cluster.sharding=on", *settings)
+def started(size, *settings, level=""):
+    cluster = SimulatedCluster(size, "resp.databases=1", "cluster.sharding=on", *settings, level=level)
     for name, options in STORES.items():
         assert cluster.ask(1, "HYPERCACHE.STORE", "CREATE", name, *options) == b"OK"
     cluster.run(2.0)
@@ -52,7 +52,8 @@ def assert_all_have(cluster, key, value):
 
 @pytest.mark.parametrize(("size", "minority"), [(3, (1,)), (3, (3,)), (5, (1, 2))])
 def test_the_minority_refuses_and_is_not_ready(size, minority):
-    cluster = started(size)
+    # The majority must have half of the holders of each slot.
+    cluster = started(size, f"replication.replicas={size}")
     key = cluster.key_of(minority[0])
     cut_off(cluster, *minority)
     for number in minority:
@@ -96,14 +97,20 @@ def test_a_sharded_primary_stops_before_it_is_marked_down():
     assert isinstance(cluster.ask(3, "SET", key, 1), Exception)
 
 
-def test_an_election_fails_no_command():
+@pytest.mark.parametrize("leader", ["deposed", "killed"])
+def test_an_election_fails_no_command(leader):
     cluster = started(3)
     cluster.world.log.election_seconds = 4.0, 4.1
     key = cluster.key_of(2)
-    cluster.kill(1)
+    if leader == "killed":
+        cluster.kill(1)
+    else:
+        cluster.world.log.depose()
     cluster.wait(lambda: not cluster.node(2).control.leader)
     cluster.run(2.0)
-    assert (cluster.ask(2, "INCR", key), cluster.ask(3, "INCR", key), cluster.node(2).control.leader) == (1, 2, 0)
+    assert (cluster.ask(2, "INCR", key), cluster.ask(3, "INCR", key)) == (1, 2)
+    # Only a leader can take a dead replica out of sync.
+    assert bool(cluster.node(2).control.leader) == (leader == "killed")
 
 
 @pytest.mark.parametrize("store", ["sharded", "unsharded"])
@@ -125,9 +132,10 @@ def test_a_node_that_is_cut_off_ends_its_waits_replica_reads_and_tracked_reads(s
 
 
 def test_a_write_that_a_failover_has_lost_does_not_return_from_the_disk_of_a_replica():
-    cluster = started(5)
+    cluster = started(5, level="async")
     holders = cluster.node(1).sharding.ring.view.holders
     key = next(key for each in count() if holders(slot_of(key := b"key%d" % each), 3)[:2] == (1, 2))
+    cluster.renew_leases()
     cluster.partition([1, 2], [3, 4, 5])
     assert cluster.ask(1, "SET", key, "lost") == b"OK"
     cluster.run(8.0)
