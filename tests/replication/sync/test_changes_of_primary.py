@@ -60,6 +60,7 @@ def test_a_replica_gets_the_last_writes_of_the_old_primary_from_the_new_one(shar
     bank.transfer(bank.first, 0, 1, 30)
     step_down(bank, bank.first)
     assert bank.successor() == bank.second
+    bank.extend_leases(bank.second)
     bank.transfer(bank.second, 1, 2, 5)
     assert_reads_are_whole(bank, bank.third)
     assert replication(bank, bank.second).stats()["hypercache_unit_fallbacks"] == (not has_backlog)
@@ -154,7 +155,9 @@ def drain(bank, number):
     ],
 )
 def test_a_new_primary_waits_for_a_handover_that_its_predecessor_has_not_finished(sharding, first_move, second_move, delay):
-    bank = Bank(sharding, "replication.repair_interval=60")
+    # Half of the replicas must stay in sync.
+    size = 5 if first_move is step_down else 3
+    bank = Bank(sharding, "replication.repair_interval=60", f"replication.replicas={size}", size=size)
     lead_from(bank, bank.third)
     old = replication(bank, bank.first).replicator
     window = old.feeds[bank.third].window.max_count
@@ -217,19 +220,27 @@ def merged_slots(bank):
     return found
 
 
-def return_to_first(bank):
-    """Make the first replica the primary again. The second one has a transfer that it gets only with the handover."""
+def return_unnoticed(bank):
+    """Make the first replica the primary again. The second one lags in the log, and still accepts writes."""
     lead_from(bank, bank.third)
     step_down(bank, bank.first)
     assert bank.successor() == bank.second
     bank.run(0.5)
+    bank.world.log.lagging.add(bank.second)
+    replication(bank, bank.first).groups.start()
+    bank.wait(lambda: primary_at(bank, bank.first) == bank.first, step=0.0002)
+    bank.extend_leases(bank.second)
+
+
+def return_to_first(bank):
+    """Make the first replica the primary again. The second one has a transfer that it gets only with the handover."""
+    return_unnoticed(bank)
     feed = replication(bank, bank.second).replicator.feeds[bank.first]
     window, feed.window.max_count = feed.window.max_count, 0
     replication(bank, bank.second).replicator.poke()
     bank.transfer(bank.second, 0, 1, 30)
-    replication(bank, bank.first).groups.start()
-    bank.wait(lambda: primary_at(bank, bank.first) == bank.first, step=0.0002)
     bank.partition([bank.first], [bank.second, bank.third])
+    bank.world.log.lagging.clear()
     feed.window.max_count = window
     replication(bank, bank.second).replicator.poke()
 
@@ -306,6 +317,7 @@ def test_a_late_unit_of_the_old_primary_has_whole_transactions_of_the_new_one(sh
     bank.transfer(bank.first, 0, 1, 30)
     step_down(bank, bank.first)
     assert bank.successor() == bank.second
+    bank.extend_leases(bank.second)
     bank.transfer(bank.second, 1, 2, 5)
     bank.wait(lambda: bank.balances(bank.first) == [70, 125, 105])
     old.feeds[bank.third].window.max_count = 200
@@ -342,10 +354,9 @@ def test_wait_counts_a_replica_whose_outbox_has_once_overflowed(is_planned):
     assert second.replicator.feeds[bank.first].overflowed
     bank.start(bank.first)
     await_in_sync(bank, bank.first)
-    assert second.anti_entropy.lacks_changes(bank.first) == is_planned
+    assert not second.anti_entropy.lacks_changes(bank.first)
     client = bank.client(bank.second)
     assert (client.ask("SET", tag, 1), client.ask("WAIT", 2, 3000)) == (b"OK", 2)
-    assert not second.anti_entropy.lacks_changes(bank.first)
     assert bank.node(bank.first).keyspace.stores["default"].peek(tag) == b"1"
 
 
@@ -416,22 +427,18 @@ def test_a_node_that_was_refused_for_long_catches_up_soon_after_the_ring_changes
 @both
 def test_a_failover_waits_for_the_writes_that_the_failed_node_had_yet_to_pass_on(sharding):
     bank = Bank(sharding, "replication.repair_interval=60")
-    lead_from(bank, bank.third)
-    step_down(bank, bank.first)
-    assert bank.successor() == bank.second
-    bank.run(0.5)
+    return_unnoticed(bank)
     acting, third = replication(bank, bank.second).replicator, replication(bank, bank.third)
     acting.feeds[bank.third].window.max_count = 0
     acting.poke()
     bank.transfer(bank.second, 0, 1, 30)
     with patch.object(Failover, "pass_on"):
-        replication(bank, bank.first).groups.start()
-        bank.wait(
-            lambda: primary_at(bank, bank.first) == bank.first and not replication(bank, bank.first).groups.succeeds(bank.second)
-        )
+        bank.world.log.lagging.clear()
+        bank.wait(lambda: not replication(bank, bank.first).groups.succeeds(bank.second))
     bank.kill(bank.first)
     bank.wait(lambda: third.failover.pending, step=0.0005)
-    bank.run(0.3)
+    # Longer than the wait for the lease.
+    bank.run(0.5)
     assert third.failover.pending
     acting.feeds[bank.third].window.max_count = 200
     acting.poke()
@@ -451,6 +458,7 @@ def test_a_new_primary_gets_a_failover_although_no_replica_has_a_unit_of_it(shar
     merged = merged_slots(bank)
     replication(bank, bank.first).groups.start()
     await_in_sync(bank, bank.first)
+    bank.extend_leases(bank.first)
     bank.transfer(bank.first, 0, 1, 30)
     bank.kill(bank.first, durable=True)
     bank.transfer(bank.successor(), 1, 2, 5)
@@ -474,7 +482,8 @@ def test_a_node_that_its_catch_up_has_torn_waits_for_a_unit_before_it_is_in_sync
         assert replication(bank, bank.third).inbound.is_torn(bank.first)
         assert not bank.state.members[bank.third].is_in_sync
         if not gets_a_unit:
-            bank.wait(lambda: bank.state.members[bank.third].is_in_sync, seconds=2.0)
+            bank.run(2.0)
+            assert not bank.state.members[bank.third].is_in_sync
             return
     replication(bank, bank.first).replicator.poke()
     bank.wait(lambda: bank.state.members[bank.third].is_in_sync, seconds=0.7)

@@ -24,6 +24,7 @@ def five_nodes(sharding, *settings):
     log = bank.world.log
     log.transfer(log.members[log.leader], bystanders(bank)[0])
     bank.run(1.0)
+    bank.renew_leases()
     return bank
 
 
@@ -44,6 +45,14 @@ def assert_waits(bank, number, seconds):
     for _ in range(int(seconds / 0.05)):
         bank.run(0.05)
         assert not serves(bank, number)
+
+
+def transfer_after_restart(bank, number):
+    """Start a replica after the failover, and transfer. The successor does not serve while it is the only one in sync."""
+    successor = bank.successor()
+    bank.start(number)
+    await_in_sync(bank, number)
+    bank.transfer(successor, 1, 2, 5)
 
 
 def hide_a_write_on_the_third(bank):
@@ -75,8 +84,7 @@ def test_a_failover_waits_until_a_silent_replica_is_marked_down(sharding):
     bank.world.log.election_seconds = SLOW_ELECTION
     bank.world.log.depose()
     assert_waits(bank, bank.second, 5.0)
-    bank.transfer(bank.successor(), 1, 2, 5)
-    bank.start(bank.first)
+    transfer_after_restart(bank, bank.first)
     bank.resume(bank.third)
     await_balances(bank, [100, 95, 105])
 
@@ -162,9 +170,7 @@ def fail_two_replicas(bank, holder, fault):
 def test_a_stale_write_does_not_return_with_a_replica_after_its_primary_has_lost_it(sharding, fault):
     bank = five_nodes(sharding)
     fail_two_replicas(bank, bank.second, fault)
-    bank.transfer(bank.successor(), 1, 2, 5)
-    bank.start(bank.first)
-    await_in_sync(bank, bank.first)
+    transfer_after_restart(bank, bank.first)
     bank.resume(bank.second) if fault == "pause" else bank.start(bank.second)
     await_balances(bank, [100, 95, 105])
 
@@ -215,9 +221,7 @@ def test_a_node_that_has_caught_up_takes_no_stale_write(sharding):
     bank.transfer(bank.first, 0, 1, 30)
     bank.pause(bank.first)
     bank.kill(bank.second)
-    bank.transfer(bank.successor(), 1, 2, 5)
-    bank.start(bank.second)
-    await_in_sync(bank, bank.second)
+    transfer_after_restart(bank, bank.second)
     bank.heal()
     bank.resume(bank.first)
     bank.run(5.0)
@@ -230,6 +234,7 @@ def test_a_pending_replica_takes_no_stale_write(sharding):
     bank = five_nodes(sharding)
     bank.world.log.append(SetWeight(bank.second, 0))
     bank.wait(lambda: bank.node(bank.first).sharding.ring.view.pending, step=0.001)
+    bank.extend_leases(bank.first)
     bank.partition([bank.first], [number for number in bank.running() if number != bank.first])
     bank.transfer(bank.first, 0, 1, 30)
     bank.pause(bank.first)
