@@ -4,8 +4,6 @@ from itertools import count
 from math import inf
 from typing import TYPE_CHECKING, Any
 
-from hypercache.cluster_state.commands import SetLevel
-from hypercache.cluster_state.sharding import numbered_stores
 from hypercache.slots import slot_of
 from hypercache.testing.cluster.process import SimulatedProxy
 from hypercache.testing.cluster.world import SHARDED, World
@@ -74,10 +72,8 @@ class SimulatedCluster(Cluster):
     ) -> None:
         settings = (SHARDED, *settings) if sharded else settings
         self.world = World(1, [vnodes] * size, ahead or [0.0] * size, ("resp.databases=2", *settings), plugins)
-        for name in numbered_stores(self.world.settings.resp.databases) if level else ():
-            self.world.log.append(SetLevel(name, level))
-            assert self.state.level_of(name) == level
-        self.world.founded = self.world.log.last
+        if level:
+            self.world.set_level(level)
         self.world.start()
         self.run(1.0)
 

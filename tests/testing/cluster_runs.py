@@ -8,6 +8,7 @@ from typing import Final
 from msgspec.structs import replace
 
 import hypercache.testing.few_slots  # noqa: F401 - must precede any import that uses the slot count
+from hypercache.levels import ASYNC, QUORUM
 from hypercache.testing.cluster import scenarios
 from hypercache.testing.cluster.scenarios import only
 from hypercache.testing.cluster.simulation import simulate_cluster
@@ -21,8 +22,8 @@ def variant(make: scenarios.ClusterScenarioMaker, *settings: str, **fields: obje
     return lambda seed: replace(make(seed), settings=(*make(seed).settings, *settings), **fields)
 
 
-def episode(work: str, fault: str) -> scenarios.ClusterScenarioMaker:
-    return variant(scenarios.long_work, episodes=((work, fault),) * 3)
+def episode(work: str, fault: str, level: str = QUORUM) -> scenarios.ClusterScenarioMaker:
+    return variant(scenarios.long_work, episodes=((work, fault),) * 3, level=level)
 
 
 def incident(name: str) -> scenarios.ClusterScenarioMaker:
@@ -40,9 +41,9 @@ SCENARIOS: Final = {
     variant(scenarios.deaths, faults=only(crash=1.0, singly=True, durable=1.0), flushes=0.05): ("offline_members_miss_flushes",),
     variant(scenarios.moves, ttl=0.8): ("a_deadline_counts_from_the_arrival",),
     scenarios.hurries: ("shares_are_counted_by_different_rings",),
-    variant(scenarios.hurries, "replication.replicas=2", "replication.window=1", faults=SLOW_MOVES, keys=1, clients=12): (
-        "a_new_primary_does_not_wait_for_the_old_one",
-    ),
+    variant(
+        scenarios.hurries, "replication.replicas=2", "replication.window=1", faults=SLOW_MOVES, keys=1, clients=12, level=ASYNC
+    ): ("a_new_primary_does_not_wait_for_the_old_one",),
     variant(scenarios.hurries, "replication.replicas=1", faults=SLOW_MOVES): ("a_plan_ends_before_its_nodes_have_their_slots",),
     variant(scenarios.deaths, faults=only(every=0.5, crash=1.0, slow=2.0, singly=True, durable=0.0), reads=0.9, think=0.03): (
         "a_returned_node_is_primary_before_it_is_in_sync",
@@ -54,19 +55,16 @@ SCENARIOS: Final = {
     episode("slow command", "partition"): ("replies_wait_for_no_commit",),
     episode("long script", "none"): ("a_forwarded_script_times_out",),
     episode("long script", "partition"): ("replies_wait_for_no_commit",),
-    episode("large transaction", "stop"): ("a_stop_does_not_wait_for_large_changes",),
-    episode("large transaction", "kill"): ("a_large_transaction_is_replicated_change_by_change",),
-    episode("large transaction", "kill and restarts"): ("a_restart_forgets_the_failovers",),
+    episode("large transaction", "stop", ASYNC): ("a_stop_does_not_wait_for_large_changes",),
+    episode("large transaction", "kill", ASYNC): ("a_large_transaction_is_replicated_change_by_change",),
+    episode("large transaction", "kill and restarts", ASYNC): ("a_restart_forgets_the_failovers",),
     variant(scenarios.waits, "cluster.sharding=on", faults=only(every=1.0, slow_link=1.0)): (
         "a_separate_wait_covers_only_its_own_writes",
     ),
-    variant(scenarios.waits, faults=only(every=1.0, clock_step=2.0, crash=1.0, slow_link=2.0, singly=True, durable=0.0)): (
-        "wait_orders_failures_by_the_wall_clock",
-    ),
     incident("slow_link"): ("a_repeated_query_waits_for_newer_writes",),
     incident("replicated_write"): ("writes_on_a_failed_node_count_as_lost",),
-    incident("lost_write"): ("writes_on_a_failed_node_count_as_replicated",),
-    incident("lock_in_partition"): ("a_node_serves_without_a_majority",),
+    incident("lost_write"): ("writes_on_a_failed_node_count_as_replicated", "wait_orders_failures_by_the_wall_clock"),
+    incident("only_holder_in_partition"): ("a_node_serves_without_a_majority",),
     incident("cut_link"): ("a_command_runs_after_a_gap_in_its_link",),
     incident("frozen_receiver"): ("a_resumed_node_proposes_old_commands",),
     incident("proxy_in_partition"): ("a_proxy_stays_with_a_node_that_is_cut_off",),

@@ -5,6 +5,7 @@ import sys
 from typing import Final, NamedTuple
 
 import hypercache.testing.few_slots  # noqa: F401 - must precede any import that uses the slot count
+from hypercache.levels import ASYNC
 from hypercache.testing.cluster.standby import incidents, promotions
 from hypercache.testing.cluster.standby.scenarios import StandbyScenario
 from hypercache.testing.cluster.standby.simulation import simulate_standby
@@ -37,8 +38,8 @@ CASES: Final = {
     "a_new_primary_sends_changes_before_it_has_compared": case(
         TORN, incidents.failover_with_backlog, (3, 1), accounts="in one slot"
     ),
-    "units_of_a_replaced_primary_are_applied": case(DISCARDED, incidents.late_units, (3, 1)),
-    "later_versions_at_the_standby_are_not_superseded": case(DISCARDED, incidents.discarded_writes, (3, 1)),
+    "units_of_a_replaced_primary_are_applied": case(DISCARDED, incidents.late_units, (3, 1), level=ASYNC),
+    "later_versions_at_the_standby_are_not_superseded": case(DISCARDED, incidents.discarded_writes, (3, 1), level=ASYNC),
     "a_source_that_has_lost_data_is_not_held": case("an empty source has erased keys", incidents.empty_source),
     "a_standby_that_has_lost_data_is_not_copied_again": case(DIFFERENT, incidents.standby_restart),
     "an_overflow_drops_keys_without_a_comparison": case(DIFFERENT, incidents.outage, settings=("replication.outbox=8",)),

@@ -19,7 +19,6 @@ def store(name: str, *workloads: str, **options: Any) -> StoreSpec:
     return StoreSpec(name, workloads=workloads, **options)
 
 
-SWAPPED = store("db1", "Swaps", sharding="off"), store("db2", sharding="off")
 FLUSHED = store("db1", "Flushes", sharding="off")
 HELD_FLUSHED = store("db1", "Flushes", sharding="off", level=Level.ASYNC)
 
@@ -136,7 +135,13 @@ SCENARIOS = {
         persistence="snapshot",
         has_small_outbox=True,
         out_after=3,
-        stores=(store("default", "Register"), store("named", "Sessions", sharding="off"), *SWAPPED),
+        # With quorum stores, the flush would not end before the second restart.
+        stores=(
+            store("default", "Register", level=Level.ASYNC),
+            store("named", "Sessions", sharding="off", level=Level.ASYNC),
+            store("db1", "Swaps", sharding="off", level=Level.ASYNC),
+            store("db2", sharding="off", level=Level.ASYNC),
+        ),
         steps=(
             Step(0, "OldDirectory", 2.5, 4.24, 30),
             Step(1, "FlushAll", 14.5, 3.49, 20),

@@ -2,11 +2,13 @@
 
 One client writes the next generation to all keys of an unsharded store. After each write and the recovery from its fault, all nodes
 must have one generation in all keys: the new one if the write was acknowledged, and the old one if a failover has discarded it.
+Only an ``async`` store may discard a write that was acknowledged.
 """
 
 from itertools import count, product
 from typing import TYPE_CHECKING, Any, Final
 
+from hypercache.levels import QUORUM
 from hypercache.limits import UNIT_MAX_BYTES
 from hypercache.store import DEFAULT_STORE
 from hypercache.testing.cluster.episodes import Episodes, long_script
@@ -54,6 +56,8 @@ class LongWork(Episodes):
         entry = primary if fault == "partition" else world.random.choice(list(world.hosts.values()))
         what = f"{work} at node {entry.number}; fault of primary {primary.number}: {fault}"
         world.trace(what)
+        # An idle primary has no lease, so even an ``async`` store would reply only after the replicas have the write.
+        self._ask(primary, (b"EXISTS", _KEYS[0]))
         version, jitter = world.log.state.ring_version, world.wires.jitter
         if fault == "partition":
             world.wires.separate([primary.number], world.hosts)
@@ -70,6 +74,8 @@ class LongWork(Episodes):
             world.wires.jitter = jitter
             if fault != "stop":
                 allowed = self._fail_over(primary, restarts=fault != "kill") & {generation, self._current}
+        if world.log.state.level_of(DEFAULT_STORE) == QUORUM and not isinstance(reply, Exception):
+            allowed &= {generation}
         self._recover()
         found = self._generations_at(*world.hosts.values())
         if len(found) != 1 or not found <= allowed:

@@ -6,6 +6,7 @@ from typing import Any, Final
 
 import msgspec
 
+from hypercache.levels import ASYNC, QUORUM
 from hypercache.releases import LOWEST_LEVEL
 from hypercache.testing.cluster.faults import CLUSTER_FAULT_KINDS, MOVES, SERVING_FAULT_KINDS, ClusterFaults
 from hypercache.testing.cluster.serving.incidents import INCIDENTS
@@ -18,6 +19,7 @@ class ClusterScenario(msgspec.Struct, frozen=True, kw_only=True):
 
     weights: tuple[int, ...]  # virtual nodes of each founder
     faults: ClusterFaults
+    level: str = ""  # the consistency level of the numbered databases; empty for the default
     strict: bool = False  # whether stale reads are violations; only valid if no node dies or is declared dead
     checks_reads: bool = True  # whether reads are checked; if not strict, only against losing replicated writes
     must_succeed: bool = False  # whether every command must also succeed
@@ -166,8 +168,10 @@ def upgrades(seed: int) -> ClusterScenario:
 
 def long_work(seed: int) -> ClusterScenario:
     """Slow commands, long scripts and large transactions, whose primary is cut off, stopped or killed."""
-    settings = ("resp.databases=1", "resp.debug_command=yes", f"replication.repair_interval={random.Random(seed).choice((2, 8))}")
-    return ClusterScenario(weights=(128, 128, 128), faults=only(), settings=settings, long_work=True)
+    rng = random.Random(seed)
+    settings = ("resp.databases=1", "resp.debug_command=yes", f"replication.repair_interval={rng.choice((2, 8))}")
+    level = rng.choice((QUORUM, ASYNC))
+    return ClusterScenario(weights=(128, 128, 128), faults=only(), level=level, settings=settings, long_work=True)
 
 
 def waits(seed: int) -> ClusterScenario:
@@ -179,6 +183,7 @@ def waits(seed: int) -> ClusterScenario:
         weights=(128,) * rng.choice((3, 3, 4)),
         faults=only(every=rng.choice((1.5, 4.0)), singly=True, durable=rng.choice((0.0, 1.0)), **weights),
         settings=("resp.databases=1", f"cluster.sharding={rng.choice(('on', 'off'))}"),
+        level=ASYNC,  # the only one in which WAIT counts the copies of writes
         think=0.3,
         proxies=1,
         waits=True,

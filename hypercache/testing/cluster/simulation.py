@@ -56,6 +56,8 @@ class _Run(Preset[Outcome]):
     def __init__(self, seed: int, scenario: ClusterScenario, seconds: float, traced: bool) -> None:
         weights = scenario.weights
         world = self.world = World(seed, weights, [0.0] * len(weights), (SHARDED, *scenario.settings))
+        if scenario.level:
+            world.set_level(scenario.level)
         for host in world.hosts.values():
             host.ahead = world.random.uniform(-1, 1) * scenario.skew
             if scenario.drift:

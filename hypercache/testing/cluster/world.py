@@ -9,8 +9,8 @@ from msgspec.structs import replace
 from twisted.python.failure import Failure
 
 from hypercache.cluster.nodes.members import CAPABILITIES
-from hypercache.cluster_state.commands import AddMember
-from hypercache.cluster_state.sharding import anchor_slot
+from hypercache.cluster_state.commands import AddMember, SetLevel
+from hypercache.cluster_state.sharding import anchor_slot, numbered_stores
 from hypercache.cluster_state.state import MemberState, NodeKind
 from hypercache.config import Settings, load_settings
 from hypercache.listeners import Listeners
@@ -88,6 +88,13 @@ class World:
         }
         self.log.found(list(self.founders.values()), self.settings, self.cluster_id)
         self.founded = self.log.last  # the last entry before the nodes first start
+
+    def set_level(self, level: str) -> None:
+        """Give all numbered databases a consistency level. Call it before `start`."""
+        for name in numbered_stores(self.settings.resp.databases):
+            self.log.append(SetLevel(name, level))
+            assert self.log.state.level_of(name) == level
+        self.founded = self.log.last
 
     @property
     def machines(self) -> dict[int, Machine[Any]]:

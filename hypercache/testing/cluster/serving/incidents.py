@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 INCIDENTS: Final = (
     *("pooled_wait", "slow_link", "replicated_write", "lost_write", "lock_in_partition", "proxy_in_partition"),
     *("frozen_receiver", "cut_link", "writes_before_script", "subscribe_after_freeze", "clock_step"),
-    *("stop_of_leader", "expiry_in_restart", "script_in_unsharding"),
+    *("stop_of_leader", "expiry_in_restart", "script_in_unsharding", "only_holder_in_partition"),
 )
 
 _SHARDED: Final = "sharded"
@@ -124,7 +124,12 @@ class Incidents(Episodes):
         fault = self._random.choice(("kill", "restart") if is_lost else ("kill", "restart", "freeze", "partition"))
         self._describe(f"{store} store, client of {entry.name}, {fault} of {primary.name}")
         with closing(self._connect(entry, store)) as client:
+            if self._random.random() < 0.5:
+                # By the wall clock, the failure then precedes the connection.
+                world.step_clocks(min(CLOCK_STEPS_SECONDS))
+                world.clock.advance(2.0)
             if is_lost:
+                self._renew_lease(client, key)
                 world.wires.separate([primary.number], world.hosts)
             self._require(self._ask(client, b"SET", key, b"1") == b"OK", "the write fails")
             world.clock.advance(0.1)
@@ -151,6 +156,20 @@ class Incidents(Episodes):
             if machine is not victim and self._insist(machine, store, *lock) == 1:
                 owners.append(machine.name)
         self._require(len(owners) == 1, f"the clients of {owners} own the lock")
+
+    def _only_holder_in_partition(self) -> None:
+        """A slot's only holder refuses writes while it is cut off, although it needs no lease."""
+        store, key = "unreplicated", self._key()
+        self._insist(self._node(), "default", *f"HYPERCACHE.STORE CREATE {store} REPLICAS 1".encode().split())
+        self._recover()
+        victim = self._primary(store, key)
+        self._describe(f"{victim.name} is cut off")
+        self._insist(victim, store, b"SET", key, b"1")
+        self._fail(victim, "partition")
+        self._world.clock.advance(self._random.uniform(3.0, 12.0))
+        self._require(self._ask_once(victim, store, b"SET", key, b"2") != b"OK", "it accepts a write")
+        self._recover()
+        self._insist(victim, "default", b"HYPERCACHE.STORE", b"DROP", store.encode())
 
     def _proxy_in_partition(self) -> None:
         """A proxy serves a raft store while it still reaches a node that is cut off from the majority."""
@@ -231,6 +250,7 @@ class Incidents(Episodes):
         self._describe(f"clients of {entry.name}, primary {primary.name}")
         commands = [*((b"SET", key, b"1") for key in keys), long_script([self._key()], b"1", 3.0)]
         clients = [self._connect(entry, _UNSHARDED) for _ in commands]
+        self._renew_lease(clients[0], keys[0])
         # The primary gets all commands in one round of its event loop.
         primary.sleep()
         replies = []
@@ -389,6 +409,10 @@ class Incidents(Episodes):
         self._wait(lambda: bool(replies), f"{self._description}: {command[0].decode()} gets no reply")
         self.answered += 1
         return replies[0]
+
+    def _renew_lease(self, client: PersistentClient, key: bytes) -> None:
+        """Let a key's primary reply without its replicas for a moment. An idle primary has no lease."""
+        self._ask(client, b"GET", key)
 
     def _ask_once(self, machine: Machine[Any], store: str, *command: bytes) -> Any:
         with closing(self._connect(machine, store)) as client:

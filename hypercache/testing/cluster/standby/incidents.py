@@ -60,7 +60,7 @@ def long_outage(stage: Stage) -> None:
 
 
 def discarded_writes(stage: Stage) -> None:
-    """A source node that is cut off from its replicas sends writes to the standby, and is then replaced."""
+    """A source node that is cut off from its replicas gets writes, and is then replaced. An ``async`` store sends them on."""
     _lose_writes_of(stage, _any_host(stage, stage.source))
     _await_discarded(stage)
     _recover(stage)

@@ -6,6 +6,7 @@ from typing import Any, Final
 
 import msgspec
 
+from hypercache.levels import ASYNC, QUORUM
 from hypercache.testing.cluster.faults import MOVES, ClusterFaults
 from hypercache.testing.cluster.standby import incidents, promotions
 from hypercache.testing.cluster.standby.stage import Stage
@@ -47,6 +48,7 @@ class StandbyScenario(msgspec.Struct, frozen=True, kw_only=True):
 
     sizes: tuple[int, int]  # the nodes of the first source and of its standby
     settings: tuple[str, ...] = ()  # overrides for both clusters, each ``section.key=value``
+    level: str = ""  # the consistency level of the numbered databases; empty for the default
     ahead: float = 0.0  # the offset of the first standby's clocks, in seconds
     mixed: bool = False  # whether `hypercache.testing.cluster.standby.mixed_writes` runs
     flushes: float = 0.0  # probability that one of its writes is a flush
@@ -149,6 +151,7 @@ def failovers(rng: random.Random) -> StandbyScenario:
         accounts=rng.choice(_ACCOUNTS),
         ledger=True,
         incidents=tuple(rng.sample(_FAILOVERS, 3)),
+        level=rng.choice((QUORUM, ASYNC)),
     )
 
 

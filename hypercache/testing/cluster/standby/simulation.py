@@ -95,6 +95,8 @@ def _world(seed: int, scenario: StandbyScenario, size: int, ahead: float, neighb
     plugins = _bundled_plugins() if scenario.mixed else None
     world = World(seed, [_VNODES_COUNT] * size, [ahead] * size, (*_SETTINGS, *scenario.settings), plugins, neighbour)
     world.log.ahead = ahead
+    if scenario.level:
+        world.set_level(scenario.level)
     return world
 
 
