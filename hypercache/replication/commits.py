@@ -100,7 +100,11 @@ class Committer:
         view = self._replicator.ring.view
         self._awaited = (view.live | self._replicator.joining).intersection(view.other_nodes())
         self._required = {node_id: position for node_id, position in self._required.items() if node_id in self._awaited}
+        unheld = [store.table for store in self._stores.values() if not store.table.awaits_commit]
         self.lessors = self._prepare(self._stores.values())
+        if any(table.awaits_commit for table in unheld):
+            # The positions of their earlier writes were not recorded.
+            self.commits.note_flush()
         self._end_lease()
         self._replicator.progress.check_soon()
 

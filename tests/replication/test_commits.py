@@ -210,6 +210,40 @@ def test_no_replica_confirms_the_lease_of_a_primary_that_has_missed_its_failover
     assert scene.commits.lease_until < scene.now()
 
 
+@pytest.mark.parametrize("event", ["failover", "handover", "change of level"])
+def test_a_lease_does_not_reveal_the_writes_from_before_an_event_that_a_replica_lacks(event):
+    scene = Scene()
+    cluster, number = scene.cluster, scene.primary if event == "change of level" else scene.successor
+    if event == "change of level":
+        assert cluster.ask(number, "HYPERCACHE.STORE", "SET", "default", "LEVEL", "async") == b"OK"
+    # The last replica stays in sync, but gets no unit.
+    replicators = [cluster.node(each).sharding.replication.replicator for each in (scene.primary, scene.successor)]
+    for replicator in replicators:
+        replicator.feeds[scene.last].window.max_count = 0
+        replicator.poke()
+    scene.write(b"key")
+    cluster.wait(lambda: scene.has(scene.successor, b"key"), step=0.002)
+    if event == "failover":
+        cluster.kill(scene.primary)
+    elif event == "handover":
+        scene.replication.groups.stop()
+        scene.drop(scene.primary)
+    else:
+        cluster.send(number, "HYPERCACHE.STORE", "SET", "default", "LEVEL", "quorum")
+    store = cluster.node(number).keyspace.stores["default"]
+    cluster.wait(lambda: number in cluster.serving() and store.table.awaits_commit, step=0.002)
+    cluster.run(MOMENT)
+    cluster.extend_leases(number)
+    replies = cluster.send(number, "GET", "key")
+    assert scene.is_held(replies)
+    assert not scene.has(scene.last, b"key")
+    for replicator in replicators[event == "failover" :]:
+        replicator.feeds[scene.last].window.max_count = 200
+        replicator.poke()
+    assert scene.result(replies, LEASE) == b"v"
+    assert scene.has(scene.last, b"key")
+
+
 # Leaving
 
 

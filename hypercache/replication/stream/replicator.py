@@ -624,11 +624,12 @@ class RingReplicator(Sink):
 
     def flushing(self, store: Store) -> None:
         """Queue a deletion of each key for base peers, which do not support floors (`Sink`)."""
-        self._note_flush()
+        self.note_flush()
         self._queue_collected()
         self._operations.queue_deletions(store)
 
-    def _note_flush(self) -> None:
+    def note_flush(self) -> None:
+        """Make the reads of all `quorum` stores wait for the commit of the changes so far."""
         if self.commits is not None:
             self.commits.note_flush()
 
@@ -646,7 +647,7 @@ class RingReplicator(Sink):
             return True
         self._queue_collected()
         self._plans.forget()
-        self._note_flush()
+        self.note_flush()
         self._swap_floor, self.position.covering = swap.floor, self.position.last + 1
         return self._operations.queue_swap(swap)
 
@@ -663,7 +664,7 @@ class RingReplicator(Sink):
     def send_flush(self, store: Store) -> None:
         """Replicate a store's floor to all members."""
         self._queue_collected()
-        self._note_flush()
+        self.note_flush()
         self.position.covering = self.position.last + 1
         self._plans.forget()
         self._operations.queue_floor(store)

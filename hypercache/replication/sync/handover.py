@@ -382,6 +382,8 @@ class Handover:
         """Stop waiting for a node in some slots (`slots_in`); return how many of them waited for it."""
         settled = slots & self._by_source.get(source, 0)
         if settled:
+            # The other replicas may still lack the old primary's last writes, which a failover or `pass_on` has queued.
+            self._anti_entropy.replicator.note_flush()
             self._by_source[source] ^= settled
             if not self._by_source[source]:
                 del self._by_source[source]
