@@ -324,6 +324,7 @@ class Replication:
         self.committer.maintain()
         if self._state().feature_level >= COMMITS_LEVEL:
             self._lease_confirmation.maintain()
+        self.anti_entropy.update_pace()
         self.replicator.send_settled()
         for replies in (self.replicator.begun.replies, *(each.replies for each in self.inbound.by_node.values())):
             replies.expire(self._clock.seconds())

@@ -6,6 +6,7 @@ from unittest.mock import patch
 import pytest
 from twisted.internet.defer import Deferred, ensureDeferred
 
+from hypercache.replication.sync.anti_entropy import AntiEntropy
 from hypercache.roles.process._limits import LAST_COPY_ABSENT_SECONDS
 from hypercache.roles.process.last_copy import LastCopy
 from hypercache.slots import slot_of
@@ -52,6 +53,27 @@ class SlowCopies(SimulatedCluster):
             clock=self.world.clock,
         )
         return ensureDeferred(last_copy.around(node.control.step_back))
+
+
+@pytest.fixture
+def always_slow(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep the rate limit even while the slots have too few replicas in sync."""
+    monkeypatch.setattr(AntiEntropy, "update_pace", lambda self: None)
+
+
+@pytest.mark.medium
+def test_a_catch_up_ignores_the_rate_only_while_clients_wait_for_it() -> None:
+    cluster = SlowCopies()
+
+    def catch_up_seconds(*numbers: int) -> float:
+        cluster.restart(*numbers)
+        cluster.wait(lambda: cluster.node(3).sharding.ring.view.syncing == set(numbers), step=0.005)
+        return cluster.seconds_until(lambda: any(cluster.held(number) == len(KEYS) for number in numbers))
+
+    assert catch_up_seconds(1, 2) < 0.7
+    cluster.wait_ready(1, 2)
+    # The bytes of the first catch-up do not delay the second.
+    assert 1.5 < catch_up_seconds(1) < 3
 
 
 @pytest.mark.medium
@@ -129,6 +151,7 @@ def test_a_drained_node_is_ready_without_slots() -> None:
 
 
 @pytest.mark.medium
+@pytest.mark.usefixtures("always_slow")
 def test_the_last_complete_copy_waits_until_another_replica_has_caught_up(log_lines: list[str]) -> None:
     cluster = SlowCopies()
     cluster.restart(1, 2)
@@ -140,6 +163,7 @@ def test_the_last_complete_copy_waits_until_another_replica_has_caught_up(log_li
 
 
 @pytest.mark.medium
+@pytest.mark.usefixtures("always_slow")
 def test_of_two_complete_copies_that_stop_together_one_waits() -> None:
     cluster = SlowCopies()
     cluster.restart(1)
@@ -166,6 +190,7 @@ def test_a_healthy_cluster_stops_without_waiting() -> None:
         ("persistence.mode=log", False, 0.0, "no other node is catching up"),
     ],
 )
+@pytest.mark.usefixtures("always_slow")
 def test_the_wait_of_the_last_complete_copy_is_limited(
     setting: str, restart: bool, seconds: float, why: str, log_lines: list[str]
 ) -> None:
@@ -183,8 +208,7 @@ def test_the_wait_of_the_last_complete_copy_is_limited(
 @pytest.mark.medium
 @pytest.mark.parametrize("keeper", [1, 2, 3])
 def test_an_empty_replica_never_wins_after_all_nodes_restart(keeper: int) -> None:
-    # Commands wait until the keeper has sent both copies, at the limited rate.
-    cluster = SlowCopies("cluster.forward_timeout=10")
+    cluster = SlowCopies()
     empty = [number for number in cluster.world.hosts if number != keeper]
     for number, host in cluster.world.hosts.items():
         host.die(durable=number == keeper)

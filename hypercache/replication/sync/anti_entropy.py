@@ -120,6 +120,18 @@ class AntiEntropy:
         replicator.on_sync_needed.subscribe(self.meet)
         replicator.on_link_lost.subscribe(self._abort_jobs)
 
+    def update_pace(self) -> None:
+        """Lift the rate limit while a slot of this node is not served until a replica has caught up. Call it periodically."""
+        ring, replicas_of = self.replicator.ring.view, self.replicator.replicas_of
+        stores = filter(is_synced, self.keyspace.stores.values()) if ring.syncing else ()
+        placements = {(ring.of(store.name), replicas_of(store)) for store in stores}
+        is_awaited = any(
+            view.short_of_replicas(count) & view.shared_with(node_id, count)
+            for view, count in placements
+            for node_id in ring.syncing
+        )
+        self.slices.waive_pace(is_waived=is_awaited)
+
     # Starting syncs
 
     def sync(

@@ -51,6 +51,12 @@ class SliceScheduler:
         (self._urgent if urgent else self._waiting).append(work)
         self._schedule()
 
+    def waive_pace(self, *, is_waived: bool) -> None:
+        """Lift or restore the bandwidth limit for all work."""
+        if is_waived != self._pace.is_waived:
+            self._pace.is_waived = is_waived
+            self._schedule()
+
     def stop(self) -> None:
         """Drop all queued work."""
         self._urgent.clear()
