@@ -96,12 +96,19 @@ class Jobs:
             self._connect(partial(self._add, rng.choice(QUEUES), next(self._numbers)))
             return
         worker = rng.choice(list(self._workers))
+        if self._has_held_reply(worker):
+            # A pop that has not blocked is not put back, like LPOP.
+            return
         if draw < 0.9:
             del self._workers[worker]
             worker.close()
         else:
             unblock = self._words(f"CLIENT UNBLOCK {self._workers[worker]}")
             self._connect(lambda client, _: client.send([unblock], lambda _: self._world.clock.schedule(0, client.close)))
+
+    def _has_held_reply(self, worker: PersistentClient) -> bool:
+        clients = () if worker.is_closed else worker.machine.node.server.clients
+        return any(each.session.client_id == self._workers[worker] and each.buffers[1] for each in clients)
 
     def _add(self, queue: Queue, job: int, client: PersistentClient, _: int) -> None:
         def on_replies(replies: list[Any]) -> None:
@@ -135,7 +142,7 @@ def inject(route: Route, rng: random.Random, fault: str) -> None:
     cluster.run(0.5)
 
 
-# An async store may lose or repeat its last writes in a failover.
+# Resets and graceful stops must lose no reply.
 FAULTS = {"unsharded": ("reset", "stop"), "sharded": ("reset", "stop"), "quorum": ("reset", "stop", "kill", "pause", "partition")}
 
 

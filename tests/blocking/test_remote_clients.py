@@ -257,6 +257,17 @@ def test_data_for_a_client_that_has_disconnected_is_put_back(name: str, protocol
         assert outcome(f"{number}a", waits, adds, shows) == outcome(f"{number}b", "", adds, shows), waits
 
 
+def test_data_for_a_client_of_the_primary_that_disconnects_before_the_commit_is_put_back() -> None:
+    route = Route("unsharded primary")
+    clients = route.block(*["BLPOP @k 0"] * 2)
+    route.cluster.slow_down(ROUND_TRIP_SECONDS)
+    route.writer.send(*route.words("RPUSH @k v"))
+    route.cluster.wait(lambda: blocked_count(route, route.primary) == 1, step=0.001)
+    clients[0].close()
+    route.cluster.run(5 * ROUND_TRIP_SECONDS)
+    assert [client.replies for client in clients] == [[], [[f"{route.tag}k".encode(), b"v"]]]
+
+
 def test_the_next_client_gets_what_was_put_back() -> None:
     route = Route("unsharded proxy")
     clients = route.block(*["BLMOVE @k @l LEFT LEFT 0"] * 2)

@@ -103,7 +103,7 @@ class WaitQueues:
         self._change_count = 0  # the clock of `WaitQueue.changed_at`
         self._is_muted = False
         self._subscriptions = RemoteSubscriptions(server, clock, self.changed, self._waited_seconds)
-        self._timed_lanes = TimedLanes(server, clock, self._is_local, self._wake)
+        self._timed_lanes = TimedLanes(server, clock, self.is_local, self._wake)
         self._deferred = DeferredCommands(clock, self._is_claimed)
         self._subscriptions.renewed.subscribe(self._deferred.resume_soon)
         self._has_workers = False  # whether any client has sent a blocking command
@@ -207,7 +207,7 @@ class WaitQueues:
                 self._note_change(queue)
             # Data may have arrived since the first attempt. A remote key's primary reports a type on every request, but a
             # change only once, and a stream only to a new subscription.
-            is_local = self._is_local(store_key)
+            is_local = self.is_local(store_key)
             is_unreported = is_local or client.kind == ANY_CHANGE or (client.kind == NON_CONSUMING_TYPE and not is_first)
             lane = queue.lane_of(client)
             self._timed_lanes.add(store_key, lane, client)
@@ -351,7 +351,7 @@ class WaitQueues:
             return None
         for entry, request in commands:
             for store_key in ((store, request[i]) for i in key_positions(entry, request)):
-                if self._is_claimed(store_key) and self._is_local(store_key) and kind_of(*store_key) != NON_CONSUMING_TYPE:
+                if self._is_claimed(store_key) and self.is_local(store_key) and kind_of(*store_key) != NON_CONSUMING_TYPE:
                     return store_key
         return None
 
@@ -396,7 +396,7 @@ class WaitQueues:
         notified = [watcher.origin_link for watcher in queue.watchers.values() if watcher.trying]
         if not (notified or queue.attempts or store_key in self._ready) or any(link is requester for link in notified):
             return False
-        return not self._is_local(store_key) or kind_of(*store_key) != NOTHING or ANY_CHANGE in queue.kinds
+        return not self.is_local(store_key) or kind_of(*store_key) != NOTHING or ANY_CHANGE in queue.kinds
 
     # Key changes
 
@@ -410,7 +410,7 @@ class WaitQueues:
         queue = self._queues.get(store_key)
         if queue is None:
             return
-        if kind and not self._is_local(store_key):
+        if kind and not self.is_local(store_key):
             self._note_change(queue)
             queue.wake_all(kind)
             self._schedule(store_key)
@@ -525,7 +525,7 @@ class WaitQueues:
         queue = self._queues.get(store_key)
         if queue is None:
             return False
-        store, is_local = store_key[0], self._is_local(store_key)
+        store, is_local = store_key[0], self.is_local(store_key)
         if isinstance(store.log, RefusingLog):
             self._end_stranded(store, queue)
             return False
@@ -668,7 +668,7 @@ class WaitQueues:
                 continue
             # The primary decides whose client is next.
             is_ordered = not (client.shared or is_refused) and self._subscriptions.is_ordered(store_key[0], client.kind)
-            queue.end_attempt(client, is_served=is_served, continues=not is_ordered or self._is_local(store_key))
+            queue.end_attempt(client, is_served=is_served, continues=not is_ordered or self.is_local(store_key))
             if client.missed.pop(store_key, None):
                 queue.wake(lane)
             self._schedule(store_key)
@@ -709,7 +709,7 @@ class WaitQueues:
 
     # Key location
 
-    def _is_local(self, store_key: Place) -> bool:
+    def is_local(self, store_key: Place) -> bool:
         """Return True if this node observes the key's changes directly."""
         store, key = store_key
         router = self._server.router
@@ -721,7 +721,7 @@ class WaitQueues:
     def _concerns_others(self, store_key: Place, kind: str) -> bool:
         """Return True if other nodes must know of a client that waits here: the key's primary, or all members for a raft store."""
         if store_key[0].log is None:
-            return not self._is_local(store_key)
+            return not self.is_local(store_key)
         return kind not in (NON_CONSUMING_TYPE, ANY_CHANGE) and self._server.router is not None
 
     def _waited_seconds(self, store: StoreLike, key: bytes, kind: str) -> float:
@@ -775,7 +775,7 @@ class WaitQueues:
         # Another node's subscription may have arrived late. One for the spared kinds has retried its clients on arrival.
         self._refuse_writers(store_key, spared=(NON_CONSUMING_TYPE, ANY_CHANGE))
         self._subscribe(store_key, queue, again=True)
-        if not self._is_local(store_key):
+        if not self.is_local(store_key):
             return
         kinds = queue.kinds
         was_remote = store_key[0].log is None and [kind for kind in kinds if self._subscriptions.forget(*store_key, kind)]

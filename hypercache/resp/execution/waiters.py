@@ -191,12 +191,33 @@ class BlockedClient(Waiter):
         self.waiting.attempts.discard(self)
         if reply not in self.empty_replies:
             if self._done is None or self.session.closing:
-                self.waiting.call_soon(partial(put_back, self.session, self.entry, self.request, reply))
+                self._put_back(reply)
+            elif self.is_counted and self.blocks.undo is not None and self.waiting.is_local(self.store_keys[0]):
+                self._done = partial(self._reply_at_commit, self._done)
             self._finish(reply, is_served=True)
             return
         self.session.dependencies.forget_deferred()
         if self.pending_reply is not None:
             self.end(self.pending_reply)
+
+    def _put_back(self, reply: bytes) -> None:
+        self.waiting.call_soon(partial(put_back, self.session, self.entry, self.request, reply))
+
+    def _reply_at_commit(self, done: Callable[[bytes], None], reply: bytes) -> None:
+        """Keep a reply until it may leave, so that its data can be put back if the client disconnects meanwhile."""
+
+        def release(is_committed: bool) -> None:
+            if not self.session.closing:
+                done(reply)
+            elif is_committed:
+                self._put_back(reply)
+
+        store = self.session.store
+        commits = store.table.commits if store.log is None else None
+        if commits is not None and (position := commits.position_for(store.table)):
+            commits.hold(position, release)
+        else:
+            done(reply)
 
     def _finish(self, reply: bytes, *, is_served: bool) -> None:
         done, on_end, self._on_end = self._done, self._on_end, None
