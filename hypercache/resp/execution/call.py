@@ -58,7 +58,8 @@ def call(session: Session, entry: Command, request: list[bytes], *, followed: bo
     except Exception as failure:  # noqa: BLE001 - a bug in one command must not crash the connection or the node
         reply = explain(session, entry, failure)
     took = observed.took_ns = observed.timer() - began
-    if store.log is None and store.table.commits is not None:
+    # A draft's store has no table. The dry run as a whole records what its reply depends on.
+    if store.log is None and session.draft is None and store.table.commits is not None:
         depend_on_command(session, store, entry, request)
     if reply is None and note_suspended(session, entry, request):
         return None
