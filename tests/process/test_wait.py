@@ -75,11 +75,11 @@ def test_waitaof_counts_the_disks_of_all_nodes(cluster, entry):
 
 
 @ENTRIES
-@pytest.mark.parametrize("level", ["quorum", "raft"])
-def test_wait_on_a_store_of_a_higher_level_reports_its_majority(cluster, entry, level):
+@pytest.mark.parametrize(("level", "count"), [("quorum", 2), ("raft", 1)])
+def test_wait_on_a_store_of_a_higher_level_reports_the_replicas_that_a_commit_needs(cluster, entry, level, count):
     name, client = f"{level}{entry}", cluster.client(entry)
     assert client.ask("HYPERCACHE.STORE", "CREATE", name, "LEVEL", level) == b"OK"
-    assert [client.ask("SELECT", name), client.ask("SET", "key", 1), client.ask("WAIT", 2, 0)] == [b"OK", b"OK", 1]
+    assert [client.ask("SELECT", name), client.ask("SET", "key", 1), client.ask("WAIT", 2, 0)] == [b"OK", b"OK", count]
     client.close()
 
 

@@ -34,6 +34,13 @@ def step_down(bank, number):
     bank.world.log.append(MemberLevel(number, 1, level=False))
 
 
+def take_over_with_a_lease(bank):
+    """Wait until the second node has all slots of the first. Each step of the handover ends its lease."""
+    assert bank.successor() == bank.second
+    bank.wait(lambda: not replication(bank, bank.second).groups.succeeds(bank.first), step=0.002)
+    bank.extend_leases(bank.second)
+
+
 def reads_locally(bank, number):
     node = bank.node(number)
     slots = node.routing.router.replica_slots(node.keyspace.stores["default"])
@@ -59,8 +66,7 @@ def test_a_replica_gets_the_last_writes_of_the_old_primary_from_the_new_one(shar
     bank.stall(bank.third)
     bank.transfer(bank.first, 0, 1, 30)
     step_down(bank, bank.first)
-    assert bank.successor() == bank.second
-    bank.extend_leases(bank.second)
+    take_over_with_a_lease(bank)
     bank.transfer(bank.second, 1, 2, 5)
     assert_reads_are_whole(bank, bank.third)
     assert replication(bank, bank.second).stats()["hypercache_unit_fallbacks"] == (not has_backlog)
@@ -316,8 +322,7 @@ def test_a_late_unit_of_the_old_primary_has_whole_transactions_of_the_new_one(sh
     new.poke()
     bank.transfer(bank.first, 0, 1, 30)
     step_down(bank, bank.first)
-    assert bank.successor() == bank.second
-    bank.extend_leases(bank.second)
+    take_over_with_a_lease(bank)
     bank.transfer(bank.second, 1, 2, 5)
     bank.wait(lambda: bank.balances(bank.first) == [70, 125, 105])
     old.feeds[bank.third].window.max_count = 200

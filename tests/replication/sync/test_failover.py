@@ -418,11 +418,12 @@ def test_a_unit_that_anti_entropy_has_overtaken_leaves_the_replica_torn() -> Non
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", ["kill", "pause"])
 def test_a_stale_write_stays_discarded_in_a_slot_that_its_node_does_not_get_back(fault: str) -> None:
-    cluster = SimulatedCluster(3, "replication.replicas=2", "raft.out_after=2", "replication.repair_interval=30")
+    cluster = SimulatedCluster(3, "replication.replicas=2", "raft.out_after=2", "replication.repair_interval=30", level="async")
     host, view = cluster.world.hosts[3], cluster.node(3).sharding.ring.view
     keys = [key for number in range(200) if view.primaries[slot_of((key := f"{{{number}}}").encode())] == 3]
     assert cluster.ask(3, "MSET", *[word for key in keys for word in (key, "replicated")]) == b"OK"
     cluster.run(0.1)
+    cluster.renew_leases()
     cluster.partition([3], [1, 2])
     assert cluster.ask(3, "MSET", *[word for key in keys for word in (key, "stale")]) == b"OK"
     host.sleep() if fault == "pause" else host.die(durable=True)
