@@ -56,8 +56,8 @@ class LocalCluster:
         self._checked: tuple[ControlState, View, bool] | None = None  # the inputs and the result of `are_losses_counted`
 
     def now_ms(self) -> int:
-        """Return the Unix time."""
-        return int(self._wall() * 1000)
+        """Return the Unix time by which the stores expire keys. It is that of the other members if this node's clock is wrong."""
+        return self.keyspace.adjust_time(int(self._wall() * 1000))
 
     @property
     def is_current(self) -> bool:

@@ -70,7 +70,14 @@ class Receiver:
     """
 
     def __init__(
-        self, cluster: LocalCluster, replication: Replication, applier: apply.Applier, acks: ReplicaAcks, scripts: Scripts
+        self,
+        cluster: LocalCluster,
+        replication: Replication,
+        applier: apply.Applier,
+        acks: ReplicaAcks,
+        scripts: Scripts,
+        *,
+        skew_max_seconds: float,
     ) -> None:
         self.partial_ms = 0
         self._cluster = cluster
@@ -78,6 +85,7 @@ class Receiver:
         self._applier = applier
         self._acks = acks
         self._scripts = scripts
+        self._skew_max_ms = skew_max_seconds * 1000
         self._source = 0, 0, 0  # the pair, the epoch and `Remote.resumes`. Within those, the source's ring version only increases
         self._ring_version = 0  # the source's highest so far. A replaced primary has a lower one
         self._positions: dict[int, tuple[int, int]] = {}  # by source node: its session, and the last unit with a part for this node
@@ -139,6 +147,9 @@ class Receiver:
     def _check(self, part: Part) -> None:
         cluster, unit, state = self._cluster, part.unit, self._cluster.state()
         remote = accepting_remote(cluster, unit)
+        if unit.cut_ms > cluster.now_ms() + self._skew_max_ms:
+            # It may delete keys that have expired early. The source would notice the skew only in the receipt.
+            raise RemoteError("the source's clock is ahead of the standby's by more than replication.clock_skew_max")
         source = unit.pair_id, unit.epoch, remote.resumes
         if source == self._source and unit.ring_version < self._ring_version:
             raise RemoteError("the source's ring is changing")

@@ -149,7 +149,9 @@ class RemoteWiring:
             clock=env.reactor,
             wall=env.wall,
         )
-        self._receiver = Receiver(cluster, replication, sharding.applier, acks, server.scheduler)
+        self._receiver = Receiver(
+            cluster, replication, sharding.applier, acks, server.scheduler, skew_max_seconds=settings.replication.clock_skew_max
+        )
         pace = RateLimit(settings.remote.rate, env.reactor.seconds())
         new_access = partial(SourceAccess, env.endpoint_for, env.reactor, server.sentinel.announce)
         self._member = RemoteMember(
