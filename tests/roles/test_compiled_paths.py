@@ -2,6 +2,7 @@
 
 from collections import Counter
 from itertools import count
+from math import inf
 from types import SimpleNamespace
 
 import pytest
@@ -84,6 +85,13 @@ async def write_and_read(node, value):
         await deferLater(reactor, 0)
 
 
+def extend_leases(*nodes):
+    """Stop the renewals. Python handles a few per second, so they would make the counts depend on the test's duration."""
+    for node in nodes:
+        commits = node._running.parts.data.keyspace.stores["default"].table.commits
+        commits.lease_until = commits.renew_at = inf
+
+
 class Numbering(FrameLayer):
     """Appends a sequence number to each frame, so that the link fails if a frame bypasses the layer or changes its position."""
 
@@ -112,6 +120,7 @@ async def test_links_stay_compiled_with_every_layer(pair, in_python, tmp_path, m
     )
     await first.execute("HYPERCACHE.STORE", "CREATE", "jobs", "LEVEL", "raft")
     await write_and_read(second, b"warm")
+    extend_leases(first, second)
     in_python.clear()
     await write_and_read(second, TEXT)
     await second.execute("SELECT", "jobs")
@@ -128,6 +137,7 @@ async def test_links_stay_compiled_with_every_layer(pair, in_python, tmp_path, m
 async def test_large_values_are_forwarded_and_replicated_by_the_core(pair, in_python, setting):
     first, second = await pair(setting)
     await write_and_read(second, b"warm")
+    extend_leases(first, second)
     in_python.clear()
     await write_and_read(second, TEXT * 50)
     assert {name: in_python[name] for name in FREQUENT if in_python[name] > FEW} == {}
