@@ -17,7 +17,7 @@ from hypercache.releases import COMMITS_LEVEL
 from hypercache.resp.commands.cluster import shard_queries
 from hypercache.resp.commands.keys.keyspace import check_flush
 from hypercache.resp.execution.call import INTERNAL_ERROR
-from hypercache.resp.execution.dependencies import depend_on_stores
+from hypercache.resp.execution.dependencies import depend_on_other_stores, depend_on_stores
 from hypercache.resp.execution.local_run import run_here
 from hypercache.resp.execution.metadata_flush import flush_metadata, flushable_names
 from hypercache.resp.execution.read_only import flush_refusal, require_flushable
@@ -221,6 +221,7 @@ class ScatterGather:
 
         def emptied(reply: bytes) -> None:
             depend_on_stores(session, session.store, writes=True)
+            depend_on_other_stores(session, shard_queries.stores_to_flush(session, which))
             if flush_refusal(session, which):
                 task.refuse(_FLUSH_INTERRUPTED)
             elif reply == OK:

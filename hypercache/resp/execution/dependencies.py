@@ -11,7 +11,7 @@ from hypercache.resp.placement import key_positions
 from hypercache.slots import slot_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
 
     from hypercache.resp.contracts import StoreLike
     from hypercache.resp.session import Session
@@ -38,6 +38,18 @@ def depend_on_stores(session: Session, store: StoreLike, *, writes: bool) -> Non
     """Record work on a store that may have used any key of any store."""
     if store.log is None and store.table.commits is not None:
         session.dependencies.add(store.table, writes, False, True)
+
+
+def depend_on_other_stores(session: Session, stores: Iterable[StoreLike]) -> None:
+    """Record that a command has just used some stores. The selected store may have no replicas, and then adds no dependency."""
+    run = session.server.scripting.running if session.scripted else None
+    for store in stores:
+        if store is session.store:
+            continue
+        if run is None:
+            depend_on_stores(session, store, writes=True)
+        else:
+            run.depend_on(store)
 
 
 def depending(session: Session, store: StoreLike, start: Start, *, writes: bool) -> Start:

@@ -82,6 +82,13 @@ class ScriptRun(msgspec.Struct, eq=False):
     reads: dict[StoreLike, set[bytes]] = msgspec.field(default_factory=dict)
     abort_error: bytes | None = None  # error text that aborts the script, once set
     write_refusal: str = ""  # the error that its first write got. It is also the reply, even if the script catches it
+    other_stores: tuple[StoreLike, ...] = ()  # those that it has used besides the caller's
+
+    def depend_on(self, store: StoreLike) -> None:
+        """Let the reply and later messages wait for a store. The caller's may have no replicas, and then adds no dependency."""
+        depend_on_stores(self.caller, store, writes=not self.reads_only)
+        if store is not self.caller.store and store not in self.other_stores:
+            self.other_stores += (store,)
 
 
 class Scripting:
@@ -209,8 +216,9 @@ class Scripting:
 
     def _end_run(self) -> None:
         run, self._run = self._run, None
-        if run is not None and run.store is not run.caller.store:
-            depend_on_stores(run.caller, run.store, writes=not run.reads_only)
+        if run is not None:
+            for store in run.other_stores:
+                run.depend_on(store)
 
     def _perform(self, session: Session, run: ScriptRun) -> bytes:
         internal = self._script_session()
@@ -409,9 +417,8 @@ class Scripting:
             if not (run.reads_only or session.keyspace.numbers_of(run.store.name)):
                 # A script that starts in a database was noticed then.
                 self._server.admission.write_watch.notice_store(session.store.name, f"a script of client {run.caller.address}")
-            for store in (run.store, session.store):
-                # The caller's own store may have no replicas, and then adds no dependency.
-                depend_on_stores(run.caller, store, writes=not run.reads_only)
+            run.depend_on(run.store)
+            run.depend_on(session.store)
             run.store, self._has_selected = session.store, True
         return True
 

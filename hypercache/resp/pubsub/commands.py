@@ -176,10 +176,12 @@ def spublish(session: Session, args: list[bytes]) -> bytes:
 
 def _publish(session: Session, kind: int, channel: bytes, message: bytes) -> int:
     """Publish now, or at the commit of the session's writes. Return the number of subscribers."""
-    channels, dependencies = session.server.channels, session.dependencies
+    run = session.server.scripting.running if session.scripted else None
+    channels, dependencies = session.server.channels, (session if run is None else run.caller).dependencies
     commits, position = dependencies.commits, dependencies.write_position
-    if session.scripted and (commits := session.store.table.commits) is not None:
+    if session.scripted and session.store.table.commits is not None:
         # A script's message may also reflect what it has read.
+        commits = session.store.table.commits
         position = commits.written_in_all()
     if commits is None or not position or not channels.held.must_hold(commits, position):
         dependencies.write_position = 0
@@ -187,7 +189,7 @@ def _publish(session: Session, kind: int, channel: bytes, message: bytes) -> int
     if channels.held.is_full:
         raise CommandError("OOM too many messages are waiting for the commit of earlier writes")
     channels.held.add(commits, position, kind, channel, message)
-    if not session.scripted:
+    if dependencies.write_position:
         dependencies.add_message()
     return channels.receivers(kind, channel)
 

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import CommandError
 from hypercache.resp.arguments import SYNTAX_ERROR, parse_int32
+from hypercache.resp.execution.dependencies import depend_on_other_stores
 from hypercache.resp.execution.read_only import require_writable
 from hypercache.resp.metadata.traits import IGNORES_VALUE, SEES_QUEUES
 from hypercache.resp.placement import added
@@ -266,12 +267,14 @@ def copy(session: Session, args: list[bytes]) -> bytes:
         raise CommandError("ERR source and destination objects are the same")
     value = session.store.get(args[1])
     if value is None or (target_store.contains(args[2]) and not replace):
+        depend_on_other_stores(session, (target_store,))
         return ZERO
     value = session.store.stored(args[1])
     copied = with_tags(type_of(value).copy(value), session.store.tags(args[1]))
     put_new_key(target_store, args[2], copied, session.store.deadline(args[1]) or 0)
     if session.store.events is not None:
         session.store.events.happened(target_store, "g", "copy_to", args[2])
+    depend_on_other_stores(session, (target_store,))
     return ONE
 
 
@@ -290,10 +293,11 @@ def move(session: Session, args: list[bytes]) -> bytes:
     target = _numbered_store(session, args[2], args[1])
     if target is session.store:
         raise CommandError("ERR source and destination objects are the same")
-    if not session.store.contains(args[1]) or target.contains(args[1]):
-        return ZERO
-    _move(session.store, args[1], target, args[1], "move")
-    return ONE
+    moves = session.store.contains(args[1]) and not target.contains(args[1])
+    if moves:
+        _move(session.store, args[1], target, args[1], "move")
+    depend_on_other_stores(session, (target,))
+    return ONE if moves else ZERO
 
 
 _object = partial(command, group=_GROUP, keys=(2, 2, 1), since="2.2.3", access="RO", needs=Needs.KEY)

@@ -14,6 +14,7 @@ from hypercache.resp._limits import SHARE_KEYS_COUNT
 from hypercache.resp.arguments import NOVALUES_ERROR, SYNTAX_ERROR, parse_cursor, parse_int
 from hypercache.resp.array_reply import ArrayBuilder
 from hypercache.resp.commands.cluster.shard_queries import keys_of_type, share_count, share_keys, share_random
+from hypercache.resp.execution.dependencies import depend_on_other_stores
 from hypercache.resp.execution.incremental import run_to_completion
 from hypercache.resp.execution.internal_request import call_here
 from hypercache.resp.execution.metadata_flush import reply_after_flush
@@ -266,6 +267,7 @@ def flushall(session: Session, args: list[bytes]) -> bytes | None:
     for store in stores:
         store.flush()
     session.keyspace.flush_undefined()
+    depend_on_other_stores(session, stores)
     return reply_after_flush(session, args, stores)
 
 
@@ -304,6 +306,7 @@ def swapdb(session: Session, args: list[bytes]) -> bytes:
         raise CommandError(_NOT_ALONE)
     if one is not other:
         one.exchange(other)
+        depend_on_other_stores(session, (one, other))
         if session.server.waiting is not None:
             session.server.waiting.recheck(one, other)
     return OK
