@@ -153,6 +153,8 @@ FORWARD_WAIT_SHARE: Final = 0.25
 FORWARD_RETRY_MAX_SECONDS: Final = 0.25
 FORWARD_BATCH_BYTES: Final = 1 * MIB
 FORWARD_REPLIES_BYTES: Final = 4 * MIB
+# While more of a link's responses wait for a commit, its further commands are delayed.
+HELD_RESPONSES_MAX_BYTES: Final = 64 * MIB
 # How far a request number in the table of begun requests counts as later than another.
 BEGUN_WINDOW_COUNT: Final = 1 << 28
 # The replies to forwarded writes fill at most 1/4 of a unit's frame.

@@ -22,6 +22,7 @@ from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Mapping, Sequence
 from functools import partial
+from heapq import heappop, heappush
 from operator import itemgetter
 from os import getenv, urandom
 from random import Random

@@ -1114,6 +1114,7 @@ class LinkLike(Protocol[MessageT_contra]):
     """A link to another node."""
 
     held_count: int
+    held_bytes: int
     last_received: float
 
     @property

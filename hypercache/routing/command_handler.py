@@ -454,10 +454,12 @@ def _held(reply: CommandReply, wait: CommitWait, link: PeerLink) -> Deferred[Any
 
     def release(is_committed: bool) -> None:
         link.held_count -= 1
+        link.held_bytes -= len(reply.replies)
         response.callback(reply if is_committed else GIVEN_UP)
 
     # The link must go on reading, because it may carry the ack that the response waits for.
     link.held_count += 1
+    link.held_bytes += len(reply.replies)
     wait.hold(release)
     return response
 

@@ -1,13 +1,14 @@
 """Back pressure for forwarded commands: they run only as fast as the forwarding node reads their replies.
 
 Replies can be 1,000 times larger than their commands. Without this, a few clients that read large values through another node could
-overflow the link's write queue, which aborts the link.
+overflow the link's write queue, which aborts the link. Replies that wait for a commit have a limit of their own.
 """
 
 from collections import deque
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from hypercache.limits import PEER_OUTPUT_PAUSE_BYTES
+from hypercache.limits import HELD_RESPONSES_MAX_BYTES, PEER_OUTPUT_PAUSE_BYTES
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -20,7 +21,7 @@ _POLL_SECONDS: Final = 0.005
 
 
 class ReplyBudget:
-    """Delays commands while their link is still sending the replies to earlier ones."""
+    """Delays commands while their link is still holding or sending the replies to earlier ones."""
 
     def __init__(self, clock: IReactorTime) -> None:
         self._clock = clock
@@ -36,6 +37,10 @@ class ReplyBudget:
 
     def hold(self, link: PeerLink, resume: Callable[[], None]) -> None:
         """Call back, in order, once the link has capacity. The callback is dropped if the link is lost first."""
+        if link.held_bytes:
+            # The link must go on reading, because it may carry the ack that frees the capacity.
+            link.held_count += 1
+            resume = partial(_resume_held, link, resume)
         self._delayed.setdefault(link, deque()).append(resume)
         self._poll(_POLL_SECONDS)
 
@@ -45,6 +50,8 @@ class ReplyBudget:
         self._poll(0)
 
     def _has_capacity(self, link: PeerLink) -> bool:
+        if link.held_bytes > HELD_RESPONSES_MAX_BYTES:
+            return False
         return link.outgoing.writable and self._iteration_bytes + link.departures.waiting_bytes <= PEER_OUTPUT_PAUSE_BYTES
 
     def _poll(self, seconds: float) -> None:
@@ -63,3 +70,8 @@ class ReplyBudget:
                 del self._delayed[link]
         if self._delayed:
             self._poll(_POLL_SECONDS)
+
+
+def _resume_held(link: PeerLink, resume: Callable[[], None]) -> None:
+    link.held_count -= 1
+    resume()

@@ -4,6 +4,7 @@ import pytest
 
 from hypercache.cluster_state.commands import MemberLevel, SetMemberState
 from hypercache.cluster_state.state import MemberState
+from hypercache.core._compiled import Commits
 from hypercache.replication.sync.joining import Joining
 from tests.harness.simulated import SimulatedCluster
 
@@ -412,3 +413,12 @@ def test_wait_does_not_count_a_replica_that_the_earlier_write_has_dropped(scene,
     replies = scene.cluster.client(getattr(scene, entry)).send_all(("SET", "key", 1), ("WAIT", 2, 0))
     scene.cluster.wait(lambda: len(replies) == 2, 1.5)
     assert replies == [b"OK", 1]
+
+
+def test_callbacks_are_released_by_position_and_called_oldest_first():
+    commits = Commits(None, {}, float, float, float)
+    for position, callback in ((3, "a"), (5, "b"), (1, "c"), (4, "d"), (2, "e")):
+        commits.hold(position, callback)
+    assert commits.advance(0) == []
+    assert commits.advance(3) == ["a", "c", "e"]
+    assert commits.discard() == ["b", "d"]

@@ -10,6 +10,7 @@ from tests.replication.test_held_replies import SHORT_SECONDS, Trio, entry_nodes
 SET, PUBLISH = ("SET", "k", 1), ("PUBLISH", "news", "hello")
 IN_PYTHON = ("CLIENT", "NO-TOUCH", "ON")
 SCRIPT = "redis.call('SET', KEYS[1], 1) return redis.call('PUBLISH', 'news', 'hello')"
+ANNOUNCE = "return redis.call('PUBLISH', 'news', 'hello')"
 EVENT = "__keyspace@0__:k"
 
 
@@ -105,6 +106,35 @@ def test_a_message_is_refused_while_too_many_are_held(is_given_up: bool, monkeyp
     assert str(second.replies[1]).startswith("OOM ") is not is_given_up
     first.send_all(SET, ("PUBLISH", "news", "later"))
     assert trio.messages()[-1] == b"later"
+
+
+def test_events_are_dropped_while_too_many_are_held(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(held_messages, "HELD_EVENTS_MAX_BYTES", 1)
+    trio = Audience("SUBSCRIBE", EVENT)
+    client = trio.cluster.client(trio.primary)
+    client.send_all(SET, ("DEL", "k"))
+    assert trio.messages() == []
+    assert trio.after_acks() == [b"set"]
+    client.send("INCR", "k")
+    assert trio.messages() == [b"set", b"incrby"]
+
+
+FROM_OTHER_STORES = {
+    "selects": [("EVAL", f"redis.call('SELECT', 0) redis.call('SET', 'k', 1) redis.call('SELECT', 'b') {ANNOUNCE}", 0)],
+    "copies": [("EVAL", f"redis.call('SET', 'k', 1) redis.call('COPY', 'k', 'k', 'DB', 0) {ANNOUNCE}", 0)],
+    "follows a write": [("SELECT", 0), SET, ("SELECT", "b"), ("EVAL", ANNOUNCE, 0)],
+}
+
+
+@pytest.mark.parametrize("kind", FROM_OTHER_STORES)
+def test_a_script_in_a_store_without_replicas_publishes_at_the_commit(kind: str) -> None:
+    trio = Audience("SUBSCRIBE", "news")
+    trio.cluster.resume(trio.slow)
+    client = trio.client_without_replicas(trio.primary)
+    trio.withhold_acks()
+    client.send_all(*FROM_OTHER_STORES[kind])
+    assert trio.messages() == []
+    assert trio.after_acks() == [b"hello"]
 
 
 def test_the_messages_of_writes_that_are_given_up_are_dropped() -> None:

@@ -7,7 +7,7 @@ import pytest
 from twisted.internet.defer import Deferred
 
 from hypercache.admin.dashboard.commands import UserCommands
-from hypercache.limits import PENDING_ANSWERS_MAX_COUNT
+from hypercache.limits import HELD_RESPONSES_MAX_BYTES, PENDING_ANSWERS_MAX_COUNT
 from hypercache.plugin_loader import Plugins
 from hypercache.resp.shares import call
 from hypercache.resp.table import command
@@ -40,6 +40,13 @@ class Trio:
         self.other, self.slow = (each for each in (1, 2, 3) if each != self.primary)
         self.nodes = {"primary": self.primary, "other": self.other}
         assert self.cluster.ask(self.primary, "SET", "earlier", 1) == b"OK"
+
+    def client_without_replicas(self, number: int) -> Any:
+        """Return a client of a new store, ``b``, which only the primary holds."""
+        assert self.cluster.ask(1, "HYPERCACHE.STORE", "CREATE", "b", "REPLICAS", 1) == b"OK"
+        self.cluster.run(1.0)
+        assert self.cluster.primary("b") == self.primary
+        return self.cluster.client(number, "b")
 
     def withhold_acks(self) -> None:
         self.cluster.pause(self.slow)
@@ -172,15 +179,42 @@ def test_a_plugin_sees_the_reply_to_its_call_only_after_the_commit() -> None:
 @pytest.mark.parametrize("end", ["", "redis.call('SELECT', 'b')"], ids=["stays", "returns"])
 def test_a_script_waits_for_the_store_that_it_selects(end: str, runs: int) -> None:
     trio = Trio()
-    assert trio.cluster.ask(1, "HYPERCACHE.STORE", "CREATE", "b", "REPLICAS", 1) == b"OK"
-    trio.cluster.run(1.0)
-    assert trio.cluster.primary("b") == trio.primary
-    client = trio.cluster.client(trio.primary, "b")
+    client = trio.client_without_replicas(trio.primary)
     script = "EVAL", f"redis.call('SELECT', 0) local n = redis.call('INCR', 'k') {end} return n", 0
     assert runs == 1 or client.ask(*script) == 1
     assert trio.cluster.ask(trio.primary, "SET", "earlier", 2) == b"OK"
     trio.withhold_acks()
     assert trio.held_until_acks(client.send(*script)) == [runs]
+
+
+INTO_OTHER_STORES = {
+    "move": ([("MOVE", "k", 0)], 1),
+    "copy": ([("COPY", "k", "k", "DB", 0)], 1),
+    "swap": ([("SWAPDB", 0, 1)], b"OK"),
+    "transaction": ([("MULTI",), ("MOVE", "k", 0), ("EXEC",)], [1]),
+    "script": ([("EVAL", "return redis.call('MOVE', 'k', 0)", 0)], 1),
+    "flush": ([("MULTI",), ("FLUSHALL",), ("EXEC",)], [b"OK"]),
+}
+
+
+@pytest.mark.parametrize(("kind", "node"), [*((kind, "primary") for kind in INTO_OTHER_STORES), ("move", "other")])
+def test_a_write_from_a_store_without_replicas_waits_for_its_target(kind: str, node: str) -> None:
+    trio, (commands, expected) = Trio(), INTO_OTHER_STORES[kind]
+    client = trio.client_without_replicas(trio.nodes[node])
+    assert client.ask("SET", "k", 1) == trio.cluster.ask(trio.primary, "SET", "earlier", 2) == b"OK"
+    trio.withhold_acks()
+    assert trio.held_until_acks(client.send_all(*commands), len(commands))[-1] == expected
+
+
+@pytest.mark.parametrize("command", [("MOVE", "k", 0), ("COPY", "k", "k", "DB", 0)], ids=["move", "copy"])
+def test_a_refusal_waits_for_the_key_that_exists_in_the_target(command: tuple[Any, ...]) -> None:
+    trio = Trio()
+    client = trio.client_without_replicas(trio.primary)
+    assert client.ask("SET", "k", 1) == trio.cluster.ask(trio.primary, "SET", "earlier", 2) == b"OK"
+    trio.withhold_acks()
+    trio.cluster.send(trio.primary, "SET", "k", 2)
+    trio.cluster.run(0.01)
+    assert trio.held_until_acks(client.send(*command)) == [0]
 
 
 @entry_nodes
@@ -226,13 +260,36 @@ def test_the_dashboard_waits_for_the_commit() -> None:
     assert trio.held_until_acks(replies) == [[1]]
 
 
-def test_held_responses_do_not_keep_a_link_from_reading_the_acks() -> None:
+@pytest.mark.parametrize("size", [100, 100_000], ids=["compiled", "Python"])
+def test_forwarded_commands_wait_while_their_link_holds_too_many_responses(size: int) -> None:
     trio = Trio()
+    cluster, primary = trio.cluster, trio.cluster.node(trio.primary)
+    assert cluster.ask(trio.other, "SET", "k", bytes(size)) == b"OK"
+    link, others_bytes = primary.sharding.links.link_to(trio.other), HELD_RESPONSES_MAX_BYTES - size
+    link.held_bytes += others_bytes
+    trio.withhold_acks()
+    first = cluster.send(trio.other, "GETDEL", "k")
+    cluster.run(0.01)
+    second = cluster.send(trio.other, "INCR", "n")
+    cluster.run(0.01)
+    assert primary.keyspace.stores["default"].peek(b"n") is None
+    assert trio.held_until_acks(second) == [1]
+    assert first == [bytes(size)]
+    assert (link.held_bytes, link.held_count) == (others_bytes, 0)
+
+
+@pytest.mark.parametrize("held_bytes", [0, HELD_RESPONSES_MAX_BYTES], ids=["held", "delayed"])
+def test_held_responses_do_not_keep_a_link_from_reading_the_acks(held_bytes: int) -> None:
+    trio = Trio()
+    link = trio.cluster.node(trio.primary).sharding.links.link_to(trio.other)
+    link.held_bytes += held_bytes
     trio.withhold_acks()
     replies = []
     for _ in range(PENDING_ANSWERS_MAX_COUNT + 10):
         replies.append(trio.cluster.send(trio.other, "INCR", "k"))
         trio.cluster.run(0.0001)
+    assert link.reading
+    link.held_bytes -= held_bytes
     trio.cluster.resume(trio.slow)
     trio.cluster.run(SHORT_SECONDS)
     assert sorted(each[0] for each in replies) == list(range(1, len(replies) + 1))

@@ -36,11 +36,11 @@ cdef class HeldReplies:
         size: its bytes; 0 if nothing is held.
     """
 
-    cdef list outputs
+    cdef object outputs
     cdef readonly size_t size
 
     def __cinit__(self):
-        self.outputs = []
+        self.outputs = deque()
 
     def add(self, list chunks not None, CommitWait wait, protocol):
         """Queue output that is not empty. Without ``wait`` it only follows the earlier output, of which there must be some.
@@ -82,7 +82,7 @@ cdef class HeldReplies:
         cdef bint was_stalled = True
         cdef size_t size = 0
         while self.outputs and not (<HeldOutput>self.outputs[0]).is_waiting:
-            output = self.outputs.pop(0)
+            output = self.outputs.popleft()
             self.size -= output.size
             size += output.size
             if output.is_given_up:

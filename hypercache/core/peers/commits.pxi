@@ -28,7 +28,7 @@ cdef class Commits:
         lease_until: until this time, no other node serves this node's slots.
         renew_at: from this time on, output starts a renewal.
         renewal: the position whose commit extends the lease beyond `renew_at`.
-        held: each waiting position and its callback, oldest first; read-only.
+        held: a heap of each waiting position, the number of its `hold` call, and its callback; read-only.
         highest_held: the highest position that has ever been held.
     """
 
@@ -39,6 +39,7 @@ cdef class Commits:
     cdef public double lease_until, renew_at
     cdef public bint is_send_scheduled
     cdef readonly list held
+    cdef uint64_t holds_count
     # The position of the last write to each slot in any `quorum` store, and that of the last flush or swap.
     cdef uint64_t[ALL_SLOTS_COUNT] slot_positions
     cdef uint64_t flush_position
@@ -106,7 +107,8 @@ cdef class Commits:
 
     cpdef int hold(self, uint64_t position, callback) except -1:
         """Call ``callback`` later, between two commands: with True once a position is committed, with False if it is given up."""
-        self.held.append((position, callback))
+        self.holds_count += 1
+        heappush(self.held, (position, self.holds_count, callback))
         self.highest_held = max(self.highest_held, position)
         if not self.is_send_scheduled:
             self.is_send_scheduled = True
@@ -115,19 +117,21 @@ cdef class Commits:
 
     def advance(self, uint64_t position):
         """Record that a position is committed. Remove and return the callbacks that have waited for it, oldest first."""
-        cdef list released = [], held = []
-        cdef tuple each
+        cdef list released = []
         self.committed = max(self.committed, position)
-        for each in self.held:
-            if <uint64_t>each[0] <= self.committed:
-                released.append(each[1])
-            else:
-                held.append(each)
-        self.held = held
-        return released
+        while self.held and <uint64_t>self.held[0][0] <= self.committed:
+            released.append(heappop(self.held))
+        return oldest_callbacks_first(released)
 
     def discard(self):
         """Give up the writes that are not committed. Remove and return all callbacks, oldest first."""
         held, self.held = self.held, []
         self.discards += 1
-        return [callback for _, callback in held]
+        return oldest_callbacks_first(held)
+
+
+cdef list oldest_callbacks_first(list entries):
+    """Return the callbacks of some entries of `Commits.held`."""
+    if len(entries) > 1:
+        entries.sort(key=itemgetter(1))
+    return [callback for _, _, callback in entries]

@@ -57,6 +57,7 @@ cdef class HeldResponse:
         cdef PeerConnection conn = self.conn
         conn.responder.later -= 1
         conn.peer.held_count -= 1
+        conn.peer.held_bytes -= len(self.replies)
         if self.reply_keeper is not None:
             self.reply_keeper.keep(self.exchange, self.replies if is_committed else None)
         if is_committed and conn.peer.usable:
@@ -90,6 +91,7 @@ cdef bint respond_or_hold(PeerConnection conn, CommandExecutor executor, uint32_
     conn.responder.later += 1
     # The link must go on reading, because it may carry the ack that the response waits for.
     conn.peer.held_count += 1
+    conn.peer.held_bytes += out.size
     engine.dependencies.pop().hold(response)
     return True
 

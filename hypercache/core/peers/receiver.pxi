@@ -10,7 +10,7 @@
 # 2. In that branch, call a new function `bint handle_x(PeerConnection conn, Frame* frame) except -1`. It finds the body in `frame`
 # and may respond through `Sender`. It returns False, with nothing done, to fall back to Python.
 
-from hypercache.limits import BEGUN_WINDOW_COUNT, FORWARD_REPLIES_BYTES, LARGE_REPLY_BYTES
+from hypercache.limits import BEGUN_WINDOW_COUNT, FORWARD_REPLIES_BYTES, HELD_RESPONSES_MAX_BYTES, LARGE_REPLY_BYTES
 
 cdef size_t LARGE_REPLIES_BYTES = LARGE_REPLY_BYTES, RESPONSE_FULL_BYTES = FORWARD_REPLIES_BYTES
 cdef uint32_t BEGUN_WINDOW = BEGUN_WINDOW_COUNT
@@ -433,6 +433,8 @@ cdef class CommandExecutor:
         ):
             return False
         if self.engine.core.keyspace.stores.get(self.engine.store.name) is not self.engine.store:
+            return False
+        if conn.peer.held_bytes > HELD_RESPONSES_MAX_BYTES:
             return False
         return not (self.reply_budget.is_in_use or self.departures.waiting_bytes) and conn.outgoing.writable
 

@@ -100,6 +100,7 @@ class PeerLink(SendingLink):
         declarations: the peer's versions of the custom messages.
         sealer, unsealer: sign each write, and verify received bytes before they are decoded; None without seals.
         held_count: the pending requests that are throttled or await a commit. They do not pause reading, which would delay acks.
+        held_bytes: the size of the responses that await a commit.
         reading: the socket is being read. False while back pressure pauses reading.
         reads_when_backlogged: a send backlog does not pause reading. If it did so on both sides, neither would ever read again.
         ended: received frames are no longer handled.
@@ -139,7 +140,7 @@ class PeerLink(SendingLink):
         self._held_input: bytearray | None = None  # see `hold_input`
         self.reading = True
         self.reads_when_backlogged = False
-        self._pauses = self.held_count = 0
+        self._pauses = self.held_count = self.held_bytes = 0
         self._partial_frame = PartialFrame(factory.budget, factory.settings.frame_timeout)
         self._lost_waiters: list[Deferred[None]] = []
         self._tls_waiters: list[Deferred[None]] = []

@@ -7,8 +7,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import msgspec
+from twisted.logger import Logger
 
-from hypercache.resp._limits import HELD_MESSAGES_MAX_BYTES
+from hypercache.resp._limits import HELD_EVENTS_MAX_BYTES, HELD_MESSAGES_MAX_BYTES
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -17,6 +18,8 @@ if TYPE_CHECKING:
     from hypercache.resp.pubsub.channels import Channels
 
 _MESSAGE_OVERHEAD_BYTES: Final = 150
+
+_log = Logger()
 
 
 class _Batch(msgspec.Struct, eq=False):
@@ -41,10 +44,11 @@ class HeldMessages:
         self._channels = channels
         self._batches: list[_Batch] = []
         self._size = 0
+        self._has_warned = False  # of dropped events, since nothing was last held
 
     @property
     def is_full(self) -> bool:
-        """Whether commands must add no further messages. Keyspace events are still added, because their writes have run."""
+        """Whether commands must add no further messages. Keyspace events have a higher limit."""
         return self._size >= HELD_MESSAGES_MAX_BYTES
 
     def must_hold(self, commits: Commits, position: int) -> bool:
@@ -52,7 +56,12 @@ class HeldMessages:
         return position > commits.committed or any(each.position <= commits.committed for each in self._batches)
 
     def add(self, commits: Commits, position: int, kind: int, channel: bytes, message: bytes) -> None:
-        """Publish a message on all nodes once a position is committed."""
+        """Publish a message on all nodes once a position is committed. At `HELD_EVENTS_MAX_BYTES`, drop it."""
+        if self._size >= HELD_EVENTS_MAX_BYTES:
+            if not self._has_warned:
+                self._has_warned = True
+                _log.warn("dropping keyspace events, because too many are waiting for the commit of their writes")
+            return
         batches, channels = self._batches, self._channels
         if not batches or batches[-1].position != position or batches[-1].is_given_up:
             batches.append(_Batch(commits, position, commits.discards))
@@ -82,5 +91,7 @@ class HeldMessages:
     def _release(self, batch: _Batch, is_committed: bool) -> None:
         self._batches.remove(batch)
         self._size -= batch.size
+        if not self._batches:
+            self._has_warned = False
         for each in batch.messages if is_committed else ():
             self._channels.publish(*each)
