@@ -152,17 +152,18 @@ def test_keys_that_have_expired_by_a_wrong_clock_stay_at_the_standby(event):
 
 
 @pytest.mark.medium
-def test_keys_stay_at_the_standby_if_their_primary_follows_the_wrong_clocks_of_the_others():
-    source, standby = regions(3, 1)
+def test_keys_stay_at_the_standby_if_their_primary_follows_the_wrong_clocks_of_the_others(monkeypatch):
+    monkeypatch.setattr("hypercache.remote._limits.REMOTE_REPAIR_SECONDS", 1.0)
+    # Replicas would expire the keys first, and so hold the remote.
+    source, standby = pair(3, 1, "replication.replicas=1")
     assert ask(source, "HYPERCACHE.STORE", "SET", "default", "SHARDING", "off") == b"OK"
-    assert remote(source, "ADD", "dr", *standby.addresses) == b"OK"
     source.run(5.0)
     fill(source, 10, "EX", 3600)
     catch_up(source)
     for number in set(source.running()) - {source.primary()}:
         source.world.machines[number].ahead += DAY_SECONDS
     source.wait(lambda: ask(source, "DBSIZE") == 0)
-    source.run(2.0)
+    source.run(5.0)
     assert ask(standby, "DBSIZE") == 10
 
 
