@@ -215,7 +215,7 @@ class Transport(ABC):
         if self._is_cluster and command[0] == "HYPERCACHE.TAG":
             sending = self._send_to_any_node(command)
             return sending if self._is_async else run_sync(sending)
-        if self._may_expire:
+        if self._may_expire and _may_repeat(command):
             return self._outlasting_expiry(partial(self.client.execute_command, *command, **_UNDECODED))
         return self.client.execute_command(*command, **_UNDECODED)
 
@@ -236,10 +236,11 @@ class Transport(ABC):
         """Send a command without keys, which a cluster client cannot route. Any node passes it on to all primaries.
 
         redis-py 7.1 to 8.1 fail with ``target_nodes=RANDOM``, and no version tries another node if it is given one.
+        A PING finds a node that responds, because the command must not be sent twice.
         """
 
-        async def send_to(node: Any) -> Any:
-            reply = self.client.execute_command(*command, target_nodes=node, **_UNDECODED)
+        async def send_to(node: Any, *sent: object, **options: bool) -> Any:
+            reply = self.client.execute_command(*sent, target_nodes=node, **options)
             return await reply if self._is_async else reply
 
         if self._is_async:
@@ -247,19 +248,28 @@ class Transport(ABC):
         nodes, outages = self.client.get_nodes(), self.server.breakers.outages
         *others, last = sorted(nodes, key=lambda node: ((node.host, node.port) in outages, SystemRandom().random()))
         for node in others:
-            with suppress(exceptions.ConnectionError, exceptions.TimeoutError):
-                return await send_to(node)
-        return await send_to(last)
+            try:
+                with suppress(exceptions.ResponseError):
+                    await send_to(node, "PING")
+            except exceptions.ConnectionError, exceptions.TimeoutError:
+                continue
+            return await send_to(node, *command, **_UNDECODED)
+        return await send_to(last, *command, **_UNDECODED)
 
     def _send_all(self, commands: Sequence[Command]) -> Any:
         send = partial(self._send_pipeline, commands)
-        return self._outlasting_expiry(send) if self._may_expire else send()
+        return self._outlasting_expiry(send) if self._may_expire and all(map(_may_repeat, commands)) else send()
 
     def _send_pipeline(self, commands: Sequence[Command]) -> Any:
         pipeline = self.client.pipeline(transaction=False)
         for command in commands:
             pipeline.execute_command(*command, **_UNDECODED)
         return pipeline.execute(raise_on_error=False)
+
+
+def _may_repeat(command: Command) -> bool:
+    """Return whether a second run of a command can change no value. A lease's token is valid only once."""
+    return command[0] in ("GET", FETCH, RELEASE) or (command[0] == "SET" and command[3:4] == ("IFLEASE",))
 
 
 def _start_thread(work: Callable[[], object], name: str, *, daemon: bool) -> bool:

@@ -49,8 +49,6 @@ class Client(Commands):
         key: private key file; empty if the key is in the certificate file.
         timeout: time limit of a request in seconds, including retries.
         near_cache: maximum number of keys cached in the client to serve GET locally. Servers send invalidations.
-        repeat_writes: whether to retry unconditional SET, SETEX, PSETEX, MSET and HMSET if the connection is lost before the reply.
-            A retry overwrites whatever other clients wrote in between.
         reactor: the reactor to use; None for the global one.
         token_file: a file with a token, instead of a password. It is read every second. All connections use each new token.
         token_callback: a function or coroutine function that returns a token, instead of that file. It is called after half of
@@ -72,7 +70,6 @@ class Client(Commands):
         key: str = "",
         timeout: float = CLIENT_TIMEOUT_SECONDS,
         near_cache: int = 0,
-        repeat_writes: bool = True,
         reactor: IReactor | None = None,
         token_file: str | os.PathLike[str] = "",
         token_callback: Callable[[], object] | None = None,
@@ -109,9 +106,7 @@ class Client(Commands):
             tracks=tracks,
         )
         self._pool = ConnectionPool(self._cluster, connector, reactor, timeout, self._find_server, self._renewal)
-        self._dispatcher = Dispatcher(
-            self._cluster, command_table, reactor, timeout, self._pool.run_at, repeat_writes=repeat_writes
-        )
+        self._dispatcher = Dispatcher(self._cluster, command_table, reactor, timeout, self._pool.run_at)
         self._subscriptions = Subscriptions(lambda: connector.open_first(self._cluster.candidates), reactor, rng, timeout)
 
     def execute(self, *arguments: Argument) -> Deferred[Any]:
@@ -132,7 +127,7 @@ class Client(Commands):
             - `DeadlineError`: the request timed out; the command may have run.
             - `UnreachableError`, `BusyError`: the command did not run.
 
-            Reads and idempotent writes are retried before they fail.
+            Reads are retried before they fail. A write that may have run is never sent again.
         """
         info = self._command_table.by_name.get(arguments[0]) if arguments else None
         if info is None or not info.is_simple:

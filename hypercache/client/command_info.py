@@ -1,4 +1,4 @@
-"""Command metadata for the client: key positions, and whether a command is retryable or blocking."""
+"""Command metadata for the client: key positions, and whether a command is a read or blocks."""
 
 from typing import TYPE_CHECKING, Any, Final
 
@@ -11,9 +11,6 @@ if TYPE_CHECKING:
 
     from hypercache.client.connection import Argument
 
-_IDEMPOTENT: Final = frozenset(("set", "setex", "psetex", "mset", "hmset"))
-"""Idempotent writes: running them twice gives the same state and the same reply."""
-_CONDITIONS: Final = frozenset((b"NX", b"XX", b"GET", b"IFEQ", b"IFNE", b"IFDEQ", b"IFDNE", b"IFLEASE"))
 _FLUSHES: Final = frozenset(("flushall", "flushdb", "hypercache.tag|invalidate", "swapdb"))
 _TIMEOUT_IS_LAST: Final = frozenset(("blmove", "blpop", "brpop", "brpoplpush", "bzpopmax", "bzpopmin", "wait", "waitaof"))
 _TIMEOUT_IS_BLOCK: Final = frozenset(("hypercache.fetch", "xread", "xreadgroup"))
@@ -67,12 +64,6 @@ class CommandInfo(msgspec.Struct, frozen=True):
         """Return the slot of the request's keys, or -1 if it has no keys or they span several slots."""
         slots = {slot_of(key) for key in self.keys_of(request)}
         return slots.pop() if len(slots) == 1 else -1
-
-    def is_retryable(self, request: Sequence[bytes], *, writes: bool) -> bool:
-        """Return whether a request is safe to retry. ``writes`` includes idempotent writes."""
-        if self.is_read or not writes or self.name not in _IDEMPOTENT:
-            return self.is_read
-        return self.name != "set" or _CONDITIONS.isdisjoint(argument.upper() for argument in request[3:])
 
     def blocking_seconds(self, request: Sequence[bytes]) -> float | None:
         """Return how many seconds a request may block: 0 for no limit, None if it does not block."""

@@ -54,7 +54,7 @@ class RoutedRequest(Request):
     def is_retryable(self) -> bool:
         """Return whether the request is safe to retry even though it may have run."""
         request = as_bytes(self.arguments)
-        return self.dispatcher.command_table.find(request).is_retryable(request, writes=self.dispatcher.repeat_writes)
+        return self.dispatcher.command_table.find(request).is_read
 
     def send_on(self, connection: Connection) -> None:
         """Send the request on a connection."""
@@ -85,11 +85,8 @@ class Dispatcher:
         clock: IReactorTime,
         timeout: float,
         run_at: Callable[[Address, RoutedRequest], Coroutine[Deferred[Any], Any, Any]],
-        *,
-        repeat_writes: bool,
     ) -> None:
         self.command_table = command_table
-        self.repeat_writes = repeat_writes  # whether idempotent writes are retried
         self._cluster = cluster
         self._clock = clock
         self._timeout = timeout  # seconds per request, including retries

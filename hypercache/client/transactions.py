@@ -56,8 +56,8 @@ class TransactionRequest(RoutedRequest):
 
     def is_retryable(self) -> bool:
         """Return whether all commands are safe to retry."""
-        command_table, writes = self.dispatcher.command_table, self.dispatcher.repeat_writes
-        return all(command_table.find(request).is_retryable(request, writes=writes) for request in map(as_bytes, self.commands))
+        command_table = self.dispatcher.command_table
+        return all(command_table.find(request).is_read for request in map(as_bytes, self.commands))
 
     def send_on(self, connection: Connection) -> None:
         """Send the transaction in one write."""

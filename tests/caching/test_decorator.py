@@ -337,3 +337,16 @@ def test_caller_gets_the_iterator_that_the_serializer_has_consumed(client: redis
     serializer = SimpleNamespace(dumps=lambda value: json.dumps(list(value)), loads=lambda data: iter(json.loads(data)))
     function = app.cached(ttl=60, serializer=serializer)(lambda: iter([1]))
     assert [list(function()), list(function())] == [[1], [1]]
+
+
+def test_a_cluster_client_invalidates_tags_at_a_node_that_has_answered_a_ping(node: NodeProcess) -> None:
+    def with_two_nodes(client: Any) -> Any:
+        client.get_nodes = lambda get_nodes=client.get_nodes: get_nodes() * 2
+        return client
+
+    async def invalidate() -> int:
+        async with connect(redis.asyncio, node, "cluster") as client:
+            return await invalidate_tags("t", client=with_two_nodes(client))
+
+    with closing(connect(redis, node, "cluster")) as client:
+        assert invalidate_tags("t", client=with_two_nodes(client)) == asyncio.run(invalidate()) == 0

@@ -93,27 +93,6 @@ def test_blocking_command_of_a_plugin_has_no_time_limit():
     assert CommandInfo("plug.take", (1, 1, 1), waits=True).blocking_seconds([b"PLUG.TAKE", b"key", b"60", b"1"]) == 0
 
 
-@pytest.mark.parametrize(
-    ("line", "may"),
-    [
-        ("GET a", True),
-        ("SET a 1", True),
-        ("SET a 1 EX 5", True),
-        ("SET a 1 nx", False),
-        ("SET a 1 GET", False),
-        ("SET GET NX", True),
-        ("MSET a 1", True),
-        ("INCR a", False),
-        ("DEL a", False),
-        ("MODULE.OWN a", False),
-    ],
-)
-def test_retryable_commands(rules, line, may):
-    request = line.encode().split()
-    assert rules.find(request).is_retryable(request, writes=True) == may
-    assert rules.find(request).is_retryable(request, writes=False) == (may and request[0] == b"GET")
-
-
 def test_redis_6_commands_without_key_specs():
     rules = CommandTable()
     rules.load([[b"xread", -4, [b"movablekeys"], 1, 1, 1, [b"@read"]], [b"lrange", 4, [b"readonly"], 1, 1, 1, [b"@read"]]])

@@ -89,34 +89,24 @@ def test_other_errors_are_not_retried(world, make):
 
 
 @pytest.mark.parametrize("is_sharded", [False, True])
-def test_only_retryable_requests_fail_over_and_the_rest_are_unknown(world, make, is_sharded):
+def test_only_reads_fail_over_and_writes_are_unknown(world, make, is_sharded):
     if is_sharded:
         world.divide((0, 16383, "a"))
     client = make()
     world.a.replies = dict.fromkeys([b"GET", b"SET", b"INCR"], lambda _: None) | world.a.replies
-    repeated = [client.get("x"), client.execute("SET", "x", 1, "EX", 5)]
-    unknown = [client.execute("INCR", "x"), client.execute("SET", "x", 1, "NX"), client.execute("XUNHEARD", "x")]
+    repeated = client.get("x")
+    unknown = [client.execute("INCR", "x"), client.set("x", 1), client.execute("MSET", "x", 1), client.execute("XUNHEARD", "x")]
     world.turn()
     world.a.die()
     world.turn()
-    assert [outcome(each) for each in repeated] == [b"b"] * 2
+    assert outcome(repeated) == b"b"
     for asked in unknown:
         lost = outcome(asked)
         assert isinstance(lost, LinkLostError)
         assert "unknown" in str(lost)
-    assert world.b.names() == [b"GET", b"SET"]
+    assert world.b.names() == [b"GET"]
     # A request that was not sent yet always fails over.
     assert outcome_after(world, client.execute("INCR", "x")) == b"b"
-
-
-def test_writes_are_not_retried_if_repeat_writes_is_off(world, make):
-    client = make(repeat_writes=False)
-    world.a.replies[b"SET"] = lambda _: None
-    asked = client.set("x", 1)
-    world.turn()
-    world.a.die()
-    world.turn()
-    assert isinstance(outcome(asked), LinkLostError)
 
 
 def test_cancelled_request_is_not_retried(world, make):

@@ -222,7 +222,7 @@ async def test_refused_connection_raises_unreachable() -> None:
 
 @pytest.mark.trial
 @pytest_twisted.ensureDeferred
-async def test_killed_node_fails_no_get_or_set(tmp_path: Path) -> None:
+async def test_killed_node_fails_no_read(tmp_path: Path) -> None:
     """Traffic continues after the seed node dies. Commands with an unknown outcome are reported as such."""
     nodes = start_three(tmp_path)
     with redis.Redis(port=nodes[0].resp_port) as asking:
@@ -236,7 +236,11 @@ async def test_killed_node_fails_no_get_or_set(tmp_path: Path) -> None:
     async def read_and_write(client: Client, key: str) -> int:
         rounds = 0
         while not is_over:
-            assert await client.set(key, rounds)
+            try:
+                assert await client.set(key, rounds)
+            except LinkLostError as error:
+                errors.add(str(error).lower())
+                continue
             assert await client.get(key) == str(rounds).encode()
             rounds += 1
         return rounds
