@@ -13,18 +13,20 @@ from redis.asyncio.retry import Retry
 from redis.backoff import NoBackoff
 
 from tests.chaos.cluster import SOON_SECONDS, ChaosCluster, eventually
+from tests.conftest import wait_until
 from tests.frameworks.balancer import haproxy
 from tests.frameworks.faults import is_down, kill, partition, recovered, sigstop
+from tests.harness.processes import ProcessCluster
 
 pytestmark = pytest.mark.ecosystem
 
 
 def test_clients_of_haproxy_survive_the_loss_of_each_node(tmp_path):
     async def count(client: Redis) -> bool:
-        """Run a transaction across slots. The client has no timeout, so HAProxy must close its connection to a failed node."""
+        """Run a transaction across slots. After an error or a timeout, the client reconnects."""
         try:
             one, other = await asyncio.wait_for(client.pipeline().incr("one").incr("other").execute(), SOON_SECONDS)
-        except redis.ConnectionError:
+        except redis.ConnectionError, redis.TimeoutError:
             return False
         except redis.ResponseError as error:
             if "UNKNOWN " not in str(error):
@@ -44,9 +46,7 @@ def test_clients_of_haproxy_survive_the_loss_of_each_node(tmp_path):
 
                     async def connect(node=node, clients=clients) -> Redis | None:
                         """Return a new client if HAProxy has given it the node that is about to fail."""
-                        client = await clients.enter_async_context(
-                            Redis(port=port, socket_timeout=None, retry=Retry(NoBackoff(), 0))
-                        )
+                        client = await clients.enter_async_context(Redis(port=port, socket_timeout=10, retry=Retry(NoBackoff(), 0)))
                         with contextlib.suppress(redis.ConnectionError):
                             return client if (await client.info("server"))["tcp_port"] == node.resp_at else None
 
@@ -59,3 +59,19 @@ def test_clients_of_haproxy_survive_the_loss_of_each_node(tmp_path):
                 await recovered(cluster)
 
     asyncio.run(run())
+
+
+def test_a_slow_command_closes_no_connection_so_no_write_is_resent(tmp_path):
+    with ProcessCluster(tmp_path, "resp.debug_command=local") as cluster:
+        node = cluster.add()
+        with haproxy(tmp_path, [node.resp_at] * 3) as port, redis.Redis(port=port, socket_timeout=None) as client:
+
+            def is_up() -> bool:
+                with contextlib.suppress(redis.ConnectionError):
+                    return client.ping()
+                return False
+
+            wait_until(is_up)
+            own = client.client_id()
+            replies = client.pipeline(transaction=False).incr("n").execute_command("DEBUG", "SLEEP", 3).client_id().execute()
+            assert (replies[0], replies[2]) == (1, own)
