@@ -115,8 +115,8 @@ class IAsyncCommand(IRESPCommand):
         """Return a generator that returns the encoded reply, or raises CommandError.
 
         It may yield None, a function to run in a thread, or a Deferred. It gets their result, or their exception is raised in it.
-        A timeout or a disconnect cancels the Deferred and closes the generator. A thread runs to its end, and writes that were
-        called may still take effect.
+        A timeout or an aborted connection cancels the Deferred and closes the generator. A thread runs to its end, and writes that
+        were called may still take effect.
 
         In a transaction or a script it runs to completion, and yielded functions block the node. A Deferred without a result is
         cancelled, and raises CommandError. A ``cluster_wide`` write is not allowed there. ``call`` can then use only the command's

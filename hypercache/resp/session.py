@@ -58,6 +58,7 @@ class Session:
         "find_client",
         "foreign",
         "forwarded",
+        "has_left",
         "held_requests",
         "held_until",
         "hold_output",
@@ -150,6 +151,8 @@ class Session:
         self.listens = [0, 0, 0]  # subscription counts: channels, patterns and shard channels
         self.push: Callable[[bytes], None] = lambda _: None  # sends an out-of-band message to the client
         self.is_disconnected: Callable[[], bool] = lambda: False  # whether the client has closed, even if EOF is unread
+        # The client has closed while a command was blocked or paused. Its commands still run, but the blocking ones take nothing.
+        self.has_left = False
         # Holds back all further output until the returned function is called; None if the session has no connection of its own.
         self.hold_output: Callable[[], Callable[[], None]] | None = None
         self.holds = 0  # how many of those functions have not been called yet
@@ -199,7 +202,7 @@ class Session:
     @property
     def _has_default_modes(self) -> bool:
         plain = self.reply_mode == REPLY_ON and self.trace is None and not self.holds and not self.import_source
-        plain = plain and self.reservation is None
+        plain = plain and self.reservation is None and not self.has_left
         watch = self.server.admission.write_watch
         return plain and not self.no_touch and not (self.channels and self.resp == 2) and not (watch.is_on and watch.covers(self))
 

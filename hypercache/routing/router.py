@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 from hypercache.errors import LinkLostError
 from hypercache.limits import FORWARD_TIMEOUT_SECONDS, FORWARD_WAIT_SHARE
 from hypercache.resp.execution.dependencies import depend_on_stores
-from hypercache.resp.execution.failover import DISCONNECTED, NO_PRIMARY, must_reroute
+from hypercache.resp.execution.failover import DISCONNECTED, NO_PRIMARY, may_block, must_reroute
 from hypercache.resp.execution.local_run import run_here
 from hypercache.resp.execution.refusing_log import RefusingLog
 from hypercache.resp.metadata.traits import NEEDS_PRIMARY
@@ -776,13 +776,20 @@ class Router:
             # The store was dropped, so no node will run them.
             refuse(tasks, log.refuses(tasks[0].entry, tasks[0].request))
             return
-        unwanted = [task for task in tasks if task.entry.blocks is not None or task.lost is not None]
-        if unwanted and (session.closing or session.is_disconnected()):
-            # The client has timed out. A popped job would be lost, and the client may repeat a lost write itself.
-            tasks = [task for task in tasks if task.entry.blocks is None and task.lost is None]
+        if unwanted := [task for task in tasks if _is_unwanted(session, task)]:
+            refused = set(map(id, unwanted))
+            tasks = [task for task in tasks if id(task) not in refused]
             refuse(unwanted, DISCONNECTED)
         if tasks:
             self._dispatch(session, tasks)
+
+
+def _is_unwanted(session: Session, task: CommandTask) -> bool:
+    """Return whether a command must not be retried, because its connection has ended."""
+    if session.closing:
+        # This node has closed it. A popped job would be lost, and the client may repeat a lost write itself.
+        return task.entry.blocks is not None or task.lost is not None
+    return may_block(task.entry, task.request) and session.is_disconnected()
 
 
 def _is_for_this_node(entry: Command) -> bool:

@@ -268,6 +268,33 @@ def test_data_for_a_client_of_the_primary_that_disconnects_before_the_commit_is_
     assert [client.replies for client in clients] == [[], [[f"{route.tag}k".encode(), b"v"]]]
 
 
+@pytest.mark.parametrize("name", ["unsharded proxy", "unsharded primary"])
+def test_a_job_on_its_way_to_a_blocked_client_is_put_back_at_its_eof(name: str) -> None:
+    route = Route(name)
+    (client,) = route.block("BLPOP @k 0")
+    route.cluster.slow_down(0.06)
+    route.writer.send(*route.words("RPUSH @k v"))
+    if route.via == route.primary:
+        route.cluster.wait(lambda: not blocked_count(route, route.primary), step=0.001)
+    else:
+        await_attempt(route)
+    client.half_close()
+    route.cluster.run(1.0)
+    assert (client.replies, client.is_closed, route.connect().ask(*route.words("LLEN @k"))) == ([None], True, 1)
+
+
+@pytest.mark.parametrize(("round_trip", "is_taken"), [(0.02, True), (0.3, False)])
+def test_a_half_closed_client_gets_existing_data_unless_that_takes_long(round_trip: float, is_taken: bool) -> None:
+    route = Route("unsharded proxy")
+    route.ask("RPUSH @k v")
+    client = route.connect()
+    slow_link(route, round_trip)
+    client.send(*route.words("BLPOP @k 0"))
+    client.half_close()
+    route.cluster.run(1.5)
+    assert (client.replies, route.ask("LLEN @k")) == (([[f"{route.tag}k".encode(), b"v"]], 0) if is_taken else ([None], 1))
+
+
 def test_the_next_client_gets_what_was_put_back() -> None:
     route = Route("unsharded proxy")
     clients = route.block(*["BLMOVE @k @l LEFT LEFT 0"] * 2)

@@ -185,12 +185,20 @@ def test_script_that_may_have_published_is_not_run_again(script: tuple[str, ...]
     scene.assert_unknown(lose_writes(scene, scene.third, ("EVAL", script[0], 1, scene.key, *script[1:])))
 
 
-def test_write_of_a_client_that_has_disconnected_is_not_run_again() -> None:
+def test_write_of_an_aborted_connection_is_not_run_again() -> None:
     scene = Scene()
     lose_writes(scene, scene.third, ("INCR", scene.key)).close()
     scene.cluster.wait(lambda: scene.primary not in scene.cluster.node(scene.third).sharding.ring.view.live)
     scene.cluster.run(0.5)
     assert scene.final_values() == {b"1"}
+
+
+def test_write_of_a_half_closed_client_is_run_again() -> None:
+    scene = Scene()
+    client = lose_writes(scene, scene.third, ("INCR", scene.key))
+    client.half_close()
+    assert scene.replies(client) == [2]
+    assert scene.final_values() == {b"2"}
 
 
 def test_wait_confirms_a_resent_write() -> None:

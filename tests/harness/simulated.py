@@ -48,6 +48,10 @@ class SimulatedClient:
         self._cluster.wait_reply(self.send(*command))
         return self.replies.pop()
 
+    def half_close(self) -> None:
+        """Send an EOF after the commands so far."""
+        self._host.call_soon(self._connection.half_close)
+
     def close(self) -> None:
         self._connection.close()
 

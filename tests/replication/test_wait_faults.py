@@ -242,3 +242,15 @@ def test_quorum_writes_succeed_after_all_clocks_have_stepped_back(size):
     cluster.step_clocks(-150.0)
     cluster.run(1.0)
     assert [client.ask("INCR", f"counter:{number}") for number in range(30)] == [1] * 30
+
+
+@pytest.mark.medium
+def test_an_endless_wait_of_a_half_closed_client_ends_and_its_later_commands_run() -> None:
+    cluster = SimulatedCluster(3, level="async")
+    cluster.kill(3)
+    cluster.run(3.0)
+    client = cluster.client(1)
+    replies = client.send_all(("SET", "key", 1), ("WAIT", 2, 0), ("INCR", "key"))
+    client.half_close()
+    cluster.run(12.0)
+    assert (replies, client.is_closed) == ([b"OK", 1, 2], True)

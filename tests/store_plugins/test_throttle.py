@@ -4,12 +4,10 @@ from itertools import repeat
 from typing import Any
 
 import pytest
-from twisted.internet.testing import StringTransport
 
 from hypercache.limits import FORWARD_TIMEOUT_SECONDS, FORWARDS_MAX_COUNT
 from hypercache.net.peers import protocol
 from hypercache.plugin_loader import Plugins
-from hypercache.resp.replies import bulks
 from hypercache.roles import assembly
 from hypercache.routing import forwarding, send_queues
 from hypercache.store.changed_keys import new_changed_keys
@@ -367,17 +365,6 @@ def test_subscription_can_leave_writers_alone() -> None:
     replies = cluster.client(1).send_all(*sets(1000))
     cluster.run(0.0)
     assert len(replies) == 1000
-
-
-def test_held_client_is_not_read_so_that_its_eof_discards_no_write() -> None:
-    cluster = start()
-    held_up(cluster)
-    connection, transport = cluster.node(1).clients.buildProtocol(None), StringTransport()
-    connection.makeConnection(transport)
-    connection.dataReceived(bulks([b"SET", b"doc:last", b"1"]))
-    assert (transport.producerState, transport.value()) == ("paused", b"")
-    cluster.run(1.0)
-    assert (transport.producerState, transport.value()) == ("producing", b"+OK\r\n")
 
 
 def test_monitor_shows_a_held_write_once() -> None:

@@ -14,6 +14,7 @@ if TYPE_CHECKING:
 
     from twisted.internet.interfaces import IConnector
     from twisted.internet.protocol import ClientFactory
+    from twisted.python.failure import Failure
 
     from hypercache.core._compiled import OutputGate
     from hypercache.net.reactor.interfaces import IReactor
@@ -26,10 +27,14 @@ class DirectSend(tcp.Connection):
         is_drained: whether Twisted has nothing queued, so that data may be written to the socket directly. It follows the public
             `startWriting` and `stopWriting`, because Twisted's buffers are private.
         is_opening: whether it was accepted, and its first read or its TLS handshake is still to come. Those are expensive.
+        on_input_end: called at an EOF, a reset or a TLS close_notify. The connection stays open if it returns True.
+        on_write_error: if it returns True, the output is discarded, and the input that has arrived can still be read.
     """
 
     is_drained = True
     is_opening = False
+    on_input_end: Callable[[], bool] | None = None
+    on_write_error: Callable[[], bool] | None = None
     _always_queues = False
 
     @cached_property
@@ -86,6 +91,13 @@ class DirectSend(tcp.Connection):
             self._gate.open()
         return super().doWrite()
 
+    def writeSomeData(self, data: bytes) -> int | ConnectionLost:
+        """Send queued data. Return how much is done with, or the error that closes the connection."""
+        sent = super().writeSomeData(data)
+        if isinstance(sent, ConnectionLost) and self.on_write_error is not None and self.on_write_error():
+            return len(data)
+        return sent
+
     def _send_queued(self) -> None:
         """Send what has waited for the gate, ahead of later output to other sockets. The reactor does anything more than that."""
         if self.connected and not (self.disconnecting or self.producerPaused or self._always_queues or self.is_drained):
@@ -98,12 +110,26 @@ class DirectSend(tcp.Connection):
         except BlockingIOError:
             return None
         except OSError:
-            return CONNECTION_LOST
+            return self._read_error
         if not data:
             return CONNECTION_DONE
         self.is_opening = False
         self.protocol.dataReceived(data)
         return None
+
+    @property
+    def _read_error(self) -> ConnectionDone | ConnectionLost:
+        """The kernel reports a reset after the input that has preceded it, so for `on_input_end` it is an EOF."""
+        return CONNECTION_LOST if self.on_input_end is None else CONNECTION_DONE
+
+    def end_input(self) -> bool:
+        """Report that the peer sends nothing more. Return whether the connection stays open."""
+        return bool(self.connected) and self.on_input_end is not None and self.on_input_end()
+
+    def readConnectionLost(self, reason: Failure) -> None:
+        """Handle an EOF."""
+        if not self.end_input():
+            super().readConnectionLost(reason)
 
     def writeSequence(self, pieces: Iterable[bytes]) -> None:
         """Join the chunks and `write` them."""

@@ -84,7 +84,10 @@ class DirectServer(DirectSend, tcp.Server):
 class DirectUnixServer(DirectSend, unix.Server):
     """The server side of a `DirectSend` Unix connection, which can also pass file descriptors."""
 
-    doRead = unix.Server.doRead
+    def doRead(self) -> ConnectionDone | ConnectionLost | None:  # type: ignore[override]
+        """Read data and descriptors once. Return the reason if the connection has ended."""
+        why: ConnectionDone | ConnectionLost | None = unix.Server.doRead(self)
+        return self._read_error if isinstance(why, ConnectionLost) else why
 
     def sendFileDescriptor(self, fileno: int) -> None:
         """Queue a descriptor. Only Twisted's own write path sends it."""
@@ -481,7 +484,8 @@ class EpollReactor:
                     reading = bool(why)
                 if not why and event & select.EPOLLOUT and fd not in closed:
                     why = selectable.doWrite()
-                if not why and event & (select.EPOLLHUP | select.EPOLLERR) and not event & select.EPOLLIN:
+                # Otherwise the read or the write has got the error.
+                if event & (select.EPOLLHUP | select.EPOLLERR) and not event & (select.EPOLLIN | select.EPOLLOUT):
                     why = ConnectionLost()
             except BaseException as error:  # noqa: BLE001 - an error on one connection must not affect the others
                 _log.failure("a connection failed")

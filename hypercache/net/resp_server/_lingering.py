@@ -42,6 +42,8 @@ class LingeringClose:
             self._has_sent_eof = True
             with suppress(OSError):
                 self._connection.socket.shutdown(socket.SHUT_WR)
+            # If the peer's EOF came first, read it again.
+            self._connection.resumeProducing()
 
     def end(self) -> None:
         """Release the closed connection."""

@@ -213,7 +213,7 @@ class ClientFactory(Factory):
         """Close each connection once its replies are sent or it stalls. Call ``drained`` when none is left."""
         self._drained = drained
         for client in [*self, *self._unlisted]:
-            client.finish_now(DRAIN_STALL_SECONDS)
+            client.drain(DRAIN_STALL_SECONDS)
         self._check_drained()
 
     def abort_all(self) -> None:

@@ -15,7 +15,7 @@ from hypercache.net.resp_server._client_memory import session_bytes
 from hypercache.net.resp_server.output_buffer import Hold, OutputBuffer
 from hypercache.net.resp_server.sockets import is_closed_by_peer, set_keepalive
 from hypercache.net.tls.port import peer_certificate
-from hypercache.net.tls.transport import direct_socket
+from hypercache.net.tls.transport import allow_half_close, direct_socket
 from hypercache.resp import RequestParser, Session, engine_for
 from hypercache.resp.acl.account import NODE
 from hypercache.resp.execution._reserved import TOO_MANY_CLIENTS
@@ -66,7 +66,7 @@ class ClientProtocol(Protocol):
         self._next_chunk: Any = None
         self._served = False
         self._is_aborted = False
-        self._deliveries_count = 0  # the holds of `await_deliveries`
+        self._has_eof = False  # whether all input has been read
         self._abort_timer: Any = None
         # The compiled event loop, its object for this connection, and the socket's own transport; None if Python serves it.
         self._event_loop: Any = None
@@ -113,8 +113,9 @@ class ClientProtocol(Protocol):
         self._conn = self._compiled_connection(transport)
         if self._conn is not None:
             self.session.push = self._conn.push
-        if self._socket is not None:
-            self._socket.readConnectionLost = self._on_eof
+        if (socket := socket_under(transport)) is not None:
+            socket.on_input_end, socket.on_write_error = self.on_input_end, self._on_write_error
+            allow_half_close(transport)
 
     def _compiled_connection(self, transport: Any) -> Any:
         """Return the connection object for the compiled event loop; None if there is no loop or the socket is wrapped."""
@@ -132,8 +133,8 @@ class ClientProtocol(Protocol):
             self._served = False
             # Lets commands that are still running for this client stop.
             self.session.closing = True
-            if self._socket is not None:
-                del self._socket.readConnectionLost
+            if (socket := socket_under(self.transport)) is not None:
+                socket.on_input_end = socket.on_write_error = None
             self._conn = self._socket = None
             self._engine.close()
             self._held.drop()
@@ -239,22 +240,51 @@ class ClientProtocol(Protocol):
         if not self._served or (remote.is_delivered(since) and not held.has_any(since)):
             return False
         self.refresh_session()
-        self._deliveries_count += 1
         held.after_release(since, partial(remote.after_delivery, None, partial(self._delivered, self._replies.hold()), since))
         return True
 
     def _delivered(self, hold: Hold) -> None:
-        self._deliveries_count -= 1
         if self._served:
             self._replies.release(hold)
             self._resume()
 
-    def _on_eof(self, reason: Failure) -> None:
-        """Put off an EOF until the held replies are written, because the client may have closed only its own direction."""
-        if self._deliveries_count or self._held.size:
-            self._stop_reading()
-        else:
-            type(self._socket).readConnectionLost(self._socket, reason)
+    def on_input_end(self) -> bool:
+        """Return whether the connection stays open, to run the received commands and to send their replies.
+
+        An EOF does not show whether the client still reads. So it gets all replies, but a command that waits for data takes none.
+        """
+        self._has_eof = True
+        self.session.is_disconnected = _always
+        self._stop_reading()
+        if self._replies.is_closed or self._producer is not None or not self._has_read:
+            return False
+        if self.session.closing:
+            return True
+        if self.session.blocked is not None:
+            self.session.has_left = True
+            self.session.blocked.end(b"")
+        elif self._is_paused:
+            self.session.has_left = True
+        elif self._has_run_all:
+            if self._socket is not None and self._replies.is_idle and not self._held.size:
+                return False
+            self._close()
+        return True
+
+    def _on_write_error(self) -> bool:
+        """Return whether the connection stays open, to run the commands that the client has sent before it closed."""
+        self.session.has_left = True
+        return not self.session.closing and self._producer is None
+
+    @property
+    def _has_run_all(self) -> bool:
+        return self._has_eof and not (self._engine.stalled or self._backlog)
+
+    @property
+    def _is_paused(self) -> bool:
+        """Whether its commands wait for CLIENT PAUSE to end."""
+        factory, engine = self.factory, self._engine
+        return engine.stalled and not engine.waiting and factory.server.admission.pause_until_ms > factory.wall() * 1000
 
     def await_log(self) -> None:
         """Hold the output until the stalled log has the changes so far. If the disk is full, the outcomes are unknown."""
@@ -296,7 +326,7 @@ class ClientProtocol(Protocol):
                     "closing client {address}: {error}", address=self._addresses[0], error=self.session.withheld_error
                 )
             self._close()
-        elif self.session.is_finishing and not self._engine.waiting:
+        elif self._has_run_all or (self.session.is_finishing and not self._engine.waiting):
             self._close()
         elif self._engine.stalled and not self._engine.has_yielded:
             self._wait()
@@ -432,12 +462,13 @@ class ClientProtocol(Protocol):
         """Handle a stalled engine: decide whether to keep reading, and arrange for its commands to resume."""
         engine, factory = self._engine, self.factory
         waiting = engine.waiting
-        self._reads_ahead = engine.blocked if waiting else factory.server.admission.pause_until_ms > factory.wall() * 1000
+        self._reads_ahead = engine.blocked if waiting else self._is_paused
+        if self._has_eof and self._is_paused:
+            self.session.has_left = True
         if self._reads_ahead:
             self._start_reading()
-        elif not waiting or engine.behind or self._backlog or self.session.held_requests:
-            # Pause only if more input is queued. A client that waits for each reply then causes no epoll changes. But an EOF would
-            # discard the held requests of a client that does not wait.
+        elif not waiting or engine.behind or self._backlog:
+            # Pause only if more input is queued. A client that waits for each reply then causes no epoll changes.
             self._stop_reading()
         if not (waiting or self._replies.blocked or self.session.holds):
             factory.hold_back(self)
@@ -518,7 +549,7 @@ class ClientProtocol(Protocol):
             self.transport.pauseProducing()
 
     def _start_reading(self) -> None:
-        if not self._reading and (self.session.closing or not self._parser.awaits_memory):
+        if not self._reading and (self.session.closing or not (self._has_eof or self._parser.awaits_memory)):
             self._reading = True
             self.transport.resumeProducing()
 
@@ -624,10 +655,14 @@ class ClientProtocol(Protocol):
             # The caller may be this client's own command, whose reply is still to be written.
             self.factory.clock.callLater(0, self.finish_now)
 
-    def finish_now(self, stall: float | None = None) -> None:
+    def drain(self, stall: float) -> None:
+        """Like `finish_now`, with a shorter stall timeout. A client that has closed cannot resend its commands, so they all run."""
+        self._replies.hurry(stall)
+        if not self.session.is_disconnected():
+            self.finish_now()
+
+    def finish_now(self) -> None:
         """Like `finish`, but at once. The engine must not be running."""
-        if stall is not None:
-            self._replies.hurry(stall)
         session = self.session
         if session.closing:
             return
@@ -658,7 +693,11 @@ class ClientProtocol(Protocol):
     def is_idle_since(self, moment_ms: float) -> bool:
         """Return whether the client waits for no reply and has sent no command since ``moment_ms``."""
         is_waiting = self.session.blocked is not None or self._engine.waiting or self._producer is not None or self._held.size
-        return self.session.last_ms < moment_ms and not is_waiting
+        return self.session.last_ms < moment_ms and not (is_waiting or self._is_paused or self._has_eof)
+
+
+def _always() -> bool:
+    return True
 
 
 def _discard_push(message: bytes) -> None:

@@ -1,7 +1,8 @@
 """The TLS transport, which wraps any protocol, and the limit on unfinished handshakes."""
 
+import weakref
 from collections import OrderedDict
-from functools import cache, cached_property
+from functools import cache, cached_property, partial
 from typing import TYPE_CHECKING, Any, Final
 
 from OpenSSL.SSL import Error, WantReadError, ZeroReturnError
@@ -12,7 +13,7 @@ from zope.interface import providedBy
 from zope.interface.declarations import Provides
 
 from hypercache.limits import TLS_WRITE_BYTES
-from hypercache.net.reactor.direct_send import DirectSend, event_loop_of
+from hypercache.net.reactor.direct_send import DirectSend, event_loop_of, socket_under
 from hypercache.net.tls.binding import load_binding, raise_read_error
 from hypercache.net.tls.errors import CLOSED_IN_HANDSHAKE, TLSRefusedError, explain, plain_text
 
@@ -186,8 +187,7 @@ class TLSTransport(TLSMemoryBIOProtocol):
         if chunks and not self._aborted:
             self.wrappedProtocol.dataReceived(chunks[0] if len(chunks) == 1 else b"".join(chunks))
         if is_closed:
-            self._shutdownTLS()
-            self._tlsShutdownFinished(None)
+            _handle_close_notify(self)
         elif not chunks:
             # The read held only TLS messages (handshake end, tickets, key updates), which may need a response. If it also held
             # data, that response goes out with the next write; skipping the check saves 10% of a small read.
@@ -263,6 +263,38 @@ class TLSTransport(TLSMemoryBIOProtocol):
     def _end_records(self) -> None:
         self._is_ending = True
         self.records.close()
+
+
+def _handle_close_notify(transport: Any) -> None:
+    """End TLS and the connection, unless the protocol has more to send (`DirectSend.on_input_end`)."""
+    socket = socket_under(transport)
+    if socket is None or not socket.end_input():
+        transport._shutdownTLS()
+        transport._tlsShutdownFinished(None)
+
+
+def allow_half_close(transport: Any) -> None:
+    """Make Twisted's own TLS transport, which an ``ssl:`` endpoint has, handle a close_notify as `TLSTransport` does."""
+    if isinstance(transport, TLSMemoryBIOProtocol) and not isinstance(transport, TLSTransport):
+        vars(transport)["_flushReceiveBIO"] = partial(_read_twisted_records, weakref.ref(transport))
+
+
+def _read_twisted_records(reference: Callable[[], Any]) -> None:
+    transport = reference()
+    while not transport._lostTLSConnection:
+        try:
+            data = transport.getHandle().recv(_RECORD_BYTES)
+        except WantReadError:
+            break
+        except ZeroReturnError:
+            _handle_close_notify(transport)
+            break
+        except Error:
+            transport._tlsShutdownFinished(Failure())
+        else:
+            if not transport._aborted:
+                transport.wrappedProtocol.dataReceived(data)
+    transport._flushSendBIO()
 
 
 def direct_socket(transport: Any) -> tuple[DirectSend | None, TLSRecords | None]:

@@ -146,6 +146,9 @@ class WaitQueues:
             submit_watched(session, entry, request, done)
             return
         client = BlockedClient(self, session, entry, request, done)
+        if session.has_left and entry.may_write:
+            client.end(client.empty_reply)
+            return
         client.since = self._clock.seconds()
         client.trying = True
         on_reply = partial(self._tried_first, client, self._change_count)
@@ -181,9 +184,16 @@ class WaitQueues:
             client.end(b"")
         elif session.store.write_refusal and writes_selected_store(client.entry):
             client.end(error(session.store.write_refusal))
+        elif session.is_disconnected():
+            session.has_left = True
+            client.end(b"")
         else:
             self._join(client, started_at)
             client.block()
+
+    def now(self) -> float:
+        """Return the reactor time."""
+        return self._clock.seconds()
 
     def call_soon(self, function: Callable[[], None]) -> None:
         """Call a function in the next iteration, when no command is running."""
@@ -377,6 +387,8 @@ class WaitQueues:
 
         def resume() -> None:
             # A blocking command must not pop data for a disconnected client.
+            if blocks and session.is_disconnected():
+                session.has_left = True
             if not (blocks and session.closing):
                 start()
 
@@ -579,7 +591,7 @@ class WaitQueues:
         client: Any = lane.first
         if self._may_serve(store_key, lane, found):
             if client.session.is_disconnected():
-                client.cancel()
+                client.abandon()
                 return True
             reply = call_here(client.session, client.entry, client.request, may_defer=False)
             if reply not in client.empty_replies:
@@ -627,7 +639,7 @@ class WaitQueues:
                 client.missed[store_key] = client.kind
             elif client.session.is_disconnected():
                 client.missed[store_key] = client.kind
-                client.cancel()
+                client.abandon()
             else:
                 client.trying = True
                 if client.session.tracking is not None:

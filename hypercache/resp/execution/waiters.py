@@ -3,9 +3,11 @@
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from hypercache.resp.execution._limits import BLOCKED_CLOSED_SECONDS
 from hypercache.resp.execution._put_back import put_back
 from hypercache.resp.execution.remote_blocking import FILL, NON_CONSUMING_TYPE
 from hypercache.resp.placement import key_positions
+from hypercache.resp.replies import null_array
 from hypercache.resp.table import ANY_CHANGE
 
 if TYPE_CHECKING:
@@ -153,6 +155,15 @@ class BlockedClient(Waiter):
         """Whether a key's value shows if an attempt would succeed."""
         return not self.shared or self.kind == FILL or self.blocks.is_ready is not None
 
+    @property
+    def empty_reply(self) -> bytes:
+        """The reply of a command that has got nothing, also before its first attempt."""
+        reply = self.timeout_reply or null_array(self.session.resp)
+        if reply in self.empty_replies:
+            return reply
+        # The nil of RESP3 sorts after that of RESP2.
+        return max(self.empty_replies) if self.session.resp == 3 else min(self.empty_replies)
+
     def block(self) -> None:
         """Make this the session's blocked command, and start its timeout. Its first attempt has got nothing."""
         self.session.blocked, self.is_counted = self, True
@@ -180,6 +191,11 @@ class BlockedClient(Waiter):
             self._done = lambda final: self.waiting.call_soon(partial(done, final))
         self.end(reply)
 
+    def abandon(self) -> None:
+        """Stop waiting, because the client has closed. Its later commands still run."""
+        self.session.has_left = True
+        self.end_after_command(b"")
+
     def unblock(self, reply: bytes, done: Callable[[bool], None]) -> None:
         """Like `end`. ``done`` gets whether this call has ended the wait, possibly before it returns."""
         is_first = self.pending_reply is None
@@ -192,6 +208,9 @@ class BlockedClient(Waiter):
         if reply not in self.empty_replies:
             if self._done is None or self.session.closing:
                 self._put_back(reply)
+            elif self.blocks.undo is not None and not reply.startswith(b"-") and self._has_given_up():
+                self._put_back(reply)
+                reply, self.session.has_left = self.empty_reply, True
             elif self.is_counted and self.blocks.undo is not None and self.waiting.is_local(self.store_keys[0]):
                 self._done = partial(self._reply_at_commit, self._done)
             self._finish(reply, is_served=True)
@@ -200,6 +219,10 @@ class BlockedClient(Waiter):
         if self.pending_reply is not None:
             self.end(self.pending_reply)
 
+    def _has_given_up(self) -> bool:
+        is_late = self.waiting.now() - self.since > BLOCKED_CLOSED_SECONDS
+        return self.session.has_left or (is_late and self.session.is_disconnected())
+
     def _put_back(self, reply: bytes) -> None:
         self.waiting.call_soon(partial(put_back, self.session, self.entry, self.request, reply))
 
@@ -207,10 +230,13 @@ class BlockedClient(Waiter):
         """Keep a reply until it may leave, so that its data can be put back if the client disconnects meanwhile."""
 
         def release(is_committed: bool) -> None:
-            if not self.session.closing:
-                done(reply)
-            elif is_committed:
-                self._put_back(reply)
+            session = self.session
+            if session.closing or session.is_disconnected():
+                session.has_left = True
+                if is_committed:
+                    self._put_back(reply)
+            if not session.closing:
+                done(self.empty_reply if session.has_left else reply)
 
         store = self.session.store
         commits = store.table.commits if store.log is None else None

@@ -27,6 +27,8 @@ if TYPE_CHECKING:
 
 _RETRY_SECONDS: Final = 0.05
 """The pause before a query is repeated. It has ended without enough copies, so a replica is down or lags."""
+_CLOSED_SECONDS: Final = 10.0
+"""The longest wait of a client that has closed. It may still read, but it may also be gone."""
 
 
 class _Round(NamedTuple):
@@ -45,6 +47,7 @@ class _Waiter:
     """A client blocked in WAIT or WAITAOF."""
 
     __slots__ = (
+        "began",
         "captured_ms",
         "deadline",
         "done",
@@ -58,14 +61,16 @@ class _Waiter:
         "wanted",
     )
 
-    def __init__(self, session: Session, wanted: Copies, deadline: float, done: Callable[[Copies], None], *, durable: bool) -> None:
+    def __init__(
+        self, session: Session, wanted: Copies, now: float, timeout_ms: int, done: Callable[[Copies], None], *, durable: bool
+    ) -> None:
         self.session = session
         self.store = session.store
         self.wanted = wanted
         self.durable = durable
         # The time of the client's previous such command, or of its connect.
         self.since_ms = session.synced_ms if durable else session.copied_ms
-        self.deadline = deadline  # in reactor time
+        self.began, self.deadline = now, now + timeout_ms / 1000 if timeout_ms else inf  # in reactor time
         self.token = self.captured_ms = 0  # the token of its queries, and when it was chosen
         self.reached = NOWHERE  # the result of the last query
         self.done: Callable[[Copies], None] | None = done  # None once called
@@ -77,6 +82,9 @@ class _Waiter:
             self.session.synced_ms = now_ms
         else:
             self.session.copied_ms = now_ms
+
+    def is_abandoned(self, now: float) -> bool:
+        return self.session.closing or (now - self.began > _CLOSED_SECONDS and self.session.is_disconnected())
 
     def end(self) -> None:
         done, self.done = self.done, None
@@ -148,7 +156,7 @@ class WaitService:
     def wait(self, session: Session, wanted: Copies, timeout_ms: int, done: Callable[[Copies], None], *, durable: bool) -> None:
         """Wait until a client's writes have the ``wanted`` copies (timeout 0: forever). Call ``done`` later with the result."""
         store, writes, queried_ms = session.store, session.writes, 0
-        waiter = _Waiter(session, wanted, self._clock.seconds() + timeout_ms / 1000 if timeout_ms else inf, done, durable=durable)
+        waiter = _Waiter(session, wanted, self._clock.seconds(), timeout_ms, done, durable=durable)
         waiter.set_since(self.written.now_ms)
         if not durable:
             queried_ms, writes.queried_ms, writes.is_pipelined = writes.queried_ms, 0, False
@@ -197,7 +205,7 @@ class WaitService:
         def on_result(have_survived: bool | None) -> None:
             if waiter.done is None:
                 return
-            if have_survived is None and not waiter.session.closing:
+            if have_survived is None and not waiter.is_abandoned(self._clock.seconds()):
                 self._clock.callLater(_RETRY_SECONDS, self._check_survival, waiter)
             elif have_survived:
                 writes.survived(store.name)
@@ -287,7 +295,7 @@ class WaitService:
             elif reached.replicas:
                 writes.confirmed(store.name)
             is_met = reached.local >= round_.wanted.local and reached.replicas >= wanted
-            if is_lost or is_met or reached.local < 0 or waiter.session.closing:
+            if is_lost or is_met or reached.local < 0 or waiter.is_abandoned(self._clock.seconds()):
                 waiter.end()
             else:
                 remaining.append(waiter)

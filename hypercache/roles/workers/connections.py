@@ -30,6 +30,7 @@ _log = Logger()
 _BATCH_COUNT: Final = 32
 """The maximum number of connections that are accepted or received per iteration."""
 _ID_BYTES: Final = 8
+_SO_PEERNAME: Final = 28
 
 
 def address_of(host: str, port: int) -> IPv4Address | IPv6Address | UNIXAddress:
@@ -39,10 +40,20 @@ def address_of(host: str, port: int) -> IPv4Address | IPv6Address | UNIXAddress:
     return (IPv6Address if ":" in host else IPv4Address)("TCP", host, port)
 
 
+def _peer_of(connection: socket.socket) -> Any:
+    """Like ``getpeername``, but also after a reset. The commands that have arrived before it must still run."""
+    with suppress(OSError):
+        return connection.getpeername()
+    # struct sockaddr_in or sockaddr_in6
+    size, host = (16, slice(4, 8)) if connection.family == socket.AF_INET else (28, slice(8, 24))
+    address = connection.getsockopt(socket.SOL_SOCKET, _SO_PEERNAME, size)
+    return socket.inet_ntop(connection.family, address[host]), int.from_bytes(address[2:4])
+
+
 def serve_socket(connection: socket.socket, build: Callable[[Any], Any], reactor: IReactor) -> None:
-    """Connect a socket to the protocol that ``build`` returns for the peer's address. Raises OSError if the peer has left."""
+    """Connect a socket to the protocol that ``build`` returns for the peer's address. Raises OSError if that is unknown."""
     connection.setblocking(False)
-    peer, is_unix = connection.getpeername(), connection.family == socket.AF_UNIX
+    peer, is_unix = _peer_of(connection), connection.family == socket.AF_UNIX
     protocol = build(address_of(peer, 0) if is_unix else address_of(*peer[:2]))
     kind: Any = DirectUnixServer if is_unix else DirectServer
     transport = kind(connection, protocol, peer, None, connection.fileno(), reactor)

@@ -58,6 +58,11 @@ class Connection:
         self._is_asking = False
         self._poll()
 
+    def half_close(self) -> None:
+        """Send an EOF, and keep reading."""
+        if not self._protocol.on_input_end():
+            self._transport.loseConnection()
+
     def close(self) -> None:
         """Disconnect."""
         self._unanswered = 0

@@ -48,7 +48,7 @@ def ask(factory: ClientFactory, *requests: bytes) -> bytes:
 @pytest.mark.parametrize("paused", [False, True], ids=["blocked", "paused"])
 @pytest.mark.parametrize("kind", ["tcp", "unix", "tls"])
 @pytest_twisted.ensureDeferred
-async def test_a_waiting_client_that_closes_is_dropped(
+async def test_a_waiting_client_that_closes_takes_nothing(
     sockets: Sockets, epoll_loop: EpollReactor, tmp_path: Path, kind: str, paused: bool, behind: bytes
 ) -> None:
     factory = blocking_factory()
@@ -68,13 +68,16 @@ async def test_a_waiting_client_that_closes_is_dropped(
     await until(lambda: factory.paused or factory.server.waiting.blocked)
     remote.transport.write(behind)
     remote.transport.loseConnection()
-    await until(lambda: not len(factory), NOTICED_SECONDS)
-    assert ask(factory, request("CLIENT", "UNPAUSE"), request("LPUSH", "q", "job"), request("LLEN", "q")) == b"+OK\r\n:1\r\n:1\r\n"
+    await until(lambda: all(client.session.has_left for client in factory), NOTICED_SECONDS)
+    assert ask(factory, request("CLIENT", "UNPAUSE"), request("LPUSH", "q", "job")) == b"+OK\r\n:1\r\n"
+    await until(lambda: not factory.connections(), NOTICED_SECONDS)
+    assert ask(factory, request("LLEN", "q")) == b":1\r\n"
 
 
 @pytest_twisted.ensureDeferred
 async def test_a_close_that_was_not_read_yet_leaves_the_job_to_the_next_client(sockets: Sockets, epoll_loop: EpollReactor) -> None:
-    factory = blocking_factory()
+    factory, clock = client_factory(), Clock()
+    factory.server.waiting = WaitQueues(factory.server, clock)
     port = await sockets.listen(ENDPOINT, factory, epoll_loop)
     with socket.create_connection(("127.0.0.1", port.getHost().port)) as gone:
         gone.sendall(BRPOP)
@@ -85,6 +88,7 @@ async def test_a_close_that_was_not_read_yet_leaves_the_job_to_the_next_client(s
     ask(factory, request("LPUSH", "q", "job"))
     factory.server.waiting.serve()
     assert wire.value() == POPPED
+    clock.advance(0)
     await until(lambda: len(factory) == 1)
 
 
