@@ -12,8 +12,8 @@ tools/suites.py --download                   only fetch the suites
 
 Several runs can share a checkout once the suites are downloaded. Each has a folder in build/suites/runs, which stays if it fails.
 
-A redis-py test counts only if it passes against redis-server, or tests JSON or search. The search tests are those for Redis 8.0,
-with ``search.relevance = true``. One of them may fail only with an error that names the missing feature that it is listed under.
+A redis-py test counts only if it passes against redis-server, or tests JSON or search. The search tests are those for Redis 8.0.
+One of them may fail only with an error that names the missing feature that it is listed under.
 """
 
 import os
@@ -211,7 +211,7 @@ def server(command: Sequence[str], port: int, written: Path, fsync: str = "every
 def node(port: int, cluster_port: int = 0) -> list[str]:
     """Return the command that starts a node as the suites need it."""
     ports = ("--resp", str(port), "--listen", str(cluster_port), "--admin", "off", "--set", "resp_cluster.listen=off")
-    return [str(BIN / "twistd"), "-n", "--pidfile=", "hypercache", "node", *ports, "--set", "search.relevance=true"]
+    return [str(BIN / "twistd"), "-n", "--pidfile=", "hypercache", "node", *ports]
 
 
 @contextmanager

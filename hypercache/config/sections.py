@@ -336,12 +336,6 @@ class JSONSettings(_Section, frozen=True):
     document_max: Annotated[int, Spec(unit="bytes", min=1024)] = _limits.JSON_DOCUMENT_MAX_BYTES
 
 
-class SearchSettings(_Section, frozen=True):
-    """``[search]``: the bundled plug-in for search."""
-
-    relevance: bool = False
-
-
 class RemoteSettings(_Section, frozen=True):
     """``[remote]``: the port for a source or standby cluster."""
 
@@ -409,7 +403,6 @@ class Settings(_Section, frozen=True):
     encoding: EncodingSettings = EncodingSettings()
     log: LogSettings = LogSettings()
     json: JSONSettings = JSONSettings()
-    search: SearchSettings = SearchSettings()
     remote: RemoteSettings = RemoteSettings()
     remote_tls: TLSSettings = TLSSettings(clients="require")
     jwt: JWTSettings = JWTSettings()

@@ -184,7 +184,6 @@ def ft_search(session: Session, args: list[bytes]) -> Shares:
 def _search(session: Session, args: list[bytes], permitted: tuple[bytes, ...] | None) -> Shares:
     request = parse_request(args[1:], session.resp)
     request.permitted = permitted
-    request.is_ranked |= session.settings.search.relevance
     return _find(session, request)
 
 

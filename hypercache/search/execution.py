@@ -159,7 +159,7 @@ class Search:
     @property
     def _is_in_order_of_score(self) -> bool:
         query, request = self._query, self._request
-        if not query.is_ranked or request.sort_by is not None or not self._has_scored_parts:
+        if request.sort_by is not None or not self._has_scored_parts:
             return False
         if query.nearest is not None:
             return query.has_boost

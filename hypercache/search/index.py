@@ -16,7 +16,7 @@ from hypercache.search.documents import Content, Document, extract
 from hypercache.search.large_documents import Extraction, distinct_terms
 from hypercache.search.limits import SMALL_OPERATIONS_COUNT, STEP_COMPARISONS_COUNT, STEP_KEYS_COUNT, STEP_TERMS_COUNT
 from hypercache.search.postings import TermIndex, clear_in_steps, pages, slices
-from hypercache.search.ranking.stemming import DEFAULT_LANGUAGE, find_stemmer
+from hypercache.search.ranking.stemming import DEFAULT_LANGUAGE, stemmer_of
 from hypercache.search.schema import TEXT, Field, Schema
 from hypercache.search.text import distinct_words
 
@@ -91,7 +91,7 @@ class Index:
                 self.vectors[field.position] = VectorIndex(field.vector)
             elif "NOINDEX" not in field.flags:
                 is_stemmed = field.type == TEXT and "NOSTEM" not in field.flags
-                stemmer = find_stemmer(schema.language or DEFAULT_LANGUAGE) if is_stemmed else None
+                stemmer = stemmer_of(schema.language or DEFAULT_LANGUAGE) if is_stemmed else None
                 self.terms[field.position] = TermIndex(stemmer.document_stem if stemmer else None)
 
     @property

@@ -540,7 +540,6 @@ class Query(msgspec.Struct, frozen=True):
     condition: Condition
     nearest: Nearest | None
     distances: dict[bytes, Distance]  # by the name that RETURN and SORTBY use
-    is_ranked: bool = False  # whether the matches have scores, and are in their order unless they are sorted
     has_boost: bool = False  # whether it has ``~`` or ``$weight``
 
     def cost(self) -> int:

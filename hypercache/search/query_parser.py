@@ -72,10 +72,9 @@ class _Parser:
         self._input = Scanner(request)
         self._distances: dict[bytes, Distance] = {}
         self._depth = 0
-        self._is_ranked = request.is_ranked or schema.language is not None
         self._has_boost = False
         self._weight = 1.0  # the largest product of nested weights in the current operand
-        self._text = TextParser(self._input, schema, request, is_ranked=self._is_ranked)
+        self._text = TextParser(self._input, schema, request)
 
     def parse(self) -> Query:
         self._input.count_terms(len(self._filters))
@@ -85,7 +84,7 @@ class _Parser:
         if not self._input.is_at_end():
             raise self._input.error("expected the end of the query")
         condition = Intersection((condition, *filters)) if filters else condition
-        return Query(condition, nearest, self._distances, self._is_ranked or self._has_boost, self._has_boost)
+        return Query(condition, nearest, self._distances, self._has_boost)
 
     # Operators
 

@@ -42,7 +42,7 @@ class Request(msgspec.Struct):
     # The prefixes that the user's permissions were checked for; None if it may read all keys. Empty asks only for the prefixes.
     permitted: tuple[bytes, ...] | None = None
     scorer: str = DEFAULT_SCORER
-    is_ranked: bool = False  # whether an option or the setting turns on ranking and stemming
+    is_ranked: bool = True  # release 0.7.0 neither ranks nor stems without it
     has_scores: bool = False
     is_verbatim: bool = False
     language: str | None = None  # None for that of the index
@@ -95,7 +95,7 @@ def _parse_option(arguments: Arguments, request: Request) -> None:
         case "NOCONTENT":
             request.has_content = False
         case "WITHSCORES":
-            request.has_scores = request.is_ranked = True
+            request.has_scores = True
         case "FILTER" | "GEOFILTER":
             if len(request.filters) == FIELDS_MAX_COUNT:
                 raise CommandError(f"ERR FT.SEARCH can have at most {FIELDS_MAX_COUNT} filters")
@@ -122,9 +122,9 @@ def parse_query_option(option: str, arguments: Arguments, request: Request, time
         case "VERBATIM":
             request.is_verbatim = True
         case "SCORER":
-            request.scorer, request.is_ranked = parse_scorer(arguments.take(option)), True
+            request.scorer = parse_scorer(arguments.take(option))
         case "LANGUAGE":
-            request.language, request.is_ranked = parse_language(arguments.take(option)), True
+            request.language = parse_language(arguments.take(option))
         case "WITHCOUNT" | "WITHOUTCOUNT":
             pass  # the count is always exact
         case "PARAMS":

@@ -4,7 +4,7 @@ from itertools import count
 from typing import TYPE_CHECKING, Final
 
 from hypercache.search.query import Condition, Inflection, Intersection, Phrase, Similar, SpacedPhrase, Term, Union, WordPattern
-from hypercache.search.ranking.stemming import DEFAULT_LANGUAGE, require_stemmer
+from hypercache.search.ranking.stemming import DEFAULT_LANGUAGE, stemmer_of
 from hypercache.search.syntax.similarity import Similarity
 from hypercache.search.text import BOUNDARY, NEXT_VALUE
 
@@ -22,12 +22,11 @@ _TESTED_STOP_WORDS_MAX_COUNT: Final = 64
 class TextConditions:
     """The text conditions of one query. ``fields`` are the text fields to search, and words are in lower case."""
 
-    def __init__(self, schema: Schema, request: Request, *, is_ranked: bool) -> None:
+    def __init__(self, schema: Schema, request: Request) -> None:
         self._stop_words = schema.stop_words
         # Redis does not index stop words, so its patterns and phrases do not see them.
         self._hidden_words = schema.stop_words if request.skips_stop_words else frozenset()
-        self._is_ranked = is_ranked
-        self._is_stemmed = is_ranked and not request.is_verbatim
+        self._is_stemmed = not request.is_verbatim
         self._index_language = schema.language or DEFAULT_LANGUAGE
         self._query_language = request.language or self._index_language
         self._ordinals = count()
@@ -47,8 +46,8 @@ class TextConditions:
         positions = [each.position for each in fields if "NOSTEM" not in each.flags]
         if not self._is_stemmed or not positions:
             return exact
-        stem = require_stemmer(self._query_language).query_stem(word)
-        stem_of = require_stemmer(self._index_language).document_stem
+        stem = stemmer_of(self._query_language).query_stem(word)
+        stem_of = stemmer_of(self._index_language).document_stem
         terms = [exact, Term(tuple(Inflection(each, stem, stem_of) for each in positions), exact.ordinal)]
         if stem != word:
             terms.append(Term(tuple(Phrase(each, (stem,)) for each in positions), exact.ordinal))
@@ -75,12 +74,11 @@ class TextConditions:
     def phrase(self, fields: Sequence[Field], words: Sequence[str]) -> Condition:
         """Match consecutive words, without stemming. Each adds to the score, unless it is a stop word.
 
-        Stop words in a document do not interrupt a phrase. A phrase with stop words must occur as it is written, except in a ranked
-        query, which skips them as Redis does.
+        As in Redis, stop words are skipped in the document and in the phrase. A phrase of only stop words must occur as it is written.
         """
         hidden = self._hidden_words
         scored = [word for word in words if word and word not in self._stop_words]
-        required = tuple(scored if self._is_ranked and scored and hidden else words)
+        required = tuple(scored if scored and hidden else words)
         if len(required) > 1 and hidden and hidden.isdisjoint(required):
             phrase = Union(tuple(SpacedPhrase(each.position, required, hidden) for each in fields))
         else:

@@ -68,6 +68,7 @@ class Model:
         self.keys = [f"doc:{number}" for number in range(keys)]
         self.documents: dict[str, Fields] = {}
         self.dialect = 2  # of the query that is being made
+        self.has_words = False  # whether that query has a text condition
 
     def definition(self) -> list[Any]:
         data_type = "FLOAT32" if self.code == "f" else "FLOAT64"
@@ -159,6 +160,7 @@ class Model:
         return "%" * edits + escaped(word) + "%" * edits, lambda each: edit_distance(word, each) <= edits
 
     def _text_condition(self) -> tuple[str, Predicate]:
+        self.has_words = True
         prefix, names = self.rng.choice([("@title:", ["title"]), ("@body|title:", ["body", "title"]), ("", ["title", "body"])])
         if self.rng.random() < 0.3:
             phrase = self.rng.choices(WORDS, k=2)
@@ -215,11 +217,11 @@ class Model:
     def search(self) -> tuple[list[Any], list[Any]]:
         """Return a random FT.SEARCH, and its RESP2 reply after `comparable`."""
         rng, target = self.rng, self.vector()
-        self.dialect = rng.choice([1, 2])
+        self.dialect, self.has_words = rng.choice([1, 2]), False
         text, matches = self.condition(target, rng.randint(0, 2))
         keys = sorted(key for key, doc in self.documents.items() if matches(doc))
         distances: dict[str, float] = {}
-        is_ranked = "~" in text or "$weight" in text
+        is_ranked = self.has_words or any(each in text for each in ("|", "~", "$weight"))
         sort_by = rng.choice(["n", "title", "exact", *[None, None] * (not is_ranked)])
         if rng.random() < 0.3:
             count = rng.choice([0, 1, 3, 10, 100])

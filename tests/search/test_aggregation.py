@@ -142,7 +142,7 @@ def test_resp3() -> None:
 
 @pytest.mark.parametrize("size", [1, 3])
 def test_scores_are_those_of_a_search(size: int) -> None:
-    client = with_documents(size, "search.relevance=true")
+    client = with_documents(size)
     _, *found = client.ask("FT.SEARCH", "idx", "sock|scarf", "NOCONTENT", "WITHSCORES")
     _, *rows = client.ask(*shlex.split("FT.AGGREGATE idx sock|scarf ADDSCORES LOAD 2 __key extra SORTBY 2 @__score DESC MAX 2"))
     assert [(row[b"__key"], float(row[b"__score"])) for row in map(pairs, rows)] == [

@@ -66,7 +66,7 @@ def test_parsing_is_linear_and_stops_at_the_limit_on_terms(shape: str, dialect: 
     monkeypatch.setattr(scanner, "QUERY_TERMS_MAX_COUNT", 500)
 
     def accept(count: int) -> None:
-        parse(QUERIES[shape](count), b"DIALECT", dialect)
+        parse(QUERIES[shape](count), b"VERBATIM", b"DIALECT", dialect)
 
     def refuse(count: int) -> None:
         with pytest.raises(CommandError, match="at most 500 terms"):
@@ -78,14 +78,14 @@ def test_parsing_is_linear_and_stops_at_the_limit_on_terms(shape: str, dialect: 
 
 def test_stop_words_in_a_field_count_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(scanner, "QUERY_TERMS_MAX_COUNT", 500)
-    parse("@t:(" + "a " * 498 + ")", b"DIALECT", b"2")
+    parse("@t:(" + "a " * 498 + ")", b"VERBATIM", b"DIALECT", b"2")
     with pytest.raises(CommandError, match="terms"):
-        parse("@t:(" + "a " * 499 + ")", b"DIALECT", b"2")
+        parse("@t:(" + "a " * 499 + ")", b"VERBATIM", b"DIALECT", b"2")
 
 
 @pytest.mark.parametrize(
     ("operand", "options", "count"),
-    [("x", [], 250), ("x", [b"WITHSCORES"], 83), ("x", [b"WITHSCORES", b"VERBATIM"], 250), ("%x%", [], 14), ("@g:{w'x'}", [], 14)],
+    [("x", [], 83), ("x", [b"VERBATIM"], 250), ("%x%", [], 14), ("@g:{w'x'}", [], 14)],
 )
 def test_stems_and_patterns_count_as_terms(operand: str, options: list[bytes], count: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(scanner, "QUERY_TERMS_MAX_COUNT", 500)

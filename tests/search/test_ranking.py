@@ -1,7 +1,6 @@
 """Scores equal those of a plain scan, on any number of nodes and while documents change. Words are stemmed as in Redis."""
 
 import math
-import sys
 from collections import Counter
 from itertools import pairwise
 from random import Random
@@ -183,8 +182,8 @@ def test_scores_are_those_of_the_start_while_documents_change(is_large: bool, mo
     assert changes > 100
 
 
-def animals(*settings: str, options: str = "") -> Any:
-    client = simulated(1, *settings).client(1)
+def animals(options: str = "") -> Any:
+    client = simulated(1).client(1)
     create = f"FT.CREATE idx {options} SCHEMA t TEXT v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2".split()
     texts = {"a": "dogs and cats", "b": "cat cat", "c": "Häuser \udcff\udcfeings"}
     apply(client, [create])
@@ -193,20 +192,15 @@ def animals(*settings: str, options: str = "") -> Any:
     return client
 
 
-def test_only_queries_that_ask_for_it_are_ranked_and_stemmed() -> None:
+def test_every_query_is_ranked_and_stemmed() -> None:
     client = animals()
-    assert (keys(client, "cat"), keys(client, "cat | dogs")) == ("b", "a b")
-    assert keys(client, "cat", "SCORER", "bm25std") == keys(client, "cat", "LANGUAGE", "English") == "b a"
-    assert keys(client, "cat", "SCORER", "BM25STD", "VERBATIM") == keys(client, '"cat"', "SCORER", "BM25STD") == "b"
-    assert keys(client, b"\xff\xfeings", "SCORER", "BM25STD") == "c"
+    assert (keys(client, "cat"), keys(client, "cat", "LANGUAGE", "English"), keys(client, "*")) == ("b a", "b a", "a b c")
+    assert keys(client, "cat", "VERBATIM") == keys(client, '"cat"') == "b"
+    assert keys(client, b"\xff\xfeings") == "c"
+    assert client.ask("FT.AGGREGATE", "idx", "dog", "LOAD", 1, "@t") == [1, [b"t", b"dogs and cats"]]
 
 
-def test_setting_ranks_and_stems_every_query() -> None:
-    client = animals("search.relevance=true")
-    assert (keys(client, "cat"), keys(client, "cat", "VERBATIM"), keys(client, "*")) == ("b a", "b", "a b c")
-
-
-def test_language_of_an_index_ranks_and_stems_its_queries() -> None:
+def test_queries_are_stemmed_in_the_language_of_their_index() -> None:
     assert keys(animals(options="LANGUAGE german"), "haus") == "c"
 
 
@@ -218,8 +212,8 @@ def test_replies_have_the_scores_also_in_the_order_of_distances() -> None:
     assert client.ask(*command, "NOCONTENT")[b"results"][1] == {b"id": b"b", b"score": 2.0, b"values": []}
 
 
-def hotels(size: int, *settings: str) -> Any:
-    client = simulated(size, *settings).client(1)
+def hotels(size: int) -> Any:
+    client = simulated(size).client(1)
     create = "FT.CREATE idx SCHEMA t TEXT plan TAG n NUMERIC at GEO v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2"
     apply(client, [create.split()])
     for n, (key, text, plan) in enumerate([("a", "hotel bar", "free"), ("b", "hotel spa", "paid"), ("c", "inn", "free,paid")]):
@@ -251,7 +245,7 @@ def test_optional_and_weighted_conditions_change_the_order(size: int) -> None:
 
 
 def test_plain_filters_keep_the_order_of_keys_or_distances_unless_scores_are_requested() -> None:
-    client, vector = hotels(1, "search.relevance=true"), ("PARAMS", 2, "v", packed([0]))
+    client, vector = hotels(1), ("PARAMS", 2, "v", packed([0]))
     assert [keys(client, each) for each in ("*", "@plan:{free}", "@plan:{free|paid}")] == ["a b c", "a c", "c a b"]
     assert keys(client, "@plan:{free|paid}=>[KNN 3 @v $v]", *vector) == "a b c"
     assert keys(client, "*=>[KNN 1 @v $v]", *vector, "WITHSCORES") == "a 0"
@@ -263,18 +257,7 @@ def test_unknown_scorers_and_languages_are_refused() -> None:
     client = animals()
     assert str(keys(client, "cat", "SCORER", "HAMMING")) == "ERR SCORER 'HAMMING' is not supported"
     assert str(keys(client, "cat", "LANGUAGE", "chinese")) == "ERR LANGUAGE 'chinese' is not supported"
-    assert all(map(stemming.find_stemmer, stemming.LANGUAGES))
-
-
-def test_without_pystemmer_only_stemming_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(sys.modules, "Stemmer", None)
-    stemming.find_stemmer.cache_clear()
-    try:
-        client = animals()
-        assert "hypercache-server[search]" in str(keys(client, "cat", "SCORER", "BM25STD"))
-        assert keys(client, "cat") == keys(client, "cat", "SCORER", "BM25STD", "VERBATIM") == "b"
-    finally:
-        stemming.find_stemmer.cache_clear()
+    assert all(map(stemming.stemmer_of, stemming.LANGUAGES))
 
 
 @pytest.mark.parametrize(

@@ -73,7 +73,6 @@ def ft_aggregate(session: Session, args: list[bytes]) -> Shares:
     def start(permitted: tuple[bytes, ...] | None) -> Shares:
         plan = parse_aggregation(args[1:], session.resp)
         plan.request.permitted = permitted
-        plan.request.is_ranked |= session.settings.search.relevance
         if not plan.read_count:
             return _gather(session, plan, None, lambda total, rows, _: rows_reply(session, total, _consume(rows)))
         if plan.is_stream:

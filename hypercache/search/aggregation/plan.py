@@ -132,7 +132,7 @@ def _parse_option(arguments: Arguments, plan: Aggregation) -> None:
                 raise CommandError("ERR The `offset` of the LIMIT must be 0 when `num` is 0")
             plan.steps.append(limit)
         case "ADDSCORES":
-            plan.request.has_scores = plan.request.is_ranked = True
+            plan.request.has_scores = True
         case "WITHCURSOR":
             plan.read_count = CURSOR_READ_COUNT
             while arguments.peek() in ("COUNT", "MAXIDLE"):

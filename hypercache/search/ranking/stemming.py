@@ -1,9 +1,10 @@
-"""Snowball stemmers from PyStemmer, which is optional."""
+"""Snowball stemmers from PyStemmer."""
 
 from functools import cache
 from typing import TYPE_CHECKING, Final
 
-from hypercache.errors import CommandError
+from Stemmer import Stemmer as Snowball
+
 from hypercache.search.arguments import quoted, unsupported
 
 if TYPE_CHECKING:
@@ -46,18 +47,6 @@ class Stemmer:
 
 
 @cache
-def find_stemmer(language: str) -> Stemmer | None:
-    """Return the stemmer for one of `LANGUAGES`, or None if PyStemmer is not installed."""
-    try:
-        from Stemmer import Stemmer as Snowball
-    except ImportError:
-        return None
+def stemmer_of(language: str) -> Stemmer:
+    """Return the stemmer for one of `LANGUAGES`."""
     return Stemmer(Snowball(language, 0).stemWord)  # without its cache: an index stems each word once
-
-
-def require_stemmer(language: str) -> Stemmer:
-    """Like `find_stemmer`, but raises CommandError instead of returning None."""
-    stemmer = find_stemmer(language)
-    if stemmer is None:
-        raise CommandError("ERR stemming needs PyStemmer on every node: pip install 'hypercache-server[search]', or add VERBATIM")
-    return stemmer

@@ -66,10 +66,10 @@ class TextParser:
         stop_words: the words that it skips.
     """
 
-    def __init__(self, scanner: Scanner, schema: Schema, request: Request, *, is_ranked: bool) -> None:
+    def __init__(self, scanner: Scanner, schema: Schema, request: Request) -> None:
         self.stop_words = schema.stop_words if request.skips_stop_words else frozenset()
         self._input = scanner
-        self._conditions = TextConditions(schema, request, is_ranked=is_ranked)
+        self._conditions = TextConditions(schema, request)
         self._allowed = {typed(searchable_field(schema, name), TEXT).position for name in request.in_fields}
         self._fields = self._restrict(
             [each for each in schema.fields.values() if each.type == TEXT and "NOINDEX" not in each.flags]
