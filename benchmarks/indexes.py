@@ -116,7 +116,6 @@ def _text(rounds: int, count: int) -> list[Row]:
 
     queries = [
         ("a tag of 5 % of the keys", search("@color:{color3}"), 1 / 3),
-        ("two common words", search(f"{words[0]} {words[1]}"), 1 / 3),
         ("a negation", search("-@color:{color3}"), 1 / 3),
         ("a range of 10 %, sorted", search("@price:[100 200]", "SORTBY", "price"), None),
         ("a phrase of common words", search(f'"{words[0]} {words[1]}"'), None),

@@ -144,13 +144,6 @@ groups:
         annotations:
           summary: "The external replica {{ $labels.replica }} has needed {{ $value }} full copies in the last hour"
           description: "The log of {{ $labels.instance }} has the reasons. resp.replica_buffer or resp.replica_backlog may be too small."
-      - alert: HyperCacheExternalReplicaKeysLeftOut
-        expr: hypercache_external_replica_left_out_keys > 0
-        for: 1m
-        labels: {severity: warning}
-        annotations:
-          summary: "Keys that were not sent to the external replica {{ $labels.replica }}: {{ $value }}"
-          description: "Run hypercache doctor and hypercache compare to find them. JSON documents require resp.replica_json."
       # Every cache node of both clusters reports the figures of the whole replication.
       - alert: HyperCacheStandbyOffline
         expr: max by (job, remote) (hypercache_remote_offline) == 1

@@ -637,7 +637,7 @@ class IRDBConverter(Interface):
     def to_rdb(value):  # noqa: N805
         """Return the encoding version (0 to 1023) and the items of a value, which must not be modified.
 
-        Floats are written as doubles. After an exception, DUMP uses HyperCache's own format, and an export omits the key.
+        Floats are written as doubles. After an exception, DUMP uses HyperCache's own format, and an export fails.
         """
 
 

@@ -17,7 +17,7 @@ def rule_of(name: str) -> dict[str, Any]:
     """Return the type of a setting, and its choices or its range and unit."""
     kind, spec = setting_names()[name], setting_specs()[name]
     rule: dict[str, Any] = {"type": _TYPES.get(kind, "list")}
-    if spec.choices:
+    if spec.choices and kind is str:
         rule["choices"] = spec.choices
     elif kind in (int, float):
         rule |= {"min": spec.min, "max": spec.max or (MAX_INTEGER if kind is int else MAX_SECONDS), "unit": spec.unit}

@@ -62,7 +62,7 @@ def bounds(name: str, kind: object) -> str:
     """Describe the allowed values of a setting."""
     spec = setting_specs()[name]
     if spec.choices:
-        return ", ".join(spec.choices)
+        return ("" if kind is str else "list of ") + ", ".join(spec.choices)
     if kind not in (int, float):
         return "true, false" if kind is bool else "list" if kind is not str else "text"
     what = spec.unit or "number"

@@ -9,7 +9,6 @@ from hypercache.admin._memory import memory_warnings
 from hypercache.admin._tokens import key_problems
 from hypercache.admin.external_replicas import external_replicas_of
 from hypercache.admin.remotes import cause_and_remedy, format_duration, grouped, is_copied, remotes_of, store_names
-from hypercache.cluster_state.sharding import is_numbered
 from hypercache.limits import HEALTH_LAG_SECONDS, LOSS_WARNING_SECONDS
 from hypercache.resp.remotes import FULL, HELD, IN_SYNC, SYNCING
 from hypercache.serving.reasons import (
@@ -303,7 +302,13 @@ def _external_replica_reasons(members: list[dict[str, Any]]) -> Iterator[Reason]
             if (replica["ip"], replica["port"]) not in connected:
                 yield WARNING, f"{name} has disconnected from {member_name(gateway)}", "see its log, unless you have detached it"
             continue
-        if state == "snapshot":
+        if state == "refused":
+            yield (
+                WARNING,
+                f"{name} is refused, because it would lack data",
+                f"its log and that of {member_name(gateway)} name the data",
+            )
+        elif state == "snapshot":
             yield NOTICE, f"{name} is receiving a full copy", "wait until it is online before you switch clients to it"
         elif replica["lag_seconds"] >= HEALTH_LAG_SECONDS:
             yield WARNING, f"{name} has a replication lag of {replica['lag_seconds']:.0f} s", "check its load and its network"
@@ -313,31 +318,6 @@ def _external_replica_reasons(members: list[dict[str, Any]]) -> Iterator[Reason]
                 f"{name} has needed {replica['full_copies']} full copies in the last hour",
                 f"the log of {member_name(gateway)} has the reasons; resp.replica_buffer or resp.replica_backlog may be too small",
             )
-        yield from _unsent_store_reasons(name, replica.get("unsent_stores", ()), members)
-        if count := replica["left_out"] - replica.get("hidden_keys", 0):
-            yield (
-                WARNING,
-                f"{name} lacks data: {count:,} {'key was' if count == 1 else 'keys were'} left out",
-                (
-                    "run hypercache compare to find them; JSON documents require resp.replica_json; "
-                    f"a function library counts as a key, and is named in the log of {member_name(gateway)}"
-                ),
-            )
-
-
-def _unsent_store_reasons(replica: str, stores: Iterable[str], members: list[dict[str, Any]]) -> Iterator[Reason]:
-    """Yield the stores that have keys and no database number. The gateway itself may hold none of their slots."""
-    sections = [member["report"].get("stores", {}) for member in members if member["report"]]
-    filled = [name for name in stores if any(each.get(name, {}).get("keys") for each in sections)]
-    if hidden := store_list(filter(is_numbered, filled)):
-        yield (
-            WARNING,
-            f"{replica} lacks the keys of the databases that are mapped to other stores: {hidden}",
-            "SELECT such a database by this name, and copy its keys to the mapped store or flush them; or remove the mapping",
-        )
-    if named := store_list(name for name in filled if not is_numbered(name)):
-        text = f"{replica} does not get the stores without a database number: {named}"
-        yield NOTICE, text, "to send one, run HYPERCACHE.STORE MAP with an unused number"
 
 
 def remote_reasons(rows: list[Row]) -> Iterator[Reason]:

@@ -471,14 +471,18 @@ EXTERNAL_REPLICAS: Final = Section(
     tuple(
         MetricSpec(key, f"hypercache_external_replica_{name}", _GAUGE, description)
         for key, name, description in (
-            ("online", "online", "1 while the replica follows the changes; 0 during a full copy and after a disconnection."),
+            (
+                "online",
+                "online",
+                "1 while the replica follows the changes; 0 during a full copy, and if it is disconnected or refused.",
+            ),
             ("lag_seconds", "lag_seconds", "Age of the oldest change that it has not acknowledged."),
             ("lag_bytes", "lag_bytes", "Size of the changes at this node that it has not acknowledged."),
             ("pending_keys", "pending_keys", "Changed keys in the whole cluster that it has not acknowledged."),
             (
                 "left_out",
                 "left_out_keys",
-                "About how many keys and libraries it does not get: unsupported, or hidden by a mapping.",
+                "About how many keys and libraries resp.replica_exclude keeps from it.",
             ),
             ("full_copies", "recent_full_copies", "Full copies that this node has begun for its address in the last hour."),
         )

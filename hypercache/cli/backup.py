@@ -10,6 +10,7 @@ from hypercache.cli.paths import HomePath
 from hypercache.cli.plugins import installed_converters
 from hypercache.cli.signals import cleaning_up_at_signals
 from hypercache.cli.transfer_progress import MERGE_OPTION, reported, reported_transfer
+from hypercache.config.data_kinds import KINDS
 from hypercache.transfer.backups import backup as backups
 from hypercache.transfer.backups import export as exports
 from hypercache.transfer.backups import restore as restores
@@ -84,16 +85,18 @@ def _known_server(_context: click.Context, _parameter: click.Parameter, server: 
     callback=_known_server,
     help="The server that will load the file, such as redis-7.2. From redis-7.4 and valkey-9.0 on, hash fields keep their TTLs.",
 )
-def export(file: str, server: str, as_json: bool, **options: Any) -> None:
+@click.option(
+    "--exclude", "excluded", type=click.Choice(KINDS), multiple=True, help="Export without this kind of data. Repeatable."
+)
+def export(file: str, server: str, excluded: tuple[str, ...], as_json: bool, **options: Any) -> None:
     """Write all keys and functions to an RDB file. By default, Redis 7.0 and later, and Valkey, load it.
 
-    Exits with 3 if some data was left out, such as the TTLs of hash fields, the types of plug-ins without an RDB converter, or
-    function libraries that the server cannot load.
+    JSON documents and filters need their modules there. Fails if the file cannot hold some data that is not excluded, such as tags,
+    index definitions, or function libraries that the server cannot load.
     """
     replaces = options.pop("replaces", False)
     with _writing("exported", file, options, as_json=as_json) as (source, report):
-        version = exports.version_for(server or "redis-7.0")
-        exports.export(source, file, report, converters=installed_converters(), version=version, server=server, replaces=replaces)
+        exports.export(source, file, report, converters=installed_converters(), server=server, excluded=excluded, replaces=replaces)
 
 
 @contextmanager

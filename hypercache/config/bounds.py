@@ -14,7 +14,7 @@ class Spec(NamedTuple):
         unit: allows suffixes: ``64mb`` for bytes; ``500ms``, ``30s``, ``5m``, ``2h`` and ``1d`` for seconds.
         min: the smallest number; 0 by default.
         max: the largest number; None for `MAX_INTEGER` or `MAX_SECONDS`.
-        choices: the only strings that are allowed.
+        choices: the only strings that are allowed, also in a list.
         path: a file name, in which ``~`` is the home directory.
         secret: never shown in a message or by ``config show``, whatever its type. It may be read from the file that the setting
             with the suffix ``_file`` names. A setting with a name such as ``password``, ``token`` or ``api_key`` is never shown

@@ -39,7 +39,13 @@ _KUBERNETES_VARIABLE: Final = re.compile(r"HYPERCACHE_(\w+_)?(SERVICE_(HOST|PORT
 
 _ERRORS_OF_UNQUOTED_TEXT: Final = ("Invalid value", "Expected newline or end of document after a statement")
 
-_REMOVED: Final = MappingProxyType({"cluster.on_partition": "a node that is cut off from the majority always refuses commands", "search.relevance": "text queries are always ranked and stemmed",})
+_REMOVED: Final = MappingProxyType(
+    {
+        "cluster.on_partition": "a node that is cut off from the majority always refuses commands",
+        "search.relevance": "text queries are always ranked and stemmed",
+        "resp.replica_json": "add json to resp.replica_supports",
+    }
+)
 """What applies instead of each setting of the previous release that is gone. A node ignores it, so that an upgrade goes on."""
 
 _MIN_SIMILARITY: Final = 0.8

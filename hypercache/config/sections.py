@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, get_type_hints
 import msgspec
 
 from hypercache import limits
-from hypercache.config import _limits
+from hypercache.config import _limits, data_kinds
 from hypercache.config.bounds import Spec
 from hypercache.masking import MASK, masked_repr, masked_value
 from hypercache.releases import FEATURE_LEVEL_MAX
@@ -72,7 +72,8 @@ class RespSettings(_Section, frozen=True):
     sentinel_auth: bool = True
     replica_backlog: Annotated[int, Spec(unit="bytes", min=1024)] = _limits.REPLICA_BACKLOG_BYTES
     replica_buffer: Annotated[int, Spec(unit="bytes", min=1024)] = _limits.REPLICA_BUFFER_BYTES
-    replica_json: bool = False
+    replica_supports: Annotated[tuple[str, ...], Spec(choices=data_kinds.PORTABLE_KINDS)] = ()
+    replica_exclude: Annotated[tuple[str, ...], Spec(choices=data_kinds.KINDS)] = ()
     sentinel_master: Annotated[str, Spec(choices=("auto", "source", "local"))] = "auto"
     authenticators: tuple[str, ...] = ()
     second_password: Annotated[str, Spec(secret=True)] = ""

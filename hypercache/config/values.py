@@ -46,7 +46,7 @@ def typed(name: str, kind: Any, value: Any, spec: Spec | None = None) -> Any:
         if kind is str:
             return _string(name, spec, value)
         if get_args(kind):
-            return _strings(value)
+            return tuple(_string(name, spec, each) for each in _strings(value)) if spec.choices else _strings(value)
         return _boolean(value) if kind is bool else _number(spec, kind, value)
     except _InvalidError as error:
         refuse(name, value, str(error), is_secret=spec.secret)

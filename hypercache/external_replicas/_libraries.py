@@ -2,8 +2,6 @@
 
 from typing import TYPE_CHECKING
 
-from twisted.logger import Logger
-
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
@@ -11,29 +9,23 @@ if TYPE_CHECKING:
     from hypercache.scripting.libraries import Library
     from hypercache.transfer._libraries import LibraryCheck
 
-_log = Logger()
-
 
 class CheckedLibraries:
     """Follows the cluster's libraries, with at most one check at a time.
 
-    Args:
-        replica: its name, for the log.
-
     Attributes:
         codes: the code of the libraries that passed the last check, by name.
-        errors: why each of the others is left out.
+        errors: why the replica may fail to load each of the others.
         known: the libraries of the latest check.
         checking_since: when the running check began; None if there is none.
     """
 
-    def __init__(self, check: LibraryCheck, reactor: IReactor, replica: str) -> None:
+    def __init__(self, check: LibraryCheck, reactor: IReactor) -> None:
         self.codes: dict[str, bytes] = {}
         self.errors: dict[str, str] = {}
         self.checking_since: float | None = None
         self._check = check
         self._reactor = reactor
-        self._replica = replica
         self.known: Mapping[str, Library] | None = None
 
     def update(self, libraries: Mapping[str, Library], on_checked: Callable[[], None]) -> None:
@@ -59,13 +51,6 @@ class CheckedLibraries:
         self._reactor.callFromThread(self._finish, codes, errors, on_checked)
 
     def _finish(self, codes: dict[str, bytes], errors: dict[str, str], on_checked: Callable[[], None]) -> None:
-        for name, reason in sorted(errors.items() - self.errors.items()):
-            _log.warn(
-                "replica {name} does not get library {library}, which it may fail to load: {reason}",
-                name=self._replica,
-                library=name,
-                reason=reason,
-            )
         self.codes = {name: code for name, code in codes.items() if name not in errors}
         self.errors, self.checking_since = errors, None
         on_checked()

@@ -14,10 +14,10 @@ from hypercache.replication.outbound.subscriber import Subscriber
 from hypercache.store import store_name
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Iterable, Mapping
 
     from hypercache.cluster_state._imports import Applicant
-    from hypercache.cluster_state.state import ControlState
+    from hypercache.cluster_state.state import ControlState, PluginMetadata
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.replication.outbound.feeds import OutboundFeeds
     from hypercache.replication.outbound.subscriber import Consumer
@@ -78,6 +78,11 @@ class ClusterSource:
         """The function libraries by name. It is replaced when they change."""
         return self._state().libraries
 
+    @property
+    def metadata(self) -> Iterable[PluginMetadata]:
+        """The metadata of all plug-ins and stores, which includes the index definitions."""
+        return self._state().metadata.values()
+
     def databases(self) -> Databases:
         """Return the stores that database numbers select."""
         mapped, logged, definitions = self._keyspace.mapped, self._keyspace.logged, self._state().stores
@@ -104,17 +109,6 @@ class ClusterSource:
                 # A file has no address, and the server loses its id by following.
                 known = replace(known, host=address[0], port=address[1])
             self._record_import(msgspec.json.encode(replace(known, followed_until=followed_until)), lambda _: None)
-
-    def unnumbered_stores(self) -> list[str]:
-        """Return the stores that no database number selects: the named ones, and the numbered ones that may have keys."""
-        state = self._state()
-        hidden = [name for name, count in self.hidden_keys().items() if count or name in state.used_stores]
-        return sorted({*state.stores, *hidden}.difference(self.databases().names))
-
-    def hidden_keys(self) -> dict[str, int]:
-        """Return how many keys this node has of each numbered store whose number selects another store."""
-        hidden = set(self._numbered).difference(self.databases().names)
-        return {name: len(self._keyspace.stores.get(name, ())) for name in hidden}
 
     def subscribe(
         self,

@@ -1,8 +1,8 @@
 """Encodes records as the RDB entries and commands that Redis 7.0, Redis 8 and Valkey 9 all accept.
 
-An unknown command would abort a whole transaction. So HPEXPIREAT is called from a script that checks the server's version, unless
-the replica announces Valkey 9 or Redis 8. A hash is sent without its field TTLs first, because Valkey 9.1 cannot restore our DUMP
-of them.
+A replica does not report errors. So data that only some servers take is sent only if an option names its kind
+(`hypercache.config.data_kinds`). Otherwise the encoder raises FeedError, unless that kind is excluded. A hash is sent without its
+field TTLs first, because Valkey 9.1 cannot restore our DUMP of them.
 
 `tests/external_replicas/test_extremes.py` moves these values to and from real servers:
 
@@ -20,15 +20,19 @@ from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final
 
+from hypercache.config.data_kinds import FIELD_TTLS, PORTABLE_KINDS, TAGS, kind_of_type
 from hypercache.core import _compiled
 from hypercache.core.dumps import crc64, encode_large, encode_value
+from hypercache.errors import FeedError
 from hypercache.external_replicas.deltas import changed_fields, replayable
+from hypercache.external_replicas.refusals import would_lack
 from hypercache.limits import DELTA_VALUE_MIN_BYTES, KIB
 from hypercache.resp.arguments import INT64_MAX
 from hypercache.slots import SLOTS, slot_of
 from hypercache.store._frozen_record import FROZEN_MIN_BYTES
 from hypercache.store.operation_log import encoded_command
 from hypercache.store.rdb_snapshot import large_entry
+from hypercache.store.tagging import tag_stats
 from hypercache.values import measured, rdb, type_name_of, type_of
 from hypercache.values._pieces import untagged_pieces
 from hypercache.values._rdb_pieces import TYPES
@@ -39,7 +43,7 @@ from hypercache.values.lists import List
 from hypercache.values.sets import Set
 from hypercache.values.sorted_sets import SortedSet
 from hypercache.values.streams import Stream
-from hypercache.values.tags import without_tags
+from hypercache.values.tags import Tagged, without_tags
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterable, Iterator, Sequence
@@ -50,11 +54,8 @@ if TYPE_CHECKING:
     from hypercache.values._pieces import Piece
     from hypercache.values.rdb_modules import Converters
 
-JSON: Final = "json"
-"""An option: the replica has the JSON module."""
-
-FIELD_TTLS: Final = "field-ttls"
-"""An option: the replica is known to have HPEXPIREAT."""
+EXCLUDED: Final = "exclude-"
+"""With a kind of data, an option: the replica goes without it. The name of a kind alone is an option too: the replica takes it."""
 
 LATE_FIELD_TTLS: Final = "late-field-ttls"
 """An option: its HPEXPIREAT accepts any deadline, as that of Valkey does."""
@@ -62,15 +63,9 @@ LATE_FIELD_TTLS: Final = "late-field-ttls"
 COMMANDS: Final = "commands"
 """An option: the client gets the commands that follow the snapshot."""
 
-_JSON_TYPE: Final = "ReJSON-RL"
 _REDIS_TYPES: Final = (bytes, List, Set, SortedSet, Hash, Stream)
 _NATIVE_TYPES: Final = (*_REDIS_TYPES, ExpiringHash)
-_IF_KNOWN: Final = b"if redis.REDIS_VERSION_NUM >= 0x070400 then redis.call('HPEXPIREAT', KEYS[1], unpack(ARGV)) end"
-"""Does nothing on a server without that command. The command itself would abort the whole transaction there."""
-
 _FIELDS_PER_COMMAND_COUNT: Final = 1000
-"""Lua's ``unpack`` takes at most about 8,000 values."""
-
 _STEP_KEYS_COUNT: Final = 1024
 _BATCH_BYTES: Final = 64 * KIB
 _STRING_VERSION_MIN_BYTES: Final = 64 * KIB
@@ -155,7 +150,7 @@ class RedisEncoder:
 
     @property
     def left_out(self) -> int:
-        """The number of keys whose type the replica lacks."""
+        """The number of keys whose type is excluded."""
         return self._unnamed_left_out + sum(map(len, self._left_out.values()))
 
     def snapshot(self, store: Store, owned: bytes) -> RdbSnapshot:
@@ -180,6 +175,9 @@ class RedisEncoder:
     def changes(self, store: Store, keys: list[bytes]) -> Iterator[bytes | Iterator[Piece]]:
         """Yield the commands for some changed keys. Those that send a large value are an iterator of pieces."""
         versions, left_out = self._versions[store.name], self._left_out[store.name]
+        if EXCLUDED + TAGS not in self._options and tag_stats(store)[0]:
+            for key in filter(store.table.tags, keys):
+                self._require_excluded(TAGS, key)
         for start in range(0, len(keys), _STEP_KEYS_COUNT):
             step = keys[start : start + _STEP_KEYS_COUNT]
             known = {key: versions.pop(key) for key in versions.keys() & step} if versions else {}
@@ -197,6 +195,8 @@ class RedisEncoder:
     def _large_entry(self, store: Store, row: Row) -> Iterator[Piece]:
         key, large, deadline, stamp = row
         kind = large.version.kind.values
+        if large.tags:
+            self._require_excluded(TAGS, key)
         if kind not in _NATIVE_TYPES or (COMMANDS in self._options and not (yield from _is_portable(large))):
             # Only hashes, sets and sorted sets can have changed since the snapshot was taken.
             yield self._whole_entry(store, (key, large.value, deadline, stamp))
@@ -220,9 +220,11 @@ class RedisEncoder:
 
     def _whole_entry(self, store: Store, row: Row) -> bytes:
         key, tagged, deadline, stamp = row
+        if type(tagged) is Tagged:
+            self._require_excluded(TAGS, key)
         value = without_tags(tagged)
         head, rest = _split_stream(key, value) if COMMANDS in self._options else (value, [])
-        pieces = self._pieces(head)
+        pieces = self._pieces(key, head)
         if pieces is None:
             self._unnamed_left_out += not self._leave_out(store, key)
             return b""
@@ -285,7 +287,7 @@ class RedisEncoder:
     def _restore(self, key: bytes, value: Any, deadline: int) -> list[Sequence[bytes]]:
         """Return the commands that send a whole value; none if it is left out."""
         head, rest = _split_stream(key, value)
-        if (pieces := self._pieces(head)) is None:
+        if (pieces := self._pieces(key, head)) is None:
             return []
         if has_field_ttls(value):
             rest = self._set_field_ttls(key, value, value.deadlines)
@@ -307,13 +309,24 @@ class RedisEncoder:
         commands: list[Sequence[bytes]] = [(name, key, *rest) for name, rest in ((b"HSET", present), (b"HDEL", missing)) if rest]
         return commands + self._set_field_ttls(key, value, fields) if has_field_ttls(value) else commands
 
-    def _pieces(self, value: Any) -> list[bytes] | None:
+    def _pieces(self, key: bytes, value: Any) -> list[bytes] | None:
         """Return the RDB encoding of a value without its field TTLs; None if it is left out."""
         if has_field_ttls(value):
             return encode_value(Hash(value.items()))
         if type_of(value).values in _REDIS_TYPES:
             return encode_value(value)
-        return self._converters.encode(value) if JSON in self._options and type_name_of(value) == _JSON_TYPE else None
+        kind = kind_of_type(type_name_of(value))
+        pieces = self._converters.encode(value) if kind in self._options else None
+        if pieces is None:
+            self._require_excluded(kind, key)
+        return pieces
+
+    def _require_excluded(self, kind: str, key: bytes) -> None:
+        """Raise FeedError unless the replica may go without data of this kind."""
+        if EXCLUDED + kind not in self._options:
+            # Field TTLs follow the snapshot as commands.
+            has_form = kind in PORTABLE_KINDS and (kind != FIELD_TTLS or COMMANDS in self._options)
+            raise FeedError(would_lack(kind, key, may_support=has_form and kind not in self._options))
 
     def _set_field_ttls(self, key: bytes, value: ExpiringHash, fields: Iterable[bytes]) -> list[Sequence[bytes]]:
         return self._ttl_commands(key, ((field, value.deadlines.get(field, 0)) for field in fields))
@@ -325,9 +338,11 @@ class RedisEncoder:
         for field, deadline in deadlines:
             if deadline:
                 by_deadline[min(deadline, latest)].append(field)
-        head = (b"HPEXPIREAT", key) if FIELD_TTLS in self._options else (b"EVAL", _IF_KNOWN, b"1", key)
+        if by_deadline and FIELD_TTLS not in self._options:
+            self._require_excluded(FIELD_TTLS, key)
+            return []
         return [
-            (*head, b"%d" % deadline, b"FIELDS", b"%d" % len(some), *some)
+            (b"HPEXPIREAT", key, b"%d" % deadline, b"FIELDS", b"%d" % len(some), *some)
             for deadline, named in by_deadline.items()
             for start in range(0, len(named), _FIELDS_PER_COMMAND_COUNT)
             if (some := named[start : start + _FIELDS_PER_COMMAND_COUNT])

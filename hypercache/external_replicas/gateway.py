@@ -1,17 +1,18 @@
 """Admits the replicas of a node: each PSYNC continues a stream, starts a full copy, or is refused."""
 
 from collections import deque
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from twisted.logger import Logger
 
 from hypercache.cluster_state._imports import Applicant
 from hypercache.errors import CommandError
+from hypercache.external_replicas._limits import REPLICA_TIMEOUT_SECONDS
 from hypercache.external_replicas.replica import Phase, Replica, address_of
 from hypercache.limits import FEEDS_MAX_COUNT
 from hypercache.net.log_limiter import LogLimiter
 from hypercache.net.reactor.periodic import PeriodicTask
-from hypercache.resp.external_replicas import REPLICATION_ID_PREFIX
+from hypercache.resp.external_replicas import REPLICATION_ID_PREFIX, ExternalReplicaReport
 
 if TYPE_CHECKING:
     import random
@@ -21,7 +22,7 @@ if TYPE_CHECKING:
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.net.reactor.interfaces import IReactor
     from hypercache.net.resp_server.factory import ClientFactory
-    from hypercache.resp.external_replicas import ExternalReplicaReport, Handshake
+    from hypercache.resp.external_replicas import Handshake
     from hypercache.resp.session import Session
 
 _log = Logger()
@@ -35,6 +36,22 @@ _LOST: Final = (
 )
 _LACKED: Final = "to keep this server's data, send it REPLICAOF NO ONE; to discard it, send the cluster HYPERCACHE.IMPORT FORGET"
 """Servers log only about 250 characters of a refusal."""
+
+_REFUSALS_MAX_COUNT: Final = 100
+"""Beyond this many, the oldest is forgotten."""
+
+_RETRY_MIN_SECONDS: Final = 3.0
+_RETRY_MAX_SECONDS: Final = 60.0
+_RETRY_FACTOR: Final = 10
+"""A refused replica asks again each second. Its next full copy waits this many times as long as the failed one took."""
+
+
+class _Refusal(NamedTuple):
+    """Why a replica would lack data."""
+
+    reason: str
+    retry_at: float  # until then, it is repeated without another look at the data
+    given_at: float  # the last time
 
 
 class Gateway:
@@ -52,6 +69,7 @@ class Gateway:
         self._replicas: list[Replica] = []
         self._noted: dict[int, tuple[tuple[str, int], int]] = {}  # address and `followed_until` by `import_index`, at the last tick
         self._copies: deque[tuple[float, tuple[str, int]]] = deque(maxlen=_COPIES_MAX_COUNT)  # each one's time and address
+        self._lacking: dict[tuple[str, int], _Refusal] = {}  # by address, oldest first
         self._ticks = PeriodicTask(self._tick, clock)
         self._refusals = LogLimiter(_log, clock, "refused replicas")
 
@@ -69,6 +87,10 @@ class Gateway:
         ):
             self._refusals.warn("replica {address} is refused: {reason}", address=session.address, reason=reason)
             raise CommandError(f"NOMASTERLINK {reason}")
+        address, now = address_of(session, handshake), self._clock.seconds()
+        if position is not None and (refusal := self._lacking.get(address)) is not None and now < refusal.retry_at:
+            self._lacking[address] = refusal._replace(given_at=now)
+            raise CommandError(f"NOMASTERLINK {refusal.reason}")
         if sum(each.client is not None for each in self._replicas) >= FEEDS_MAX_COUNT:
             raise CommandError(f"NOMASTERLINK the cluster already has {FEEDS_MAX_COUNT} replicas")
         # The replies to the client's earlier commands go first.
@@ -82,9 +104,12 @@ class Gateway:
 
     def reports(self) -> list[ExternalReplicaReport]:
         """Describe the replicas. Clients that only want a snapshot are none."""
-        since = self._clock.seconds() - _COPIES_SECONDS
-        copies = [address for began_at, address in self._copies if began_at > since] if self._replicas else []
-        return [each.report(copies.count(each.address)) for each in self._following()]
+        now, following = self._clock.seconds(), self._following()
+        copies = [address for began_at, address in self._copies if began_at > now - _COPIES_SECONDS] if following else []
+        refused = [address for address, each in self._lacking.items() if now - each.given_at < REPLICA_TIMEOUT_SECONDS]
+        served = {each.address for each in following}
+        reports = [each.report(copies.count(each.address)) for each in following]
+        return reports + [ExternalReplicaReport(*address, "refused") for address in refused if address not in served]
 
     def position(self) -> tuple[str, int] | None:
         """Return the replication id and the offset of the latest replica that has sent PSYNC."""
@@ -148,6 +173,7 @@ class Gateway:
             settings=self._settings,
             rng=self._rng,
             on_copy=self._on_copy,
+            on_refused=self._on_refused,
             reactor=self._clock,
         )
         for each in self._replicas:
@@ -161,15 +187,22 @@ class Gateway:
         _log.info("sending a full copy to {name}", name=replica.name)
         if not replica.handshake.is_snapshot_only:
             self._copies.append((self._clock.seconds(), replica.address))
-        if replica.handshake.has_keys and (stores := self._source.unnumbered_stores()):
-            _log.warn(
-                "{name} does not get the stores without a database number: {stores}", name=replica.name, stores=", ".join(stores)
-            )
+
+    def _on_refused(self, replica: Replica, reason: str, spent_seconds: float) -> None:
+        self._refusals.warn("replica {address} is refused: {reason}", address=replica.name, reason=reason)
+        if replica.replication_id:
+            now, delay = self._clock.seconds(), min(max(_RETRY_MIN_SECONDS, _RETRY_FACTOR * spent_seconds), _RETRY_MAX_SECONDS)
+            self._lacking.pop(replica.address, None)
+            self._lacking[replica.address] = _Refusal(reason, now + delay, now)
+            if len(self._lacking) > _REFUSALS_MAX_COUNT:
+                del self._lacking[next(iter(self._lacking))]
 
     def _tick(self) -> None:
         for each in self._replicas:
             if each.phase is not Phase.ENDED:
                 each.tick()
+            if each.phase is Phase.STREAMING:
+                self._lacking.pop(each.address, None)
         self._note_followers()
         self._replicas = [each for each in self._replicas if each.phase is not Phase.ENDED]
         if not self._replicas:

@@ -11,10 +11,11 @@ from twisted.logger import Logger
 
 from hypercache.external_replicas._libraries import CheckedLibraries
 from hypercache.external_replicas._limits import REPLICA_OPEN_SECONDS, REPLICA_TIMEOUT_SECONDS
-from hypercache.external_replicas.encoder import COMMANDS, FIELD_TTLS, JSON, LATE_FIELD_TTLS
+from hypercache.external_replicas.coverage import Coverage
 from hypercache.external_replicas.full_copy import END_MARK_BYTES, FullCopy
+from hypercache.external_replicas.refusals import WOULD_LACK
 from hypercache.external_replicas.stream import ReplicationStream
-from hypercache.limits import OUTPUT_PIECE_BYTES
+from hypercache.limits import MIB, OUTPUT_PIECE_BYTES
 from hypercache.net.resp_server.protocol import OutputProducer
 from hypercache.resp.external_replicas import ExternalReplicaReport
 from hypercache.resp.replies import error
@@ -35,7 +36,9 @@ if TYPE_CHECKING:
 
 _log = Logger()
 _PING_SECONDS: Final = 1.0
-_VALKEY_WITH_FIELD_TTLS: Final = (9,)
+_WITHHELD_MAX_BYTES: Final = MIB
+_WITHHELD_MAX_SECONDS: Final = 1.0
+"""The start of a full copy is withheld up to these limits. Until then, a refusal can still be the reply to PSYNC."""
 
 
 def _dialect_of(handshake: Handshake, *, is_tool: bool) -> Dialect:
@@ -68,6 +71,7 @@ class Replica(OutputProducer):
         replication_id: names its stream; empty for SYNC, whose client acknowledges nothing and cannot continue.
         import_index: `hypercache.cluster_state.state.Import.index` of its import when it sent PSYNC; 0 if there was none.
         on_copy: called when its full copy begins.
+        on_refused: called with the reason if it would lack data, and with the seconds that its full copy has cost in vain.
         reactor: has the threads that wait for the trial loads of libraries.
     """
 
@@ -82,6 +86,7 @@ class Replica(OutputProducer):
         settings: Settings,
         rng: random.Random,
         on_copy: Callable[[Replica], None],
+        on_refused: Callable[[Replica, str, float], None],
         reactor: IReactor,
     ) -> None:
         self.phase = Phase.CHECKING
@@ -95,13 +100,16 @@ class Replica(OutputProducer):
         self._rng = rng
         self._now = reactor.seconds
         self._on_copy = on_copy
+        self._on_refused = on_refused
         self._lineage, self._databases = source.lineage, source.databases()
+        self._coverage = Coverage(handshake, settings.resp, self._databases.names)
         check = LibraryCheck(_dialect_of(handshake, is_tool=not replication_id and not handshake.port))
-        self._libraries = CheckedLibraries(check, reactor, self.name)
+        self._libraries = CheckedLibraries(check, reactor)
         self._sent_libraries = self._libraries.codes
         self.stream = ReplicationStream(self._databases.names, {}, settings.resp.replica_backlog)
         self._subscriber: Subscriber | None = None
         self._copy: FullCopy | None = None
+        self._withheld: bytearray | None = None  # the start of the full copy, while the client has got none of it
         self._has_streamed = False
         self._failure = ""  # why the feeds have not opened so far
         self._is_probing = False  # whether the feeds are opened only to see if they can be
@@ -130,14 +138,23 @@ class Replica(OutputProducer):
         since = {"online": None, "snapshot": self._began_at, "disconnected": self._heard_at}[state]
         times = [
             each
-            for each in (since, stream.pending_since, subscriber.pending_since, self._libraries_pending_since())
+            for each in (
+                since,
+                stream.pending_since,
+                subscriber.pending_since,
+                self._libraries_pending_since(),
+                self._indexes_pending_since(),
+            )
             if each is not None
         ]
         lag_ms = max(1, int((self._now() - min(times)) * 1000)) if times else 0
         lags = math.ceil(lag_ms / 1000), stream.lag_bytes, lag_ms
-        unsent, hidden = tuple(self._source.unnumbered_stores()), sum(self._source.hidden_keys().values())
-        keys = stream.pending_keys + subscriber.pending_keys, subscriber.left_out + len(self._libraries.errors) + hidden
-        return ExternalReplicaReport(*self.address, state, stream.acknowledged, *lags, *keys, full_copies, unsent, hidden)
+        keys = stream.pending_keys + subscriber.pending_keys, subscriber.left_out + len(self._libraries.errors)
+        return ExternalReplicaReport(*self.address, state, stream.acknowledged, *lags, *keys, full_copies)
+
+    def _indexes_pending_since(self) -> float | None:
+        """Return the present if the next tick has indexes to send, or refuses the replica."""
+        return self._now() if self._lack() or self._coverage.indexes != self.stream.indexes else None
 
     def _libraries_pending_since(self) -> float | None:
         """Return when the running check began, or the present if the next tick has libraries to check or to send."""
@@ -240,8 +257,37 @@ class Replica(OutputProducer):
         return self.client is not None and self.client.is_writable
 
     def _write(self, data: bytes) -> None:
-        if self.client is not None:
+        if self._withheld is not None:
+            self._withheld += data
+            if len(self._withheld) > _WITHHELD_MAX_BYTES:
+                self._release()
+        elif self.client is not None:
             self.client.push(data)
+
+    def _release(self) -> None:
+        withheld, self._withheld = self._withheld, None
+        if withheld:
+            self._write(bytes(withheld))
+
+    # Data that the replica cannot take
+
+    def _lack(self) -> str:
+        """Return why the replica would lack data, as far as the gateway knows; empty if nothing says so."""
+        coverage, subscriber = self._coverage, self._subscriber
+        reason = coverage.lack_of_libraries(self._libraries.errors)
+        if subscriber is None:
+            return reason
+        return reason or coverage.lack_of_metadata(self._source.metadata) or coverage.lack_of_keys(subscriber)
+
+    def _refuse(self, reason: str) -> None:
+        """End the stream or the full copy. The replica keeps the data that it has."""
+        self._on_refused(self, reason, self._now() - self._began_at if self.phase is Phase.COPYING else 0.0)
+        if self.phase is Phase.OPENING or self._withheld is not None:
+            self._withheld = None
+            self._write(error(f"NOMASTERLINK {reason}"))
+            self._finish()
+        else:
+            self.end("")
 
     # Time
 
@@ -255,6 +301,10 @@ class Replica(OutputProducer):
             self._subscriber.tick()
         if source.lineage != self._lineage or source.databases() != self._databases or source.is_importing:
             self.end("a database was mapped to another store, data may have been lost, or an import has begun")
+        if self.has_begun and (reason := self._lack()):
+            self._refuse(reason)
+        if now - self._began_at > _WITHHELD_MAX_SECONDS:
+            self._release()
         if self._copy is not None and self._is_writable:
             self._heard_at = now
         # A client that stops reading its full copy would keep the snapshots open, and no node could save its own.
@@ -272,6 +322,7 @@ class Replica(OutputProducer):
         if self._libraries.codes is not self._sent_libraries:
             self._sent_libraries = self._libraries.codes
             self.stream.set_libraries(self._sent_libraries, self._now())
+        self.stream.set_indexes(self._coverage.indexes, self._now())
         if self.replication_id:
             self.stream.ask_for_ack()
         if is_ping_due:
@@ -285,17 +336,10 @@ class Replica(OutputProducer):
             return
         # A node walks its whole table after each snapshot that was abandoned. So a retry first goes without them.
         handshake, self._is_probing, self._failure = self.handshake, bool(self._failure), ""
-        switches = {
-            JSON: self._settings.resp.replica_json,
-            FIELD_TTLS: handshake.valkey_version >= _VALKEY_WITH_FIELD_TTLS or "rdb-channel-repl" in handshake.capabilities,
-            LATE_FIELD_TTLS: handshake.valkey_version >= _VALKEY_WITH_FIELD_TTLS,
-            COMMANDS: not handshake.is_snapshot_only,
-        }
-        options = frozenset(name for name, is_on in switches.items() if is_on)
         token = self._rng.randbytes(16)
         has_changes = not (handshake.is_snapshot_only or self._is_probing)
         self._subscriber = self._source.subscribe(
-            token, self, options, self._now, has_snapshots=not self._is_probing, has_changes=has_changes
+            token, self, self._coverage.options, self._now, has_snapshots=not self._is_probing, has_changes=has_changes
         )
 
     def _retry(self) -> None:
@@ -335,13 +379,16 @@ class Replica(OutputProducer):
         """Begin the full copy (`Consumer`)."""
         if self.phase is not Phase.OPENING:
             return
+        if reason := self._lack():
+            self._refuse(reason)
+            return
         if self._is_probing and self._subscriber is not None:
             self._subscriber.stop()
             self._subscribe()
             return
         libraries = self._sent_libraries = self._libraries.codes
         self.stream = ReplicationStream(self._databases.names, libraries, self._settings.resp.replica_backlog)
-        self.phase = Phase.COPYING
+        self.phase, self._withheld = Phase.COPYING, bytearray()
         self._on_copy(self)
         if self.replication_id:
             self._write(b"+FULLRESYNC %b %d\r\n" % (self.replication_id.encode(), self.stream.backlog.sent))
@@ -359,6 +406,10 @@ class Replica(OutputProducer):
 
     def on_snapshots_end(self) -> None:
         """End the full copy (`Consumer`)."""
+        if self.phase is Phase.COPYING and (reason := self._lack()):
+            self._refuse(reason)
+            return
+        self._release()
         self._add_to_copy(FullCopy.finish)
         if self.handshake.is_snapshot_only and self._subscriber is not None:
             self._subscriber.stop()
@@ -371,7 +422,9 @@ class Replica(OutputProducer):
 
     def on_failed(self, reason: str) -> None:
         """Try again if nothing was sent yet. Otherwise the replica reconnects, and gets a full copy (`Consumer`)."""
-        if self.phase is Phase.OPENING:
+        if reason.startswith(WOULD_LACK):
+            self._refuse(reason)
+        elif self.phase is Phase.OPENING:
             self._failure = reason
         else:
             self.end(reason)
@@ -387,8 +440,6 @@ class Replica(OutputProducer):
         assert self._copy is not None
         self._copy.close()
         self._copy, self.phase = None, Phase.LOADING
-        if left_out := 0 if self._subscriber is None else self._subscriber.left_out:
-            _log.warn("the full copy for {name} lacks {count} keys of plug-in types", name=self.name, count=left_out)
         if self.handshake.is_snapshot_only:
             self._finish()
         elif "eof" not in self.handshake.capabilities:

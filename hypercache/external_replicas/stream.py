@@ -37,6 +37,7 @@ class ReplicationStream:
     def __init__(self, names: Sequence[str], libraries: Mapping[str, bytes], backlog_bytes: int) -> None:
         self.backlog = Backlog(backlog_bytes, _FIRST_OFFSET)
         self.acknowledged = 0
+        self.indexes: Mapping[bytes, Sequence[bytes]] = {}  # those that the replica has, as for `set_indexes`
         self._selects: dict[str, list[bytes]] = {}
         for number, name in enumerate(names):
             self._selects.setdefault(name, []).append(encoded_command([b"SELECT", b"%d" % number]))
@@ -73,6 +74,7 @@ class ReplicationStream:
         for name in filter(self._used.__contains__, unit.flushed):
             for select in self._selects[name]:
                 append(select + _FLUSH)
+            self.indexes = {}  # Redis drops them at the flush of any database
         self._used.update(unit.sections)
         for name, sections in unit.sections.items():
             for select in self._selects[name]:
@@ -87,6 +89,17 @@ class ReplicationStream:
         # A function may move between libraries, so all old ones go first.
         commands = [(b"FUNCTION", b"DELETE", name.encode()) for name, code in before.items() if libraries.get(name) != code]
         commands += [(b"FUNCTION", b"LOAD", code) for name, code in libraries.items() if before.get(name) != code]
+        self._add_transaction(commands, now)
+
+    def set_indexes(self, indexes: Mapping[bytes, Sequence[bytes]], now: float) -> None:
+        """Add the commands that give database 0 of the replica these indexes. Each has the other arguments of FT.CREATE."""
+        before, self.indexes = self.indexes, indexes
+        commands: list[Sequence[bytes]] = [(b"FT.DROPINDEX", name) for name in before if indexes.get(name) != before[name]]
+        commands += [(b"FT.CREATE", name, *arguments) for name, arguments in indexes.items() if before.get(name) != arguments]
+        if commands:
+            self._add_transaction([(b"SELECT", b"0"), *commands], now)
+
+    def _add_transaction(self, commands: Sequence[Sequence[bytes]], now: float) -> None:
         if commands:
             self.backlog.append(b"".join([_MULTI, *map(encoded_command, commands), _EXEC]))
             self._mark(now, 0)

@@ -2,7 +2,7 @@
 
 When the last sub-filter has reached its capacity, a larger one with half its error rate is appended.
 
-The blob has the format byte, the u32 options and the u32 expansion. Each sub-filter follows, as a `_SUB_FILTER` header and its
+The blob has the format byte, the u32 options and the u32 expansion. Each sub-filter follows, as a `SUB_FILTER` header and its
 bits. Integers are little-endian, and bit ``n`` is ``1 << n % 8`` in byte ``n // 8``. An item sets the bits
 ``(a + i * b) % 2**64 % bits`` for ``i`` below the number of hashes, where ``a = murmur64(item, _SEED)`` and
 ``b = murmur64(item, a)``.
@@ -21,8 +21,8 @@ TYPE_NAME: Final = "MBbloom--"
 BAD_DATA: Final = "ERR received bad data"
 
 _HEAD: Final = struct.Struct("<cII")
-_DUMP_HEAD: Final = struct.Struct("<QIII")  # items, sub-filters, options, expansion
-_SUB_FILTER: Final = struct.Struct("<QQQddIQB")
+DUMP_HEAD: Final = struct.Struct("<QIII")  # items, sub-filters, options, expansion
+SUB_FILTER: Final = struct.Struct("<QQQddIQB")
 _ITEMS_OFFSET: Final = 16  # of `SubFilter.items` in its header
 _SEED: Final = 0xC6A4A7935BD1E995
 _MASK: Final = (1 << 64) - 1
@@ -81,8 +81,8 @@ class BloomFilter:
             version, self._options, self.expansion = _HEAD.unpack(blob.read(0, _HEAD.size))
             end = _HEAD.size
             while end < len(blob) and len(self._offsets) <= _HALVINGS_MAX:
-                self.sub_filters.append(SubFilter._make(_SUB_FILTER.unpack(blob.read(end, _SUB_FILTER.size))))
-                self._offsets.append(end + _SUB_FILTER.size)
+                self.sub_filters.append(SubFilter._make(SUB_FILTER.unpack(blob.read(end, SUB_FILTER.size))))
+                self._offsets.append(end + SUB_FILTER.size)
                 end = self._offsets[-1] + self.sub_filters[-1].size
         except IndexError:
             raise CommandError(DAMAGED) from None
@@ -102,17 +102,17 @@ class BloomFilter:
     @classmethod
     def from_dump_header(cls, header: bytes, reserve: Reserve) -> BloomFilter:
         """Return a filter without bits set for the result of `dump_header`. Raises CommandError if it is invalid or too large."""
-        items, count, options, expansion = _DUMP_HEAD.unpack_from(header.ljust(_DUMP_HEAD.size, b"\0"))
-        if count > _HALVINGS_MAX or len(header) != _DUMP_HEAD.size + count * _SUB_FILTER.size:
+        items, count, options, expansion = DUMP_HEAD.unpack_from(header.ljust(DUMP_HEAD.size, b"\0"))
+        if count > _HALVINGS_MAX or len(header) != DUMP_HEAD.size + count * SUB_FILTER.size:
             raise CommandError(BAD_DATA)
-        sub_filters = list(map(SubFilter._make, _SUB_FILTER.iter_unpack(header[_DUMP_HEAD.size :])))
+        sub_filters = list(map(SubFilter._make, SUB_FILTER.iter_unpack(header[DUMP_HEAD.size :])))
         if not _is_valid(options, expansion, sub_filters) or items != sum(each.items for each in sub_filters):
             raise CommandError(BAD_DATA)
         return cls._allocate(options, expansion, sub_filters, reserve)
 
     @classmethod
     def _allocate(cls, options: int, expansion: int, sub_filters: list[SubFilter], reserve: Reserve) -> BloomFilter:
-        reserve(_HEAD.size + sum(_SUB_FILTER.size + each.size for each in sub_filters), 0)
+        reserve(_HEAD.size + sum(SUB_FILTER.size + each.size for each in sub_filters), 0)
         blob = Blob(TYPE_NAME, _HEAD.size)
         blob.write(0, _HEAD.pack(FORMAT, options, expansion))
         for each in sub_filters:
@@ -136,8 +136,8 @@ class BloomFilter:
 
     def dump_header(self) -> bytes:
         """Return everything but the bits, as the first chunk of BF.SCANDUMP."""
-        head = _DUMP_HEAD.pack(self.items, len(self.sub_filters), self._options, self.expansion)
-        return head + b"".join(_SUB_FILTER.pack(*each) for each in self.sub_filters)
+        head = DUMP_HEAD.pack(self.items, len(self.sub_filters), self._options, self.expansion)
+        return head + b"".join(SUB_FILTER.pack(*each) for each in self.sub_filters)
 
     def __contains__(self, item: bytes) -> bool:
         start = murmur64(item, _SEED)
@@ -160,7 +160,7 @@ class BloomFilter:
                 blob.write(offset + index, (byte | 1 << bit).to_bytes())
             value = (value + step) & _MASK
         self.sub_filters[-1] = SubFilter(last.size, last.bits, last.items + 1, *last[3:])
-        blob.write(offset - _SUB_FILTER.size + _ITEMS_OFFSET, (last.items + 1).to_bytes(8, "little"))
+        blob.write(offset - SUB_FILTER.size + _ITEMS_OFFSET, (last.items + 1).to_bytes(8, "little"))
         return True
 
     def _has(self, start: int, step: int) -> bool:
@@ -183,16 +183,16 @@ class BloomFilter:
         new = SubFilter.sized_for(last.capacity * self.expansion, last.error_rate / 2) if last.error_rate / 2 else None
         if new is None or not new.is_valid or len(self.sub_filters) >= _HALVINGS_MAX:
             raise CommandError("ERR problem inserting into filter: it cannot expand any further")
-        reserve(len(self.blob) + _SUB_FILTER.size + new.size, len(self.blob))
-        self._offsets.append(len(self.blob) + _SUB_FILTER.size)
+        reserve(len(self.blob) + SUB_FILTER.size + new.size, len(self.blob))
+        self._offsets.append(len(self.blob) + SUB_FILTER.size)
         self.sub_filters.append(new)
         _append(self.blob, new)
 
 
 def _append(blob: Blob, sub_filter: SubFilter) -> None:
     offset = len(blob)
-    blob.resize(offset + _SUB_FILTER.size + sub_filter.size)
-    blob.write(offset, _SUB_FILTER.pack(*sub_filter))
+    blob.resize(offset + SUB_FILTER.size + sub_filter.size)
+    blob.write(offset, SUB_FILTER.pack(*sub_filter))
 
 
 def _is_valid(options: int, expansion: int, sub_filters: list[SubFilter]) -> bool:

@@ -3,7 +3,7 @@
 An item has two buckets in each sub-filter. If all of them are full, fingerprints of the last sub-filter move to their other bucket.
 If that frees no slot, a sub-filter with ``expansion`` times as many buckets is appended.
 
-The blob has the format byte, the little-endian `_HEADER`, and the buckets of each sub-filter; 0 is an empty slot. With
+The blob has the format byte, the little-endian `HEADER`, and the buckets of each sub-filter; 0 is an empty slot. With
 ``h = murmur64(item, 0)``, the fingerprint is ``h % 255 + 1``, and the buckets are ``h`` and ``h ^ fingerprint * 0x5BD1E995`` modulo
 the number of buckets, which is a power of 2.
 """
@@ -21,8 +21,8 @@ TYPE_NAME: Final = "MBbloomCF"
 BUCKET_SIZE_MAX: Final = 255
 SUB_FILTERS_MAX: Final = 32
 
-_HEADER: Final = struct.Struct("<QQQQHHH")  # items, buckets, deletes, sub-filters, bucket size, iterations, expansion
-_DATA_OFFSET: Final = len(FORMAT) + _HEADER.size
+HEADER: Final = struct.Struct("<QQQQHHH")  # items, buckets, deletes, sub-filters, bucket size, iterations, expansion
+_DATA_OFFSET: Final = len(FORMAT) + HEADER.size
 _MIXER: Final = 0x5BD1E995
 _OCCUPIED: Final = re.compile(rb"[^\0]")
 
@@ -43,7 +43,7 @@ class CuckooFilter:
         if len(head) < _DATA_OFFSET or not head.startswith(FORMAT):
             raise CommandError(DAMAGED)
         self.blob = blob
-        fields = _HEADER.unpack_from(head, len(FORMAT))
+        fields = HEADER.unpack_from(head, len(FORMAT))
         # `buckets`: of the first sub-filter. `deletes`: since the last compaction.
         self.items, self.buckets, self.deletes, _, self.bucket_size, self.max_iterations, self.expansion = fields
         # The offset and the number of buckets of each sub-filter.
@@ -54,15 +54,15 @@ class CuckooFilter:
     @classmethod
     def create(cls, capacity: int, bucket_size: int, max_iterations: int, expansion: int, reserve: Reserve) -> CuckooFilter:
         """Return an empty filter. Raises CommandError if it is too large."""
-        header = _HEADER.pack(0, _power_of_2(capacity // bucket_size), 0, 1, bucket_size, max_iterations, _power_of_2(expansion))
+        header = HEADER.pack(0, _power_of_2(capacity // bucket_size), 0, 1, bucket_size, max_iterations, _power_of_2(expansion))
         return cls.from_dump_header(header, reserve)
 
     @classmethod
     def from_dump_header(cls, header: bytes, reserve: Reserve) -> CuckooFilter:
         """Return a filter with empty buckets for the result of `dump_header`. Raises CommandError if it is invalid or too large."""
-        if len(header) != _HEADER.size:
+        if len(header) != HEADER.size:
             raise CommandError("Invalid header")
-        _, size = _layout(*_HEADER.unpack(header))
+        _, size = _layout(*HEADER.unpack(header))
         if not size:
             raise CommandError("Couldn't create filter!")
         reserve(size, 0)
@@ -82,7 +82,7 @@ class CuckooFilter:
 
     def dump_header(self) -> bytes:
         """Return everything but the buckets, as the first chunk of CF.SCANDUMP."""
-        return _HEADER.pack(
+        return HEADER.pack(
             self.items, self.buckets, self.deletes, len(self._tables), self.bucket_size, self.max_iterations, self.expansion
         )
 

@@ -13,6 +13,7 @@ from hypercache.filters.bloom_commands import (
     bf_reserve,
     bf_scandump,
 )
+from hypercache.filters.converters import BloomConverter
 from hypercache.filters.shared import FiltersModule
 
 __all__ = [
@@ -27,7 +28,9 @@ __all__ = [
     "bf_mexists",
     "bf_reserve",
     "bf_scandump",
+    "converter",
     "module",
 ]
 
+converter = BloomConverter()
 module = FiltersModule()

@@ -1,5 +1,6 @@
 """The bundled plug-in for cuckoo filters."""
 
+from hypercache.filters.converters import CuckooConverter
 from hypercache.filters.cuckoo_commands import (
     cf_add,
     cf_addnx,
@@ -32,4 +33,7 @@ __all__ = [
     "cf_mexists",
     "cf_reserve",
     "cf_scandump",
+    "converter",
 ]
+
+converter = CuckooConverter()

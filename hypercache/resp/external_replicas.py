@@ -29,16 +29,14 @@ class ExternalReplicaReport(msgspec.Struct, frozen=True):
 
     ip: str
     port: int
-    state: str  # snapshot, online or disconnected
-    offset: int  # that it has acknowledged
-    lag: int  # `lag_ms` in seconds, rounded up. So it is 0 only if the replica has every change
-    lag_bytes: int  # of the changes at the gateway that it has not acknowledged
-    lag_ms: int  # the age of the oldest change that it has not acknowledged
-    pending_keys: int  # the changed keys that it has not acknowledged
-    left_out: int  # the keys of types that it is not sent, `hidden_keys`, and the libraries that it cannot load
-    full_copies: int  # begun for its address in the last hour
-    unsent_stores: tuple[str, ...] = ()  # those that no database number selects
-    hidden_keys: int = 0  # the keys that the gateway has of databases whose numbers select other stores
+    state: str  # snapshot, online, disconnected, or refused because it would lack data. A refused replica has no figures
+    offset: int = 0  # that it has acknowledged
+    lag: int = -1  # `lag_ms` in seconds, rounded up. So it is 0 only if the replica has every change
+    lag_bytes: int = 0  # of the changes at the gateway that it has not acknowledged
+    lag_ms: int = 0  # the age of the oldest change that it has not acknowledged
+    pending_keys: int = 0  # the changed keys that it has not acknowledged
+    left_out: int = 0  # the keys and libraries that resp.replica_exclude keeps from it
+    full_copies: int = 0  # begun for its address in the last hour
 
 
 class ExternalReplicas(Protocol):

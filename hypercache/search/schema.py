@@ -131,10 +131,15 @@ def encode_definition(arguments: Sequence[bytes]) -> bytes:
 
 def decode_definition(entry: bytes) -> Schema:
     """Parse a metadata entry. Raises CommandError if this release does not understand it."""
+    return parse_schema(definition_arguments(entry))
+
+
+def definition_arguments(entry: bytes) -> list[bytes]:
+    """Return the arguments of FT.CREATE after the name. Raises CommandError like `decode_definition`."""
     if not entry.startswith(_FORMAT_VERSION):
         raise CommandError("ERR the index was created by a newer release")
     try:
-        return parse_schema(msgspec.msgpack.decode(entry[1:], type=list[bytes]))
+        return msgspec.msgpack.decode(entry[1:], type=list[bytes])
     except msgspec.DecodeError:
         raise CommandError("ERR the definition of the index is damaged") from None
 

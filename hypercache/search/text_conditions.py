@@ -74,7 +74,7 @@ class TextConditions:
     def phrase(self, fields: Sequence[Field], words: Sequence[str]) -> Condition:
         """Match consecutive words, without stemming. Each adds to the score, unless it is a stop word.
 
-        As in Redis, stop words are skipped in the document and in the phrase. A phrase of only stop words must occur as it is written.
+        As in Redis, stop words are skipped in the document and in the phrase. A phrase of only stop words must occur as written.
         """
         hidden = self._hidden_words
         scored = [word for word in words if word and word not in self._stop_words]

@@ -83,7 +83,8 @@ def test_replicas_with_one_address_get_distinct_names():
         ([{"lag_ms": 7000}], "degraded", ["has a replication lag of 7 s"]),
         ([{"state": "snapshot", "lag_ms": 90_000}], "healthy", ["is receiving a full copy"]),
         ([{"full_copies": 3}], "degraded", ["has needed 3 full copies in the last hour"]),
-        ([{"left_out": 1500}], "degraded", ["lacks data: 1,500 keys were left out"]),
+        ([{"left_out": 1500}], "healthy", []),
+        ([{"state": "refused"}], "degraded", ["is refused, because it would lack data"]),
         ([{"state": "disconnected", "lag_ms": 9000}], "degraded", ["has disconnected from n0"]),
         ([{"state": "disconnected"}, {}], "healthy", []),
     ],
@@ -115,10 +116,10 @@ def test_a_real_replica_appears_in_status_doctor_and_metrics(start_node, tmp_pat
         wait_until(lambda: "health: healthy" in output("status"))
         client.execute_command("BF.ADD", "filter", "element")
         replica.replicaof("127.0.0.1", node.resp_port)
-        wait_until(lambda: findings() == [f"external replica {address} lacks data: 1 key was left out"])
-        assert [address, "n1", "online"] in [line.split()[:3] for line in output("status").splitlines()]
+        wait_until(lambda: findings() == [f"external replica {address} is refused, because it would lack data"])
+        client.delete("filter")
+        wait_until(lambda: [address, "n1", "online"] in [line.split()[:3] for line in output("status").splitlines()])
         metrics = read_page(f"http://{node.admin}/metrics", 60).decode()
-        for metric in ("online", "left_out_keys"):
-            assert f'hypercache_external_replica_{metric}{{replica="{address}"}} 1.0\n' in metrics
+        assert f'hypercache_external_replica_online{{replica="{address}"}} 1.0\n' in metrics
         replica.replicaof("NO", "ONE")
         wait_until(lambda: findings() == [f"external replica {address} has disconnected from n1"])

@@ -85,12 +85,11 @@ def test_the_alert_for_waiting_slots_fires_until_the_wait_ends(tmp_path):
 
 def test_the_alerts_for_external_replicas_fire_only_for_their_problems(tmp_path):
     samples = {  # one per minute
-        "healthy": {"online": "1x10", "lag_seconds": "4x10", "recent_full_copies": "2x10", "left_out_keys": "0x10"},
+        "healthy": {"online": "1x10", "lag_seconds": "4x10", "recent_full_copies": "2x10"},
         "copying": {"online": "0x10", "lag_seconds": "600x10"},
         "Offline": {"online": "1 stale"},
         "Lag": {"online": "1x10", "lag_seconds": "6x10"},
         "FullCopies": {"recent_full_copies": "3x10"},
-        "KeysLeftOut": {"left_out_keys": "1x10"},
     }
     alerts = {name: f"HyperCacheExternalReplica{name}" for name in list(samples)[2:]}
     check_alerts(tmp_path, "hypercache_external_replica", "replica", samples, {"10m": alerts})

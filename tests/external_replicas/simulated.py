@@ -32,9 +32,12 @@ def _raise(command, error):
 
 
 class SimulatedReplica:
-    """Follows the node ``gateway``. ``check`` is called after the full copy and after each transaction."""
+    """Follows the node ``gateway``. ``check`` is called after the full copy and after each transaction.
 
-    def __init__(self, cluster, gateway=1, *, check=lambda replica: None, capabilities=("eof", "psync2")):
+    Without a ``version``, it is Redis instead of Valkey.
+    """
+
+    def __init__(self, cluster, gateway=1, *, check=lambda replica: None, capabilities=("eof", "psync2"), version="9.1.0"):
         self.gateway = gateway
         self.full_copies = self.continues = self.offset = 0
         self.replication_id = b"?"
@@ -45,6 +48,7 @@ class SimulatedReplica:
         self.is_reading = self.is_connecting = True
         self.stores = defaultdict(lambda: Store("", origin=0, rng=random.Random(0)).blank(0))
         self._cluster, self._check, self._capabilities = cluster, check, capabilities
+        self._version = ("version", version) if version else ()
         self._applier = Applier(_raise, value_max_bytes=1 << 30)
         self._node = self._protocol = self._socket = None
         self._database, self._retry_at = 0, 0.0
@@ -94,7 +98,7 @@ class SimulatedReplica:
         self._protocol = node.clients.buildProtocol(None)
         self._protocol.makeConnection(self._socket)
         options = [word for each in self._capabilities for word in ("capa", each)]
-        self._send("REPLCONF", "listening-port", 6380, "version", "9.1.0", *options)
+        self._send("REPLCONF", "listening-port", 6380, *self._version, *options)
         self._send("PSYNC", self.replication_id, self.offset + 1)
 
     def _send(self, *command):
@@ -181,7 +185,7 @@ class SimulatedReplica:
             self.libraries[name] = command[2]
         elif command[0] == b"FUNCTION":
             del self.libraries[command[2]]
-        else:
+        elif not command[0].startswith(b"FT."):
             self._applier.begin(0)
             (reply,) = self._applier.run(store, 2, [list(command)])
             assert not reply.startswith(b"-"), (command, reply)

@@ -65,7 +65,7 @@ class Site:
 @contextmanager
 def started(directory, size, *common):
     settings, options, tls = [], [], {}
-    with ProcessCluster(directory, "cluster.sharding=on", *common, tls=size > 1) as cluster:
+    with ProcessCluster(directory, "cluster.sharding=on", "resp.replica_exclude=field-ttls", *common, tls=size > 1) as cluster:
         if size > 1:
             authority = TestAuthority(directory / "clients")
             own, client = authority.node(1), authority.client()

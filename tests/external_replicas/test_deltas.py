@@ -230,7 +230,10 @@ def groups_of(port, key):
 def servers(tmp_path_factory):
     directory = tmp_path_factory.mktemp("deltas")
     # `make deterministic` installs only Redis 7.0.
-    with ProcessCluster(directory) as cluster, replica_servers(directory, needs_newer=False) as replicas:
+    with (
+        ProcessCluster(directory, "resp.replica_exclude=field-ttls") as cluster,
+        replica_servers(directory, needs_newer=False) as replicas,
+    ):
         port = cluster.add().resp_at
         cluster.wait_ready(1)
         replicas.follow(port)

@@ -4,6 +4,7 @@ import random
 
 import hiredis
 
+from hypercache.config.data_kinds import FIELD_TTLS
 from hypercache.core.dumps import restore
 from hypercache.external_replicas import encoder
 from hypercache.limits import DELTA_VALUE_MIN_BYTES
@@ -17,7 +18,7 @@ from tests.transfer.data import FAR
 def commands_for(store, keys):
     """Return each key's commands, with values in one encoding."""
     reader, found = hiredis.Reader(), {}
-    reader.feed(b"".join(encoder.RedisEncoder(frozenset((encoder.FIELD_TTLS,)), NO_CONVERTERS).changes(store, keys)))
+    reader.feed(b"".join(encoder.RedisEncoder(frozenset((FIELD_TTLS,)), NO_CONVERTERS).changes(store, keys)))
     while command := reader.gets():
         if command[0] == b"RESTORE":
             command[3] = b"".join(rdb.encode_value(restore(command[3])))

@@ -90,7 +90,7 @@ def copy_by_dump(source, target):
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory):
-    with ProcessCluster(tmp_path_factory.mktemp("extremes")) as cluster:
+    with ProcessCluster(tmp_path_factory.mktemp("extremes"), "resp.replica_exclude=field-ttls") as cluster:
         port = cluster.add().resp_at
         cluster.wait_ready(1)
         yield port
@@ -135,12 +135,12 @@ def test_servers_start_on_an_export_with_extreme_values(port, replicas):
         assert_state(each.port, expected)
 
 
-def test_export_for_any_server_lists_the_streams_that_would_abort_some(port, replicas):
-    write_unportable_streams(port)
+def test_export_for_any_server_fails_for_the_streams_that_would_abort_some(port, replicas):
     ask(port, "XADD", "similar", 1, "f", b"\xf0" + (16378).to_bytes(4, "little"))
-    result = replicas[0].load_export(port, status=3)
-    assert sorted(result["omitted"][0]["examples"]) == ["unportable:field", "unportable:value"]
-    assert (result["keys"], replicas[0].ask("KEYS", "*")) == (1, [b"similar"])
+    replicas[0].load_export(port)
+    write_unportable_streams(port)
+    assert "name the server with --for" in replicas[0].load_export(port, status=1)
+    assert replicas[0].ask("KEYS", "*") == [b"similar"]
 
 
 def test_servers_restore_dumps_with_extreme_values(port, replicas):

@@ -71,7 +71,7 @@ def library(name, body):
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory):
-    with ProcessCluster(tmp_path_factory.mktemp("libraries")) as cluster:
+    with ProcessCluster(tmp_path_factory.mktemp("libraries"), "resp.replica_exclude=functions") as cluster:
         cluster.add()
         cluster.wait_ready(1)
         yield cluster.node(1)
@@ -117,22 +117,20 @@ def test_replica_gets_the_libraries_that_it_can_load_and_the_others_are_reported
     for each in replicas:
         each.assert_no_errors()
         assert names_at(each) == names_for(each.name)
-        for name in LIBRARIES.keys() - names_for(each.name):
-            assert node.log.read_text().count(f":{each.port} does not get library {name},") == 1
     ask(node.resp_at, "FUNCTION", "FLUSH")
     wait_until(lambda: is_left_out(lambda _: 0) and not any(map(names_at, replicas)))
 
 
 @pytest.mark.process
 @pytest.mark.slow
-def test_export_has_the_libraries_that_the_server_can_load_and_lists_the_others(node, replicas):
+def test_export_has_the_libraries_that_the_server_can_load_and_counts_the_others(node, replicas):
     load_all(node.resp_at)
     portable = set.intersection(*map(names_for, ALL))
     for each in replicas:
         for options, expected in (((), portable), (("--for", RELEASES[each.name]), names_for(each.name))):
-            result = each.load_export(node.resp_at, *options, status=3)
+            result = each.load_export(node.resp_at, *options, "--exclude", "functions")
             assert names_at(each) == expected
-            assert {name for row in result["omitted"] for name in row["examples"]} == LIBRARIES.keys() - expected
+            assert result["excluded_functions"] == len(LIBRARIES) - len(expected)
 
 
 @pytest.mark.process

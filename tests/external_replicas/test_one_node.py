@@ -60,7 +60,7 @@ def test_user_of_the_guide_can_follow(new_node, replicas):
 
 
 def test_files_of_the_command_line_clients_and_of_a_client_without_eof_are_valid(new_node, replicas):
-    port = new_node().resp_at
+    port = new_node("resp.replica_exclude=json,filters,field-ttls").resp_at
     fill(port)
     ask(port, "HSETEX", "fields", "PXAT", FAR, "FIELDS", 1, "f", "v")
     expected = contents(port)
@@ -82,8 +82,22 @@ def test_files_of_the_command_line_clients_and_of_a_client_without_eof_are_valid
             assert server.ask("FCALL", "hello", 0) == b"hello"
 
 
-def test_keys_that_are_left_out_are_counted(new_node, replicas):
-    port = new_node().resp_at
+def test_servers_log_the_refusal_keep_their_data_and_follow_once_the_cause_is_gone(new_node, replicas):
+    node = new_node()
+    ask(node.resp_at, "JSON.SET", "document", "$", "1")
+    replicas.ask("SET", "own", "v")
+    replicas.ask("REPLICAOF", "127.0.0.1", node.resp_at)
+    wait_until(lambda: all(re.search("would lack JSON documents.*resp.replica_exclude", each.log) for each in replicas))
+    assert replicas.ask("KEYS", "*") == [[b"own"]] * 3
+    client = Path(replicas[0].program).with_name("redis-cli")
+    saved = subprocess.run([client, "-p", str(node.resp_at), "--rdb", "-"], check=False, capture_output=True, timeout=60)
+    assert (saved.returncode, b"would lack JSON documents" in saved.stderr) == (1, True)
+    ask(node.resp_at, "DEL", "document")
+    replicas.wait_linked()
+
+
+def test_keys_that_are_excluded_are_counted(new_node, replicas):
+    port = new_node("resp.replica_exclude=json,filters").resp_at
     write_other_types(port, "copied")
     ask(port, "SET", "streamed:bloom", "a string at first")
     replicas.follow(port)
@@ -97,15 +111,17 @@ def test_keys_that_are_left_out_are_counted(new_node, replicas):
     replicas.assert_equal(port)
 
 
-def test_documents_are_sent_as_those_of_the_json_module_if_that_is_set(new_node, tmp_path):
-    port, target = new_node("resp.replica_json=true").resp_at, new_node(name="target").resp_at
+def test_documents_and_filters_are_sent_in_the_formats_of_their_modules_if_the_replica_supports_them(new_node, tmp_path):
+    port, target = new_node("resp.replica_supports=json,filters").resp_at, new_node(name="target").resp_at
     ask(port, "JSON.SET", "copied", "$", '{"a":[1,"b"]}')
+    ask(port, "BF.ADD", "filter", "a")
     with closing(Listener(port)) as listener:
         ask(port, "JSON.SET", "streamed", "$", "[1.5,null]")
         (restore,) = [each for each in listener.commands() if each[0] == b"RESTORE"]
         (tmp_path / "copy.rdb").write_bytes(listener.file)
     hypercache(target, "import", tmp_path / "copy.rdb")
     ask(target, *restore)
+    assert ask(target, "BF.EXISTS", "filter", "a") == 1
     assert [ask(target, "JSON.GET", key) for key in ("copied", "streamed")] == [b'{"a":[1,"b"]}', b"[1.5,null]"]
 
 

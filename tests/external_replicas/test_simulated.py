@@ -5,15 +5,11 @@ from functools import partial
 from itertools import count
 
 import pytest
-from twisted.logger import capturedLogs, formatEvent
 
-from hypercache.admin.external_replicas import external_replica_stats
-from hypercache.admin.health import assess
 from hypercache.external_replicas._limits import REPLICA_TIMEOUT_SECONDS
 from hypercache.replication.outbound._limits import FEED_SILENCE_SECONDS
 from hypercache.testing.sim.clock import NodeClock
 from hypercache.transfer._libraries import LibraryCheck
-from tests.admin.test_cluster_report import HEALTHY
 from tests.external_replicas.simulated import FAR, SimulatedReplica, assert_equal, following, report, reports, sharded
 from tests.harness.simulated import SimulatedCluster
 
@@ -144,12 +140,12 @@ def test_trial_loads_run_in_a_thread_while_the_node_and_the_stream_continue(monk
     assert replica.full_copies == 1
 
 
-def test_unexpected_error_in_a_trial_load_leaves_the_libraries_out(monkeypatch):
+def test_unexpected_error_in_a_trial_load_refuses_the_replica(monkeypatch):
     cluster = sharded(1)
     cluster.ask(1, "FUNCTION", "LOAD", "#!lua name=a\nredis.register_function('a', function() return 1 end)")
     monkeypatch.setattr(LibraryCheck, "errors", lambda *_: 1 / 0)
-    assert not following(cluster).libraries
-    assert report(cluster).left_out == 1
+    replica = SimulatedReplica(cluster)
+    cluster.wait(lambda: b"ZeroDivisionError" in replica.refusal)
 
 
 @pytest.mark.medium
@@ -396,7 +392,7 @@ def test_quorum_write_is_sent_only_once_it_is_committed():
 
 @pytest.mark.medium
 def test_new_mapping_of_a_database_causes_a_full_copy():
-    cluster = sharded(3)
+    cluster = sharded(3, "resp.replica_exclude=stores")
     assert cluster.ask(1, "HYPERCACHE.STORE", "CREATE", "named") == b"OK"
     cluster.fill("named")
     replica = following(cluster)
@@ -407,35 +403,15 @@ def test_new_mapping_of_a_database_causes_a_full_copy():
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("is_attached", [False, True])
-def test_keys_that_a_mapping_keeps_from_a_replica_are_reported(is_attached):
+def test_keys_that_a_mapping_hides_refuse_the_replica_until_they_are_flushed():
     cluster = sharded(1)
     assert cluster.ask(1, "HYPERCACHE.STORE", "CREATE", "named") == b"OK"
     cluster.fill()
-    count = cluster.ask(1, "DBSIZE")
-    cluster.fill("named")
-
-    def findings():
-        stores = {name: {"keys": len(store)} for name, store in cluster.node(1).keyspace.stores.items()}
-        (member,) = HEALTHY["members"]
-        own = member["report"] | {"external_replicas": external_replica_stats(reports(cluster)), "stores": stores}
-        reasons = assess(HEALTHY | {"members": [member | {"report": own}]})["reasons"]
-        return report(cluster).left_out, [
-            (each["severity"], each["text"].split()[-1]) for each in reasons if "stores" in each["text"]
-        ]
-
-    replica = following(cluster) if is_attached else None
-    with capturedLogs() as events:
-        assert cluster.ask(1, "HYPERCACHE.STORE", "MAP", 0, "named") == b"OK"
-        replica = replica or following(cluster)
-        cluster.wait(lambda: replica.full_copies == 1 + is_attached)
-    assert any(formatEvent(each).endswith("without a database number: default") for each in events)
-    assert findings() == (count, [("warning", "default")])
+    replica = following(cluster)
+    assert cluster.ask(1, "HYPERCACHE.STORE", "MAP", 0, "named") == b"OK"
+    cluster.wait(lambda: b"without a database number, such as 'default'" in replica.refusal)
     assert cluster.client(1, "default").ask("FLUSHDB") == b"OK"
-    assert findings() == (0, [])
-    assert cluster.ask(1, "HYPERCACHE.STORE", "UNMAP", 0) == b"OK"
-    cluster.wait(lambda: replica.full_copies == 2 + is_attached)
-    assert findings() == (0, [("notice", "named")])
+    cluster.wait(lambda: replica.full_copies == 2)
 
 
 def test_import_mode_refuses_replicas():

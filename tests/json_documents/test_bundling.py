@@ -15,10 +15,10 @@ if TYPE_CHECKING:
 
 
 def loaded() -> tuple[int, bool, list[str]]:
-    """Return the number of JSON commands, whether the module is declared, and the converters."""
+    """Return the number of JSON commands, whether the module is declared, and the converters besides those of filters."""
     plugins = load_plugins(PluginSettings(strict=True))
     count = sum(each.name.startswith("json.") for each in plugins.commands)
-    return count, "ReJSON" in plugins.modules, [each.name for each in plugins.converters]
+    return count, "ReJSON" in plugins.modules, [each.name for each in plugins.converters if not each.name.startswith("MBbloom")]
 
 
 def test_installed_plugin_replaces_the_commands_the_module_and_the_converter(

@@ -10,9 +10,10 @@ from typing import Any, Final
 import hiredis
 import pytest
 
+from hypercache.config.data_kinds import FIELD_TTLS, FILTERS
 from hypercache.core._compiled import rdb_items
 from hypercache.core.dumps import encode_large
-from hypercache.external_replicas.encoder import COMMANDS, FIELD_TTLS, RedisEncoder
+from hypercache.external_replicas.encoder import COMMANDS, EXCLUDED, RedisEncoder
 from hypercache.persistence.stores import records, snapshot
 from hypercache.slots import SLOTS
 from hypercache.store import Store
@@ -213,7 +214,7 @@ def test_backup_has_the_state_at_its_start_after_the_value_has_moved(kind: str, 
 @KINDS
 def test_external_replica_gets_the_same_data_as_from_whole_values(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
     def copy(client: EngineClient, writes: int) -> Any:
-        encoder, rng = RedisEncoder(frozenset((COMMANDS, FIELD_TTLS)), NO_CONVERTERS), random.Random(5)
+        encoder, rng = RedisEncoder(frozenset((COMMANDS, FIELD_TTLS, EXCLUDED + FILTERS)), NO_CONVERTERS), random.Random(5)
         entries, pages, reader = encoder.snapshot(client.session.store, ALL), [], hiredis.Reader()
         while not entries.is_finished:
             write(client, kind, rng, writes if len(pages) < 20 else 0)

@@ -82,7 +82,7 @@ def test_commands_that_are_pipelined_after_a_flush_wait_for_it(tmp_path, setting
             assert pipeline.execute()[-2:] == [None, []], commands
 
 
-def test_backups_have_the_entries_and_exports_list_them_as_omitted(tmp_path):
+def test_backups_have_the_entries_and_exports_fail_for_them(tmp_path):
     file = tmp_path / "backup"
     with ProcessCluster(tmp_path / "source") as source:
         port = source.add().resp_at
@@ -90,7 +90,7 @@ def test_backups_have_the_entries_and_exports_list_them_as_omitted(tmp_path):
         for store in (0, 3, "bank"):
             put(source, store)
         assert hypercache(port, "backup", file)["metadata_entries"] == 3
-        assert "metadata of plug-in notes" in str(hypercache(port, "export", tmp_path / "rdb", status=3))
+        assert "metadata of notes" in hypercache(port, "export", tmp_path / "rdb", status=1)
     with ProcessCluster(tmp_path / "target") as target:
         port = target.add().resp_at
         hypercache(port, "restore", file, "--store", 3)

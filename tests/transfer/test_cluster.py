@@ -122,7 +122,7 @@ def test_current_dumps_and_files_move_in_both_directions(name, start_node, tmp_p
         assert without_deadlines(migrated) == without_deadlines(expected)
     for key in ("hash3", "hash700"):
         assert connect(port).execute_command("HPEXPIRETIME", key, "FIELDS", 2, "member-0", "member-1") == [-1, FAR]
-    hypercache(port, "export", tmp_path / "dump.rdb", status=3)
+    hypercache(port, "export", tmp_path / "dump.rdb", "--exclude", "field-ttls")
     with redis_server(newer_server(name), tmp_path) as loaded:
         assert contents(loaded) == migrated
 

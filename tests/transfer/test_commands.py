@@ -361,9 +361,9 @@ def test_user_with_a_key_pattern_cannot_dump_slots(port):
 
 def test_redis_loads_an_export(port, tmp_path):
     fill_cluster(port)
-    result = hypercache(port, "export", tmp_path / "dump.rdb", status=3)
+    result = hypercache(port, "export", tmp_path / "dump.rdb", "--exclude", "field-ttls")
     assert result["notes"] == ["store accounts is database 1"]
-    assert [each["examples"] for each in result["omitted"]] == [["fields"]]
+    assert result["excluded_field-ttls"] == 1
     with redis_server(program("redis-server", "redis-server"), tmp_path) as loaded:
         assert contents(loaded) == contents(port)
         assert list(contents(loaded, (1,)).values()) == list(contents(port, ("accounts",)).values())

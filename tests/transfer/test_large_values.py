@@ -20,7 +20,7 @@ def test_values_above_the_limits_are_saved_and_restored(start_node, tmp_path, le
     run("PERSIST", "a}{")
     run("SET", "", bytes(1 << 20), "PXAT", FAR, "TAGS", 1, "tag")
     assert hypercache(port, "backup", tmp_path / "backup")["keys"] == 2
-    assert hypercache(port, "export", tmp_path / "export", status=3)["keys"] == 2
+    assert hypercache(port, "export", tmp_path / "export", "--exclude", "tags")["keys"] == 2
     run("FLUSHDB")
     assert hypercache(port, "restore", tmp_path / "backup")["keys"] == 2
     assert [run("LRANGE", "a}{", first, first + 499) for first in range(0, 9000, 500)] == batches

@@ -39,13 +39,13 @@ _DETACH_MAX_COUNT: Final = 100_000
 
 
 class Encoder(Protocol):
-    """Turns records into what the consumer of one feed understands."""
+    """Turns records into what the consumer of one feed understands. It raises FeedError if the consumer would lack data."""
 
     resent_bytes: int  # counts the large values that were sent in full although the consumer had an earlier version
 
     @property
     def left_out(self) -> int:
-        """The number of keys that it cannot express."""
+        """The number of keys that it has excluded."""
 
     def snapshot(self, store: Store, owned: bytes) -> RdbSnapshot:
         """Take a snapshot of the slots that are marked with 1."""
@@ -101,6 +101,7 @@ class OutboundFeed:
             name: FollowedStore(name, placement, self._on_change, is_whole=name in subscription.whole)
             for name in (*subscription.sharded, *subscription.whole)
         }
+        self._subscribed = frozenset(self._stores)
         self._snapshots: deque[tuple[int, RdbSnapshot]] | None = None  # None once they have ended
         self._queue: deque[tuple[Event | LargeChange | _Hold, float]] = deque()  # each with the time of its oldest change
         self._encodings = WorkQueue(scheduler_of(clock), "external-replica")
@@ -145,7 +146,7 @@ class OutboundFeed:
             raise FeedError("a node is writing a snapshot to its disk")
         if any(each.store is not None and each.store.open_snapshots() and each.store.count > _DETACH_MAX_COUNT for each in stores):
             raise FeedError("a node is sending a snapshot to another replica or to a backup")
-        self._page = Page(1, [*chain.from_iterable(each.first_claim() for each in stores)])
+        self._page = Page(1, [*chain.from_iterable(each.first_claim() for each in stores)], other_stores=self._other_stores())
         self._snapshots = deque()
         for index, name in enumerate(subscription.snapshots):
             if (followed := self._stores.get(name)) is not None and followed.store is not None:
@@ -153,6 +154,11 @@ class OutboundFeed:
         self._snapshots_hold = self._hold(self._stores[name] for name in subscription.snapshots if name in self._stores)
         if not subscription.has_changes:
             self._stop_recording()
+
+    def _other_stores(self) -> tuple[str, ...]:
+        keyspace = self._placement.keyspace
+        stores = chain(keyspace.stores.items(), keyspace.logged.items())
+        return tuple(name for name, store in stores if name not in self._subscribed and len(store))
 
     def _stop_recording(self) -> None:
         for each in self._stores.values():
@@ -380,7 +386,14 @@ class OutboundFeed:
             since = self._queue[0][1] if self._queue else self._changed_at
         age_ms = -1 if since is None else int((self._clock.seconds() - since) * 1000)
         pending_keys = self._queued_keys + sum(each.pending_count for each in self._stores.values())
-        page = Page(self._page.number + bool(events), events, age_ms, pending_keys, self._encoder.left_out)
+        page = Page(
+            self._page.number + bool(events),
+            events,
+            age_ms,
+            pending_keys,
+            self._encoder.left_out,
+            other_stores=self._other_stores(),
+        )
         self._is_lag_reported = page.has_more
         if events:
             self._page, self._is_acknowledged = page, False

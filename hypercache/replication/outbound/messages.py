@@ -77,8 +77,9 @@ class Page(msgspec.Struct, frozen=True):
     events: list[Event] = []
     age_ms: int = -1  # of the oldest change in this page or after it; -1 if there is none
     pending_keys: int = 0  # the changed keys after this page
-    left_out: int = 0  # the keys that the encoder cannot express
+    left_out: int = 0  # the keys that the encoder has excluded. In release 0.7.0, all that it cannot express
     error: str = ""  # why the feed has ended, or did not open
+    other_stores: tuple[str, ...] = ()  # the stores outside of the subscription that have keys at this node
 
     @property
     def has_more(self) -> bool:

@@ -56,6 +56,7 @@ class _Member(msgspec.Struct):
     pending_since: float | None = None
     pending_keys: int = 0
     left_out: int = 0
+    other_stores: tuple[str, ...] = ()
 
 
 class Subscriber:
@@ -114,6 +115,11 @@ class Subscriber:
     def left_out(self) -> int:
         """About how many keys the encoders have left out."""
         return self._former_left_out + sum(each.left_out for each in self._members.values())
+
+    @property
+    def other_stores(self) -> set[str]:
+        """The stores outside of the subscription that have keys at some node."""
+        return {name for each in self._members.values() for name in each.other_stores}.difference(self._subscription.whole)
 
     def start(self, primaries: Iterable[int]) -> None:
         """Open the feeds of this node and of those that have slots. The other members follow when these are open."""
@@ -214,7 +220,7 @@ class Subscriber:
         now, progress = self._now(), self._progress()
         since = now - max(0, page.age_ms) / 1000
         member.subscription, member.responded_at, member.received = None, now, max(member.received, page.number)
-        member.pending_keys, member.left_out = page.pending_keys, page.left_out
+        member.pending_keys, member.left_out, member.other_stores = page.pending_keys, page.left_out, page.other_stores
         member.pending_since = since if page.has_more else None
         for event in page.events:
             if isinstance(event, Entries):

@@ -12,6 +12,7 @@ from hypercache.transfer.backups.inventory import (
     all_stores,
     mapped_databases,
     plugin_metadata,
+    read_libraries,
     saved_stores,
     selected,
     store_definition,
@@ -98,7 +99,7 @@ def _write_backup(
     with writing(path, replace=not local) as file:
         snapshot = ClusterSnapshot(source, stores, report, total, local=local)
         writer = RdbWriter(file, BACKUP_HEADER)
-        write_libraries(source, writer, report)
+        write_libraries(read_libraries(source).values(), writer, report)
         for store in stores:
             name, pieces = numbered_store(store) if isinstance(store, int) else store, snapshot.read(store)
             info, definition = store_info(source, name), store_definition(source, name) if name in named else []

@@ -4,14 +4,15 @@ import re
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from hypercache.errors import MalformedMessageError
+from hypercache.config import data_kinds
+from hypercache.errors import MalformedMessageError, TransferError
 from hypercache.limits import DATABASES_COUNT
 from hypercache.store.keyspace import store_name as numbered_store
-from hypercache.transfer._libraries import EVERY_SERVER, Dialect, redis_dialect, valkey_dialect
+from hypercache.transfer._libraries import EVERY_SERVER, Dialect, LibraryCheck, redis_dialect, valkey_dialect
 from hypercache.transfer.backups._older_file import require_replaceable
 from hypercache.transfer.backups.inventory import (
     mapped_databases,
-    plugin_metadata,
+    read_libraries,
     saved_stores,
     selected,
     write_libraries,
@@ -25,13 +26,15 @@ from hypercache.transfer.rdb_file import (
     parse_entries,
 )
 from hypercache.transfer.report import Report
-from hypercache.values import rdb
+from hypercache.values import rdb, type_name_of
 from hypercache.values.expiring_hashes import ExpiringHash
 from hypercache.values.hashes import Hash
 from hypercache.values.listpack import UNPORTABLE_LENGTHS
 from hypercache.values.rdb_modules import NO_CONVERTERS, Converters, foreign_type
 
 if TYPE_CHECKING:
+    from collections.abc import Collection
+
     from hypercache.transfer.backups.locations import Location
     from hypercache.transfer.connection import Connection
 
@@ -43,9 +46,6 @@ _VERSIONS: Final = {
     "valkey": (((9, 0), rdb.VALKEY_VERSION), ((7, 0), rdb.VERSION)),
 }
 """For each server, its first release with field TTLs and its oldest supported release, each with the RDB version to write."""
-
-_ONLY_READERS: Final = {_FIELD_TTLS_VERSION: "redis-7.4", rdb.VALKEY_VERSION: "valkey-9.1"}
-"""For an RDB version that only one kind of server reads, a release whose libraries load in all that do."""
 
 _FIRST_WITHOUT_PADDING: Final = {"redis": (8, 8), "valkey": (9, 1)}
 _UNPORTABLE_HEAD: Final = re.compile(b"|".join(re.escape(b"\xf0" + each.to_bytes(4, "little")) for each in UNPORTABLE_LENGTHS))
@@ -68,8 +68,8 @@ def version_for(server: str) -> int:
     raise ValueError("an export requires Redis 7.0 or later, or Valkey")
 
 
-def _dialect_of(server: str, version: int) -> Dialect:
-    if not (server := server or _ONLY_READERS.get(version, "")):
+def _dialect_of(server: str) -> Dialect:
+    if not server:
         return EVERY_SERVER
     name, release = _parsed(server)
     return valkey_dialect(release) if name == "valkey" else redis_dialect(release)
@@ -81,30 +81,32 @@ def export(
     report: Report,
     *,
     converters: Converters = NO_CONVERTERS,
-    version: int = rdb.VERSION,
     server: str = "",
+    excluded: Collection[str] = (),
     replaces: bool = False,
 ) -> None:
     """Write an RDB file. Each named store gets the lowest unused database number.
 
-    ``version`` is the result of `version_for` for ``server``. Without a server, the file suits all that read this version.
-    Only with ``replaces`` is a file replaced that has many times more keys.
+    Without a ``server``, the file suits Redis 7.0 and later, and Valkey. Raises TransferError if it would lack data whose kind is
+    not ``excluded``. Only with ``replaces`` is a file replaced that has many times more keys.
     """
-    with_restarts(partial(_export, source, path, report, converters, version, server, replaces=replaces), path, report)
+    encoder = _Encoder(report, converters, server, excluded)
+    with_restarts(partial(_export, source, path, report, encoder, replaces=replaces), path, report)
 
 
-def _export(
-    source: Connection, path: Location, report: Report, converters: Converters, version: int, server: str, *, replaces: bool
-) -> None:
+def _export(source: Connection, path: Location, report: Report, encoder: _Encoder, *, replaces: bool) -> None:
     named = saved_stores(source)
     mapped = mapped_databases(source, named)
     others = [*(name for name in named if name not in mapped.values()), *map(numbered_store, mapped)]
-    stores: list[int | str] = [*databases_of(source), *others]
+    skipped = others if data_kinds.STORES in encoder.excluded else []
+    stores: list[int | str] = [*databases_of(source), *(name for name in others if name not in skipped)]
+    encoder.check_metadata(source, skipped)
+    libraries, version = encoder.libraries(source), encoder.version
     total, used = sum(selected(source, store).call("DBSIZE") for store in stores), set[int]()
     with writing(path) as file:
         snapshot = ClusterSnapshot(source, stores, report, total)
         writer = RdbWriter(file, (b"VALKEY%03d" if version == rdb.VALKEY_VERSION else b"REDIS%04d") % version)
-        write_libraries(source, writer, report, _dialect_of(server, version))
+        write_libraries(libraries, writer, report)
         for store in stores:
             if isinstance(store, int) and store in mapped and mapped[store] in map(mapped.get, used):
                 # Several numbers select this store, and its snapshot has been read.
@@ -120,62 +122,104 @@ def _export(
             writer.database(number)
             for entry in parse_entries(first, pieces):
                 assert isinstance(entry, Key), "pages have only keys"
-                writer.write(_for_redis(entry, report, converters, version, server))
+                writer.write(encoder.entry(entry))
         snapshot.close()
-        for owner, plugin, name, _ in plugin_metadata(source, report):
-            report.omit(
-                f"the metadata of plug-in {plugin.decode()}, such as index definitions, is not exported", owner + b" " + name
-            )
         writer.finish()
         if not replaces:
             require_replaceable(path, file, report.counts["keys"])
 
 
-def _stream_for(server: str, key: Key) -> list[bytes]:
-    """Return the encoding of a stream; none if that depends on the server, which is unknown."""
-    value = rdb.restore(key.dump()) if _UNPORTABLE_HEAD.search(key.value) else None
-    if value is None or rdb.portable_nodes(value) == len(value.nodes):
-        return [key.value[:1], key.value[1:]]
-    if not server:
-        return []
-    name, release = _parsed(server)
-    return rdb.encode_stream(value, is_padded=release < _FIRST_WITHOUT_PADDING[name])
+class _Encoder:
+    """Encodes data for one server. Its methods raise TransferError for what they can neither encode nor exclude."""
 
+    def __init__(self, report: Report, converters: Converters, server: str, excluded: Collection[str]) -> None:
+        self.version = version_for(server) if server else rdb.VERSION
+        self.excluded = excluded
+        self._report = report
+        self._converters = converters
+        self._server = server
 
-def _for_redis(key: Key, report: Report, converters: Converters, version: int = rdb.VERSION, server: str = "") -> bytes:
-    """Encode a key without its tags, and for Redis 7.0 without field TTLs. The value of a plug-in needs a converter."""
-    pieces = [key.value[:1], key.value[1:]]
-    if key.value[0] == _MODULE_TYPE and not foreign_type(key.value):
-        try:
-            pieces = converters.encode(rdb.restore(key.dump())) or []
-        except MalformedMessageError:
-            # Its type is not installed here.
-            pieces = []
+    def check_metadata(self, source: Connection, skipped_stores: Collection[str]) -> None:
+        """Look for plug-in metadata. A file has no documented form for it, not even for index definitions."""
+        if data_kinds.INDEXES in self.excluded and data_kinds.PLUGINS in self.excluded:
+            return
+        for store, plugin, name, _ in source.call("HYPERCACHE.METADATA", "LIST"):
+            if store.decode() not in skipped_stores:
+                kind = data_kinds.kind_of_metadata(plugin.decode())
+                detail = "run FT.CREATE at the server" if kind == data_kinds.INDEXES else f"metadata of {plugin.decode()}"
+                self._exclude(kind, name, detail)
+
+    def libraries(self, source: Connection) -> list[bytes]:
+        """Return the code of the function libraries. The server would exit if it could not load one."""
+        libraries = read_libraries(source)
+        errors = LibraryCheck(_dialect_of(self._server)).errors(libraries)
+        for name, error in errors.items():
+            self._exclude(data_kinds.FUNCTIONS, name.encode(), error if self._server else f"{error}; see --for")
+        return [code for name, code in libraries.items() if name not in errors]
+
+    def entry(self, key: Key) -> bytes:
+        """Encode a key; empty if it is excluded or has expired."""
+        if key.value[0] == _MODULE_TYPE:
+            pieces = self._module_value(key)
+        elif key.value[0] == _EXPIRING_HASH_TYPE:
+            pieces = self._expiring_hash(key)
+        elif key.value[0] == _STREAM_TYPE:
+            pieces = self._stream(key)
+        else:
+            pieces = [key.value[:1], key.value[1:]]
         if not pieces:
-            report.counts["keys"] -= 1
-            report.omit("the type belongs to a plug-in", key.name)
+            self._report.counts["keys"] -= 1
             return b""
-    if key.value[0] == _EXPIRING_HASH_TYPE:
+        if key.tags:
+            self._exclude(data_kinds.TAGS, key.name)
+        return rdb.file_entry(key.name, key.deadline, pieces)
+
+    def _exclude(self, kind: str, name: bytes, detail: str = "") -> None:
+        if kind not in self.excluded:
+            lacked = data_kinds.described(kind, name, detail)
+            raise TransferError(f"the server would lack {lacked}; to export without them, add --exclude {kind}")
+        self._report.counts[f"excluded {kind}"] += 1
+
+    def _module_value(self, key: Key) -> list[bytes]:
+        pieces: list[bytes] | None = [key.value[:1], key.value[1:]]
+        if not (type_name := foreign_type(key.value)):
+            try:
+                value = rdb.restore(key.dump())
+                type_name, pieces = type_name_of(value), self._converters.encode(value)
+            except MalformedMessageError:
+                # Its type is not installed here.
+                pieces = None
+        kind = data_kinds.kind_of_type(type_name)
+        if not pieces or kind in self.excluded:
+            self._exclude(kind, key.name, "no installed plug-in converts it")
+            return []
+        if kind == data_kinds.FILTERS and self._server and _parsed(self._server)[0] == "valkey":
+            self._exclude(kind, key.name, "Valkey has another format")
+        self._report.note(f"the server needs the module for {data_kinds.DESCRIPTIONS[kind]}, or does not start; see --exclude")
+        return pieces
+
+    def _expiring_hash(self, key: Key) -> list[bytes]:
         value: ExpiringHash = rdb.restore(key.dump())
         now = now_ms()
         live = [(field, text) for field, text in value.items() if not 0 < value.deadlines.get(field, 0) <= now]
-        if not live:
-            report.counts["keys"] -= 1
-            return b""
         deadlines = {field: value.deadlines[field] for field, _ in live if field in value.deadlines}
-        if deadlines and version == rdb.VERSION:
-            report.omit("the hash was exported without the TTLs of its fields; to keep them, see --for", key.name)
-        if not deadlines or version == rdb.VERSION:
-            pieces = rdb.encode_value(Hash(live))
-        elif version == rdb.VALKEY_VERSION:
-            pieces = rdb.encode_valkey_hash(ExpiringHash(live, deadlines))
-        else:
-            deadlines = {field: min(deadline, rdb.FIELD_DEADLINE_MAX_MS) for field, deadline in deadlines.items()}
-            pieces = rdb.encode_value(ExpiringHash(live, deadlines))
-    if key.value[0] == _STREAM_TYPE and not (pieces := _stream_for(server, key)):
-        report.counts["keys"] -= 1
-        report.omit("servers differ in the encoding of this stream; to export it, name the server with --for", key.name)
-        return b""
-    if key.tags:
-        report.omit("the key was exported without its tags", key.name)
-    return rdb.file_entry(key.name, key.deadline, pieces)
+        if deadlines and (self.version == rdb.VERSION or data_kinds.FIELD_TTLS in self.excluded):
+            self._exclude(data_kinds.FIELD_TTLS, key.name, "they need --for with redis-7.4, valkey-9.0 or later")
+            deadlines = {}
+        if not deadlines:
+            return rdb.encode_value(Hash(live)) if live else []
+        if self.version == rdb.VALKEY_VERSION:
+            return rdb.encode_valkey_hash(ExpiringHash(live, deadlines))
+        deadlines = {field: min(deadline, rdb.FIELD_DEADLINE_MAX_MS) for field, deadline in deadlines.items()}
+        return rdb.encode_value(ExpiringHash(live, deadlines))
+
+    def _stream(self, key: Key) -> list[bytes]:
+        value = rdb.restore(key.dump()) if _UNPORTABLE_HEAD.search(key.value) else None
+        if value is None or rdb.portable_nodes(value) == len(value.nodes):
+            return [key.value[:1], key.value[1:]]
+        if not self._server:
+            raise TransferError(
+                f"servers differ in the encoding of the stream {data_kinds.shown(key.name)}; name the server with --for"
+            )
+        name, release = _parsed(self._server)
+        return rdb.encode_stream(value, is_padded=release < _FIRST_WITHOUT_PADDING[name])

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.errors import TransferError
 from hypercache.store.keyspace import store_name as numbered_store
-from hypercache.transfer._libraries import Dialect, LibraryCheck, library_name
+from hypercache.transfer._libraries import library_name
 from hypercache.transfer.backups.snapshot import store_name
 from hypercache.transfer.checkpoint import CHECKPOINT_STORE
 from hypercache.transfer.connection import ReplyError
@@ -17,6 +17,8 @@ from hypercache.transfer.report import Report
 from hypercache.values import rdb
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from hypercache.transfer.connection import Connection
 
 _STORE_OPTIONS: Final = (b"level", b"replicas", b"maxmemory", b"eviction", b"ttl", b"conflict", b"resolver", b"sharding")
@@ -72,16 +74,16 @@ def store_definition(server: Connection, name: str) -> list[bytes]:
     return [name.encode(), *(each for option in given for each in (option.upper(), fields[option]))]
 
 
-def write_libraries(source: Connection, writer: RdbWriter, report: Report, dialect: Dialect | None = None) -> None:
-    """Append the function libraries of a cluster to a file. With a ``dialect``, omit those that such a server cannot load."""
-    libraries = {library_name(code): code for code in rdb.restore_libraries(source.call("FUNCTION", "DUMP"))}
-    errors = {} if dialect is None else LibraryCheck(dialect).errors(libraries)
-    for name, code in libraries.items():
-        if name in errors:
-            report.omit(f"the server may fail to load the function library (see --for): {errors[name]}", name.encode())
-        else:
-            writer.library(code)
-            report.counts["function libraries"] += 1
+def read_libraries(source: Connection) -> dict[str, bytes]:
+    """Return the code of a cluster's function libraries, by name."""
+    return {library_name(code): code for code in rdb.restore_libraries(source.call("FUNCTION", "DUMP"))}
+
+
+def write_libraries(codes: Iterable[bytes], writer: RdbWriter, report: Report) -> None:
+    """Append function libraries to a file."""
+    for code in codes:
+        writer.library(code)
+        report.counts["function libraries"] += 1
 
 
 def plugin_metadata(source: Connection, report: Report) -> list[list[bytes]]:

@@ -5,7 +5,12 @@ import { numberColumn, table, textColumn } from "./table.js";
 import { badge, bar, card, muted } from "./widgets.js";
 
 const STALE_SECONDS = 10;
-const REPLICA_STATES = { online: ["Online", "dot good"], snapshot: ["Full copy", "dot info"], disconnected: ["Disconnected", "dot bad"] };
+const REPLICA_STATES = {
+  online: ["Online", "dot good"],
+  snapshot: ["Full copy", "dot info"],
+  disconnected: ["Disconnected", "dot bad"],
+  refused: ["Refused", "dot bad"],
+};
 
 const keys = (value) => `${count(value)} ${value === 1 ? "key" : "keys"}`;
 const amount = (value, unit) => (unit === "keys" ? keys(value) : bytes(value));

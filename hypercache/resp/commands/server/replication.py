@@ -137,7 +137,7 @@ def replica_fields(session: Session) -> dict[str, Any]:
     gateway = session.server.cluster.external_replicas
     if gateway is None:
         return {}
-    fields = _numbered_lines("external_replica", gateway.reports(), omitted=("unsent_stores", "hidden_keys"))
+    fields = _numbered_lines("external_replica", gateway.reports())
     if (position := gateway.position()) is not None:
         fields |= {"master_replid": position[0], "master_repl_offset": position[1], "repl_backlog_active": 1}
     return fields
