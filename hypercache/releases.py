@@ -53,6 +53,9 @@ COMMITS_LEVEL: Final = 8
 WAITING_SLOTS_LEVEL: Final = 8
 """From this level on, a slot waits for the holders that may have its committed writes (`hypercache.cluster_state.elections`)."""
 
+XSETID_CHECK_LEVEL: Final = 8
+"""From this level on, XSETID in a `raft` store refuses an ID below the highest deleted one (`hypercache.raft_stores.batches`)."""
+
 FAST_FAILOVER_LEVEL: Final = 6
 """From this level on, each member records its own timeouts, and a closed port starts a failover (docs/internals/failover.md)."""
 

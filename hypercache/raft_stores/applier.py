@@ -44,7 +44,7 @@ class _Server:
     redis_version = ServerContext.redis_version
     router = None
     steps = None
-    uses_legacy_rules = precedes_level_6 = estimates_stream_nodes = False
+    uses_legacy_rules = precedes_level_6 = precedes_level_8 = estimates_stream_nodes = False
     unsupported: Mapping[str, str] = {}  # the proposer of an entry has checked the features
 
     def __init__(self, table: CommandTable, value_max_bytes: int, report_failure: Callable[[str, Exception], None]) -> None:
@@ -132,7 +132,13 @@ class Applier:
         )
 
     def begin(
-        self, seed: int, *, uses_legacy_rules: bool = False, has_current_rules: bool = False, estimates_stream_nodes: bool = False
+        self,
+        seed: int,
+        *,
+        uses_legacy_rules: bool = False,
+        has_current_rules: bool = False,
+        estimates_stream_nodes: bool = False,
+        precedes_level_8: bool = True,
     ) -> None:
         """Start an entry with the leader's 64-bit random seed.
 
@@ -141,6 +147,7 @@ class Applier:
         self._server.precedes_level_6 = not has_current_rules
         self._server.uses_legacy_rules = uses_legacy_rules
         self._server.estimates_stream_nodes = estimates_stream_nodes
+        self._server.precedes_level_8 = precedes_level_8
         self._server.draw(seed)
         self._reply_bytes = 0
 

@@ -20,8 +20,11 @@ Unit = tuple[int, int, list[list[bytes]]]
 An importer's version includes `hypercache.resp.execution.import_source.IMPORTER_BIT`.
 """
 
-CURRENT_RULES: Final[Unit] = (0, 7, [])
-"""The first unit of a batch from feature level 7 on. No store has the number 0."""
+CURRENT_RULES: Final[Unit] = (0, 8, [])
+"""The first unit of a batch from feature level 8 on. No store has the number 0."""
+
+LEVEL_7_RULES: Final[Unit] = (0, 7, [])
+"""The first unit of a batch of feature level 7, whose XSETID accepts an ID below the highest deleted one."""
 
 LEVEL_6_RULES: Final[Unit] = (0, 6, [])
 """The first unit of a batch of feature level 6, which estimates the sizes of stream nodes."""

@@ -19,12 +19,13 @@ from hypercache.raft_stores._limits import (
     RAFT_GATHER_BYTES,
     RAFT_GATHER_SECONDS,
 )
-from hypercache.raft_stores.batches import CURRENT_RULES, batch_entry, decode_answer, encode_unit
+from hypercache.raft_stores.batches import CURRENT_RULES, LEVEL_7_RULES, batch_entry, decode_answer, encode_unit
 from hypercache.raft_stores.contention import Contention
 from hypercache.raft_stores.evictions import eviction
 from hypercache.raft_stores.read_barrier import ReadBarrier
 from hypercache.raft_stores.read_sets import log_mark, written_by
 from hypercache.raft_stores.reservations import Reservation, Reservations
+from hypercache.releases import FEATURE_LEVEL, XSETID_CHECK_LEVEL
 from hypercache.values import BLOB
 from hypercache.values.rdb import module_code
 
@@ -52,6 +53,7 @@ _NO_WRITER: Final[_Writer] = (1, lambda replies: None)
 """The placeholder writer of an eviction unit."""
 
 _CURRENT_RULES: Final = encode_unit(*CURRENT_RULES)
+_LEVEL_7_RULES: Final = encode_unit(*LEVEL_7_RULES)
 _RULES_WRITER: Final[_Writer] = (0, lambda replies: None)
 
 
@@ -89,6 +91,7 @@ class Gateway:
         clock: IReactorTime,
         *,
         unsupported: Callable[[], Mapping[str, str]] = dict,
+        feature_level: Callable[[], int] = lambda: FEATURE_LEVEL,
         read_refusal: Callable[[], str] = str,
         write_refusal: Callable[[], str] = str,
         decide: Callable[[float], Verdict] | None = None,
@@ -99,6 +102,7 @@ class Gateway:
         self._notify = notify
         # Returns the error reply for each feature that some member lacks: a member that cannot apply a write would diverge.
         self.unsupported = unsupported
+        self._feature_level = feature_level
         self._read_refusal = read_refusal
         self.write_refusal = write_refusal  # returns the error for all writes; empty if writes are accepted
         self._clock = clock
@@ -219,7 +223,8 @@ class Gateway:
             self._gather_timer.cancel()
             self._gather_timer = None
         evicted = self._evictions(counts)
-        units = [_CURRENT_RULES, *evicted.values(), *units]
+        rules = _CURRENT_RULES if self._feature_level() >= XSETID_CHECK_LEVEL else _LEVEL_7_RULES
+        units = [rules, *evicted.values(), *units]
         writers = [_RULES_WRITER, *[_NO_WRITER] * len(evicted), *writers]
         entry = batch_entry(units)
         result = (

@@ -19,7 +19,7 @@ from hypercache.errors import ConfigurationError, MalformedMessageError
 from hypercache.listeners import Listeners
 from hypercache.raft_stores._limits import RAFT_SNAPSHOT_PIECE_BYTES
 from hypercache.raft_stores.applier import Applier
-from hypercache.raft_stores.batches import CURRENT_RULES, LEVEL_3_RULES, LEVEL_6_RULES, decode_batch, encode_answer
+from hypercache.raft_stores.batches import CURRENT_RULES, LEVEL_3_RULES, LEVEL_6_RULES, LEVEL_7_RULES, decode_batch, encode_answer
 from hypercache.raft_stores.snapshot_chunks import END, frame, frame_in_pieces, frames
 from hypercache.resp.execution.batch import batch_keys
 from hypercache.resp.execution.effects import logged_value
@@ -189,9 +189,10 @@ class RaftStores:
         applier, rules = self._applier, units[0] if units else None
         applier.begin(
             seed,
-            uses_legacy_rules=rules not in (LEVEL_3_RULES, LEVEL_6_RULES, CURRENT_RULES),
-            has_current_rules=rules in (LEVEL_6_RULES, CURRENT_RULES),
-            estimates_stream_nodes=rules != CURRENT_RULES,
+            uses_legacy_rules=rules not in (LEVEL_3_RULES, LEVEL_6_RULES, LEVEL_7_RULES, CURRENT_RULES),
+            has_current_rules=rules in (LEVEL_6_RULES, LEVEL_7_RULES, CURRENT_RULES),
+            estimates_stream_nodes=rules not in (LEVEL_7_RULES, CURRENT_RULES),
+            precedes_level_8=rules != CURRENT_RULES,
         )
         replies = []
         for number, resp, requests in units:

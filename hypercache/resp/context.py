@@ -88,7 +88,7 @@ class ServerContext:
 
     redis_version = REDIS_VERSION
     uses_legacy_rules = False  # true only for some Raft log entries (`hypercache.raft_stores.batches.CURRENT_RULES`)
-    precedes_level_6 = estimates_stream_nodes = False  # likewise
+    precedes_level_6 = precedes_level_8 = estimates_stream_nodes = False  # likewise
 
     def __init__(
         self,

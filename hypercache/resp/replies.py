@@ -3,6 +3,8 @@
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
+from hypercache.core._compiled import format_double
+
 OK: Final = b"+OK\r\n"
 """The reply OK."""
 PONG: Final = b"+PONG\r\n"
@@ -123,7 +125,7 @@ def push(resp: int, items: Sequence[bytes]) -> bytes:
 
 def double(resp: int, number: float) -> bytes:
     """Encode a double. In RESP2 it is a bulk string."""
-    formatted = b"%.17g" % number
+    formatted = format_double(number)
     return bulk(formatted) if resp == 2 else b",%b\r\n" % formatted
 
 

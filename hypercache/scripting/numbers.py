@@ -4,6 +4,8 @@ import math
 import struct
 from typing import Final
 
+from hypercache.core._compiled import format_double
+
 
 def float_text(layout: bytes, number: float) -> bytes:
     """Pack a float with a `struct` format such as ``>f`` or ``<d``. An overflow yields infinity."""
@@ -31,6 +33,7 @@ def format_float(conversion: bytes, number: float) -> bytes:
 
 
 FUNCTIONS: Final = {
+    "format_double": format_double,
     "format_float": format_float,
     "float_text": float_text,
     "float_of": float_of,

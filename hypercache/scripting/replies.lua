@@ -1,6 +1,6 @@
 -- Conversion of RESP replies to Lua values, and of script results to RESP replies.
 
-local tools = ...
+local tools, host = ...
 
 local error, rawget, tonumber, tostring, type = error, rawget, tonumber, tostring, type
 local byte, find, format, gsub, sub = string.byte, string.find, string.format, string.gsub, string.sub
@@ -150,7 +150,7 @@ local function truth(value)
 end
 
 local function double(number)
-  local text = number ~= number and 'nan' or format('%.17g', number)
+  local text = host.format_double(number)
   return outer == 2 and bulk(text) or ',' .. text .. '\r\n'
 end
 

@@ -63,12 +63,12 @@ def test_subscribers_receive_all_messages_in_order(start_node: Callable[..., Nod
         Talk(node.resp_port) as own,
         Talk(node.resp_port) as other,
     ):
-        # A client's own message comes after earlier replies, and before the reply to its PUBLISH.
+        # A client's own message comes right after the reply to its PUBLISH.
         own.send("HELLO 3", "SUBSCRIBE a", "PING ready")
         own.read_until(b"ready\r\n")
         own.send("SET key v", "PUBLISH a 1", "GET key", "PUBLISH a 2", "EVAL return{redis.call('PUBLISH','a','3')} 0", "PING end")
         told = [message("a", text) for text in "123"]
-        expected = b"+OK\r\n" + told[0] + b":1\r\n$1\r\nv\r\n" + told[1] + b":1\r\n" + told[2] + b"*1\r\n:1\r\n$3\r\nend\r\n"
+        expected = b"+OK\r\n:1\r\n%b$1\r\nv\r\n:1\r\n%b*1\r\n:1\r\n%b$3\r\nend\r\n" % tuple(told)
         assert own.read_until(b"end\r\n") == expected
 
         # A message published before a request arrives before that request's reply.

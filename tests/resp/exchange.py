@@ -1,11 +1,14 @@
 """Test clients that send raw RESP to an engine or a socket and read complete replies."""
 
+import os
 import random
+import re
 import socket
 from typing import TYPE_CHECKING
 
 from hypercache.resp import RequestParser, ServerContext, Session, built_in_commands, engine_for
 from hypercache.resp.parameters import Parameter, Parameters
+from hypercache.resp.replies import double
 from hypercache.store import Keyspace
 
 if TYPE_CHECKING:
@@ -88,6 +91,17 @@ class EngineClient:
 def request(*args: bytes | str | int) -> bytes:
     parts = [arg if isinstance(arg, bytes) else str(arg).encode() for arg in args]
     return b"*%d\r\n" % len(parts) + b"".join(b"$%d\r\n%b\r\n" % (len(part), part) for part in parts)
+
+
+def with_current_scores(name: bytes | str, reply: bytes) -> bytes:
+    """Rewrite the scores in a reply of Redis 7.0, which prints 17 digits. tests/resp/test_current_replies.py checks the format."""
+
+    def rewritten(match: re.Match[bytes]) -> bytes:
+        number = float(match[2])
+        return double(3 if match[1] == b"," else 2, number) if b"%.17g" % number == match[2] else match[0]
+
+    is_about_scores = os.fsdecode(name).lower().startswith(("z", "bz"))
+    return re.sub(rb"(?m)^(,|\$\d+\r\n)(-?\d+(?:\.\d+)?(?:e[-+]\d+)?)\r\n", rewritten, reply) if is_about_scores else reply
 
 
 class SocketClient:

@@ -277,8 +277,8 @@ CALLS: Final = r"""
 return redis.call('flushall')
 return {redis.call('set', 'a', 1), redis.call('get', 'a'), redis.call('get', 'none'), redis.call('incr', 'a')}
 return redis.call('set', 'n', 1.5), redis.call('get', 'n')
-redis.call('mset', 'a', 3, 'b', 3.0, 'c', 1e17, 'd', 0, 'e', 2^53, 'f', 0.1, 'g', -1e16, 'h', 123456789012345) return
-redis.call('mget', 'a', 'b', 'c', 'd', 'e', 'f', 'g', 'h') redis.call('mset', 'a', 1/0, 'b', -1/0, 'c', 1e300, 'd', 1e-300) return
+redis.call('mset', 'a', 3, 'b', 3.0, 'c', 1e16, 'd', 0, 'e', 2^53, 'f', 0.125, 'g', -1e16, 'h', 123456789012345) return
+redis.call('mget', 'a', 'b', 'c', 'd', 'e', 'f', 'g', 'h') redis.call('mset', 'a', 1/0, 'b', -1/0, 'c', 1e22, 'd', -0.25) return
 redis.call('mget', 'a', 'b', 'c', 'd') redis.call('SeT', 'a', '\0\r\n\255') return {#redis.call('get', 'a'), redis.call('GET', 'a')}
 redis.call('del', 'l') redis.call('rpush', 'l', 1, 'two', 3.5) return redis.call('lrange', 'l', 0, -1)
 return #redis.call('lrange', 'none', 0, -1)

@@ -102,7 +102,6 @@ cdef enum:
     NESTED_MAX_COUNT = 16
     REPLY_MAX_BYTES = 4 << 20
 
-cdef double LUA_NUMBER_MAX = 1e17
 cdef const char* TOO_LONG = b"-ERR the reply is too long for the memory that the script has left\r\n"
 
 cdef struct LuaState:
@@ -260,7 +259,6 @@ cdef class LuaRuntime:
         cdef Argument* name
         cdef const char* text
         cdef char* digits
-        cdef double number
         cdef size_t size
         cdef int index, kind, op = 0
         if not 0 < count <= COMMAND_ARGUMENTS_MAX_COUNT or lua.gc(state, GC_COUNT, 0) > self.kilobytes_max:
@@ -277,14 +275,8 @@ cdef class LuaRuntime:
                 if kind == IS_STRING:
                     text = lua.tolstring(state, index + 1, &size)
                 elif kind == IS_NUMBER:
-                    number = lua.tonumber(state, index + 1)
-                    if not -LUA_NUMBER_MAX < number < LUA_NUMBER_MAX:
-                        return False
                     text = digits = &self.numbers[index * NUMBER_BUFFER_BYTES]
-                    if number == <double><int64_t>number:
-                        size = format_int64(<int64_t>number, digits)
-                    else:
-                        size = snprintf(digits, NUMBER_BUFFER_BYTES, b"%.17g", number)
+                    size = write_double(lua.tonumber(state, index + 1), digits)
                 else:
                     return False
                 reader.add_argument(text, size)

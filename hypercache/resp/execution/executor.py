@@ -292,17 +292,23 @@ class Executor:
         return self._execute_with_push if session.channels or session.reply_mode != REPLY_ON else self._for_store()
 
     def _execute_with_push(self, request: list[bytes]) -> bytes | None:
-        """Run a command that may push messages to its own client. They go after earlier replies and before its own."""
-        session = self._session
-        push, session.push = session.push, self._replies.append
+        """Run a command that may push messages to its own client. As in Redis, they follow its reply."""
+        session, messages = self._session, list[bytes]()
+        push, session.push = session.push, messages.append
         capture = session.push
         try:
+            session.server.channels.flush(session)
+            self._replies += messages
+            messages.clear()
             reply = self._for_store()(request)
             session.server.channels.flush(session)
         finally:
             # The connection may have closed meanwhile.
             if session.push is capture:
                 session.push = push
+        if messages and reply is not None and session.reply_mode == REPLY_ON:
+            return b"".join((reply, *messages))
+        self._replies += messages
         return reply
 
     def _for_store(self) -> Callable[[list[bytes]], bytes | None]:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from hypercache.core._compiled import format_double
 from hypercache.errors import CommandError
 from hypercache.limits import BUSY_SECONDS, MIB
 from hypercache.listeners import Listeners
@@ -57,8 +58,6 @@ _TOO_LONG: Final = b"the reply is too long for the memory that the script has le
 _SLOW_LOAD: Final = b"ERR FUNCTION LOAD timeout"
 _DOLLAR, _COLON, _MINUS = b"$:-"
 _LONG_BYTES: Final = 1 * MIB
-_INTEGER_MAX: Final = 10**17
-"""From this value on, an integer has more digits than Redis' ``%.17g`` format prints."""
 
 
 class ScriptRun(msgspec.Struct, eq=False):
@@ -570,8 +569,6 @@ def _run_on_own_slots(session: Session, entry: Command, request: list[bytes]) ->
 
 def _format_number(value: Any) -> bytes:
     """Format a number as a command argument, as Redis does. Raises TypeError for other types."""
-    if type(value) is int and abs(value) < _INTEGER_MAX:
-        return b"%d" % value
     if type(value) is int or type(value) is float:
-        return b"%.17g" % value
+        return format_double(value)
     raise TypeError

@@ -154,6 +154,7 @@ class RaftWiring:
             stores,
             reactor,
             unsupported=lambda: self.features.unsupported,
+            feature_level=lambda: self.control.state.feature_level,
             read_refusal=lambda: serving.decide(StoreKind.RAFT, Request.READ).error,
             write_refusal=lambda: serving.decide(StoreKind.RAFT, Request.WRITE).error,
             decide=decide,

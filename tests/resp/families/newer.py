@@ -55,4 +55,4 @@ def has_changed_since_7_0(command: list[bytes], request: list[bytes], reply: byt
     if request[:2] == [b"xinfo", b"groups"]:
         # Failed attempts now create the consumer, and the lag accounts for trimmed entries.
         return command[0] in (b"xclaim", b"xautoclaim", b"xreadgroup", b"xtrim") or b"entriesread" in command
-    return reply.startswith(b"-ERR Unbalanced")
+    return reply.startswith((b"-ERR Unbalanced", b"-ERR The ID specified in XSETID is smaller than current"))

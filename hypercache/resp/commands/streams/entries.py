@@ -304,6 +304,8 @@ def xsetid(session: Session, args: list[bytes]) -> bytes:
     value = own(session, args[1], Stream)
     if value is None:
         raise CommandError("ERR no such key")
+    if last_id < value.deleted_id and not session.server.precedes_level_8:
+        raise CommandError("ERR The ID specified in XSETID is smaller than current max_deleted_entry_id")
     if len(value) and last_id < value.top_id:
         raise CommandError("ERR The ID specified in XSETID is smaller than the target stream top item")
     if added is not None and len(value) > added:

@@ -4,6 +4,7 @@ from functools import partial
 from math import isnan
 from typing import TYPE_CHECKING, Any, Final
 
+from hypercache.core._compiled import format_double
 from hypercache.errors import CommandError
 from hypercache.resp.arguments import INT64_MAX, SYNTAX_ERROR, parse_int
 from hypercache.resp.commands._undo import undo_sorted_set_pop
@@ -222,7 +223,7 @@ def zscan(session: Session, args: list[bytes]) -> bytes:
         args,
         SortedSet,
         lambda value: value.members,
-        lambda value, member: (member, b"%.17g" % value[member]),
+        lambda value, member: (member, format_double(value[member])),
         members_option=b"NOSCORES",
     )
 

@@ -7,7 +7,7 @@ import pytest
 
 from hypercache.values import decoded
 from tests.conftest import seeds
-from tests.resp.exchange import EngineClient, SocketClient, request
+from tests.resp.exchange import EngineClient, SocketClient, request, with_current_scores
 from tests.resp.execution.test_engine_parity import PythonClient, everything_of
 
 if TYPE_CHECKING:
@@ -131,7 +131,7 @@ def test_random_commands_match_redis(redis_port: int, family: str, seed: int) ->
         answered.append((words, ours.run(*words)))
     redis.socket.sendall(b"".join(request(*words) for words, _ in answered))
     for words, got in answered:
-        assert shown(words, got) == shown(words, redis.reply()), words
+        assert shown(words, got) == shown(words, with_current_scores(words[0], redis.reply())), words
     assert not ours.failures
     redis.close()
 

@@ -54,7 +54,7 @@ def test_deleted_entries_stay_pending_and_are_passed_only_once(client: EngineCli
 
 
 def test_a_deleted_entry_that_is_added_again_can_be_claimed(client: EngineClient) -> None:
-    for line in ("xdel s 3 4 5", f"{READ} claim 4000 streams s >", "xsetid s 2", "xadd s 3 f w"):
+    for line in ("xdel s 3 4 5", f"{READ} claim 4000 streams s >", "xsetid s 5 maxdeletedid 0-1", "xsetid s 2", "xadd s 3 f w"):
         run(client, line)
     assert run(client, f"{READ} claim 4000 streams s >") == "s 3-0 f w 5000 2"
 

@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from hypercache.core.dumps import crc64
-from hypercache.raft_stores.batches import CURRENT_RULES, LEVEL_3_RULES, LEVEL_6_RULES, Unit, encode_unit
+from hypercache.raft_stores.batches import CURRENT_RULES, LEVEL_3_RULES, LEVEL_6_RULES, LEVEL_7_RULES, Unit, encode_unit
 from hypercache.raft_stores.command_replay import Replayer
 from hypercache.store.operation_log import encoded_command
 from hypercache.values import Encoded, decoded, encoded, rdb
@@ -129,7 +129,16 @@ def test_a_raft_store_applies_entries_without_rules_by_the_legacy_rules(
     assert (len(group.consumers), group.entries_read) == (consumers, read)
 
 
-RULES = [(CURRENT_RULES, True), (LEVEL_6_RULES, True), (LEVEL_3_RULES, False), (NO_RULES, False)]
+RULES = [(CURRENT_RULES, True), (LEVEL_7_RULES, True), (LEVEL_6_RULES, True), (LEVEL_3_RULES, False), (NO_RULES, False)]
+
+
+@pytest.mark.parametrize(("level", "last_id"), [(7, (1, 5)), (8, (2, 0))])
+def test_xsetid_refuses_an_id_below_a_deleted_one_from_level_8_on(level: int, last_id: tuple[int, int]) -> None:
+    node = raft_node()
+    node.gateway._feature_level = lambda: level
+    for line in ("xadd s 1 f v", "xadd s 2 f v", "xdel s 2", "xsetid s 1-5"):
+        node.run(*line.split())
+    assert node.store().peek(b"s").last_id == last_id
 
 
 @pytest.mark.parametrize(("rules", "is_current"), RULES)

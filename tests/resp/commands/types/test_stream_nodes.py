@@ -5,7 +5,7 @@ import random
 import msgspec
 import pytest
 
-from hypercache.raft_stores.batches import CURRENT_RULES, LEVEL_6_RULES, Unit
+from hypercache.raft_stores.batches import CURRENT_RULES, LEVEL_6_RULES, LEVEL_7_RULES, Unit
 from hypercache.raft_stores.command_replay import Replayer
 from hypercache.values import Encoded, decoded, encoded, rdb
 from hypercache.values.encoding_limits import Packing
@@ -76,7 +76,7 @@ def test_a_node_of_release_0_6_is_encoded_as_before_and_measured_when_it_grows()
     assert loaded == expected
 
 
-@pytest.mark.parametrize(("rules", "expected"), [(CURRENT_RULES, [100]), (LEVEL_6_RULES, [36, 36, 28])])
+@pytest.mark.parametrize(("rules", "expected"), [(CURRENT_RULES, [100]), (LEVEL_7_RULES, [100]), (LEVEL_6_RULES, [36, 36, 28])])
 def test_a_raft_store_estimates_sizes_in_entries_of_level_6(
     monkeypatch: pytest.MonkeyPatch, rules: Unit, expected: list[int]
 ) -> None:

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from hypercache.store.eviction import LeastFrequentlyUsed
 from tests.resp.data_commands import COMMAND, COMMANDS, STATES
-from tests.resp.exchange import EngineClient, SocketClient, request
+from tests.resp.exchange import EngineClient, SocketClient, request, with_current_scores
 from tests.resp.families.newer import has_changed_since_7_0
 from tests.store.counters import Counter
 
@@ -38,7 +38,7 @@ class Pair:
             self.ours.run("hello", 3)
 
     def both(self, *args: bytes | str | int) -> tuple[bytes, bytes]:
-        expected = self.redis.run(*args)
+        expected = with_current_scores(args[0], self.redis.run(*args))
         self.ours.now_ms = int(time.time() * 1000)
         return expected, self.ours.run(*args)
 
@@ -54,7 +54,7 @@ class Pair:
         The commands are pipelined to Redis, because round trips would dominate the test time.
         """
         self.redis.socket.sendall(b"".join(request(*args) for args in commands))
-        expected = [self.redis.reply() for _ in commands]
+        expected = [with_current_scores(args[0], self.redis.reply()) for args in commands]
         self.ours.now_ms = int(time.time() * 1000)
         return [(args, reply, self.ours.run(*args)) for args, reply in zip(commands, expected, strict=True)]
 
