@@ -43,8 +43,8 @@ class System(ABC):
         create_credentials(setup, self._directory)
 
     def ask(self, server: Server, *words: object) -> Any:
-        """Run a command."""
-        with self.setup.client(server) as client:
+        """Run a command. CLUSTER goes to the port for Redis Cluster clients."""
+        with self.setup.client(server, is_cluster=words[0] == "CLUSTER") as client:
             return client.execute_command(*words)
 
     def cpu_seconds(self) -> float:

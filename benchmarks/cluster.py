@@ -86,7 +86,8 @@ class _Runs:
 
 def _measure(target: _Target, command: str, depth: int, requests: int) -> _Cost:
     entry, others = target.nodes[0], target.nodes[1:]
-    words = ["redis-benchmark", "-p", str(entry.port), "-t", command.lower(), "-c", _CLIENTS, "-r", _KEYS, "-d", "64"]
+    port = entry.redis_cluster_port if target.direct else entry.port
+    words = ["redis-benchmark", "-p", str(port), "-t", command.lower(), "-c", _CLIENTS, "-r", _KEYS, "-d", "64"]
     words += ["-P", str(depth), "-n", str(requests), "-q", *(("--cluster",) if target.direct else ())]
     before = [cpu_seconds([entry]), cpu_seconds(others)]
     output = subprocess.run(words, capture_output=True, text=True, check=True).stdout
@@ -115,8 +116,6 @@ def run(rounds: int, quick: bool) -> list[Row]:
             for depth in _REQUESTS:
                 rows += _forwarded(runs, _Target(three.nodes), one, depth)
             rows += _together(runs, _Target(three.nodes, direct=True), one, "one copy of each key")
-        with cluster(_NODES, *_ONE_COPY, "cluster.routing=redirect") as three:
-            rows += _together(runs, _Target(three.nodes, direct=True), one, "one copy, redirect")
         with cluster(_NODES) as three:
             rows += _forwarded(runs, _Target(three.nodes), one, _DEPTH, ", three copies")
             rows += _together(runs, _Target(three.nodes, direct=True), one, "three copies")

@@ -53,7 +53,8 @@ def run(rounds: int, quick: bool) -> list[Measurement]:
 
 def _cost(servers: Sequence[Server], command: str, depth: int, count: int, *, is_cluster: bool) -> float:
     """Return the CPU microseconds per request, for all servers together."""
-    words = ["redis-benchmark", *(["--cluster"] if is_cluster else []), "-p", str(servers[0].port), "-t", command.lower(), "-q"]
+    port = servers[0].redis_cluster_port if is_cluster else servers[0].port
+    words = ["redis-benchmark", *(["--cluster"] if is_cluster else []), "-p", str(port), "-t", command.lower(), "-q"]
     words += ["-c", "50", "-d", "64", "-r", str(_KEYS_COUNT), "-P", str(depth), "-n", str(count)]
     before = cpu_seconds(servers)
     subprocess.run(words, capture_output=True, check=True)

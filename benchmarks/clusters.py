@@ -38,6 +38,7 @@ class Cluster:
         self._twistd = twistd
         self._started: dict[str, subprocess.Popen[bytes]] = {}
         self._admin: dict[int, int] = {}
+        self._redis_cluster_ports: dict[int, int] = {}
 
     def add(self, *settings: str) -> Server:
         """Start another node, with more settings, and wait until it accepts clients. It may not have its slots yet."""
@@ -45,7 +46,8 @@ class Cluster:
         resp, listen, admin = free_port(), free_port(), free_port()
         command = [self._twistd, "-n", "--pidfile=", "hypercache", "node"]
         command += [f"--resp={resp}", f"--listen={listen}", f"--admin={admin}", f"--data-dir={self._directory / str(number)}"]
-        settings = (f"node.name=n{number}", *self._settings, *settings)
+        self._redis_cluster_ports[resp] = free_port()
+        settings = (f"node.name=n{number}", f"resp_cluster.listen={self._redis_cluster_ports[resp]}", *self._settings, *settings)
         command += [word for each in settings for word in ("--set", each.format(id=number + 1))]
         if self.nodes:
             command.append(f"--join=127.0.0.1:{self.nodes[0].cluster_port}")
@@ -67,7 +69,9 @@ class Cluster:
         with path.open("a") as log:
             process = self._started[name] = subprocess.Popen(command, stdout=log, stderr=subprocess.STDOUT)
         wait_for(lambda: answers(resp) and answers(self._admin[resp]), f"node {name}")
-        return Server(name, process, resp, listen, path)
+        server = Server(name, process, resp, listen, path)
+        server.redis_cluster_port = self._redis_cluster_ports[resp]
+        return server
 
     def page(self, node: Server, path: str) -> bytes:
         """Return a page of a node's admin port; empty if it does not respond."""

@@ -39,6 +39,7 @@ class Server:
         self.log = log  # its standard output and error
         self.port = port
         self.cluster_port = cluster_port
+        self.redis_cluster_port = port  # for Redis Cluster clients
         self.pid = process.pid
         self._popen = process
         self._process = psutil.Process(process.pid)

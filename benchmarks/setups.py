@@ -46,10 +46,11 @@ class Setup(msgspec.Struct, frozen=True):
     sharding: str = "on"
     log: bool = False
 
-    def client(self, server: Server) -> Any:
+    def client(self, server: Server, *, is_cluster: bool = False) -> Any:
         """Return a client with all permissions."""
         password = PASSWORD if self.production else None
-        client = redis.Redis(port=server.port, password=password, ssl=self.tls, ssl_cert_reqs=None, ssl_check_hostname=False)
+        port = server.redis_cluster_port if is_cluster else server.port
+        client = redis.Redis(port=port, password=password, ssl=self.tls, ssl_cert_reqs=None, ssl_check_hostname=False)
         # The replies of CLUSTER commands are needed as they are.
         client.response_callbacks.pop("CLUSTER", None)
         return client
@@ -102,9 +103,8 @@ def running(setup: Setup, peers_max: int | None = None) -> Iterator[dict[str, li
 
 def primary_first(setup: Setup, nodes: list[Server], store: str = "0") -> list[Server]:
     """Return our nodes, starting with the primary of an unsharded store."""
-    selected = setup.client(nodes[0]).pipeline(transaction=False).execute_command("SELECT", store)
-    primary = selected.execute_command("CLUSTER", "SLOTS").execute()[1][0][2][2]
-    return sorted(nodes, key=lambda each: setup.client(each).execute_command("CLUSTER", "MYID") != primary)
+    _, port = setup.client(nodes[0]).execute_command("SENTINEL", "get-master-addr-by-name", store)
+    return sorted(nodes, key=lambda each: each.port != int(port))
 
 
 def create_credentials(setup: Setup, directory: Path) -> None:

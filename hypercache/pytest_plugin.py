@@ -42,6 +42,7 @@ class RunningNode:
         nodes: in the fixture's value, all nodes of the cluster, starting with this one.
         cluster_address: HOST:PORT of the cluster port.
         admin_url: the URL of the admin port, to which a path such as ``/metrics`` is added.
+        redis_cluster_port: the number of the port for Redis Cluster clients.
     """
 
     host: str
@@ -52,6 +53,7 @@ class RunningNode:
     nodes: tuple[RunningNode, ...] = field(default=(), compare=False, repr=False)
     cluster_address: str = field(default="", compare=False, repr=False)
     admin_url: str = field(default="", compare=False, repr=False)
+    redis_cluster_port: int = field(default=0, compare=False, repr=False, kw_only=True)
     _owner: Any = field(default=None, compare=False, repr=False)  # the `_TestCluster`
     _index: int = field(default=0, compare=False, repr=False)
 
@@ -110,6 +112,7 @@ class _TestCluster:
                 member.pid,
                 cluster_address=f"{HOST}:{member.ports['cluster']}",
                 admin_url=f"http://{HOST}:{member.ports['admin']}",
+                redis_cluster_port=member.ports["resp_cluster"],
                 _owner=self,
                 _index=index,
             )

@@ -44,6 +44,7 @@ DIFFERENCES = {
     "client|pause": "lets AUTH and SENTINEL CKQUORUM run; `raft` stores keep expiring keys",
     "client|tracking": "works for [keys on any node](../guide/clients.md#client-side-caching)",
     "cluster|addslots": "is refused, because slots are assigned automatically",
+    "cluster|info": "and the other CLUSTER commands need the [Redis Cluster port](../guide/clients.md#the-two-client-ports)",
     "commandlog|get": "lists the [slow and large commands](../guide/latency.md#slow-and-large-commands) that this node ran",
     "config|rewrite": "is refused; a node never edits its configuration file",
     "config|set": "changes [parameters that concern data](../guide/configuration.md#config-get-and-config-set) on all nodes",
@@ -92,7 +93,6 @@ DIFFERENCES = {
         "DUMP omits `inactive`, so that Redis 7.0 can restore the stream"
     ),
     "zscan": "also has Valkey's NOSCORES",
-    "zscore": "and others print scores with 17 digits, as Redis 7.0 does: `3.1000000000000001` is the same double as `3.1`",
 }
 
 MISSING = {
@@ -119,6 +119,7 @@ Differences from Redis are listed below each table.
 | HYPERCACHE.FETCH, HYPERCACHE.RELEASE, `SET … IFLEASE` | [fill leases](../guide/caching.md#fill-leases) |
 | HYPERCACHE.TAG, the option TAGS of SET and RESTORE | [invalidation by tags](../guide/caching.md#tags) |
 | HYPERCACHE.NODE | [add and remove nodes](../guide/operating.md#add-and-remove-nodes) |
+| HYPERCACHE.CLUSTER | [the topology at any port](client-compatibility.md#cluster-commands) |
 | HYPERCACHE.CONFIG | [cluster-wide parameters](../guide/configuration.md#cluster-wide-values-and-the-settings) |
 | HYPERCACHE.TRACE | [tracing](../guide/tracing.md) |
 | HYPERCACHE.REMOTE | [standby clusters](../guide/standby.md#commands) |

@@ -111,7 +111,7 @@ def pytest_configure(config):
     from tests import conftest
     ask = conftest._get_info
     version = {"redis_version": "8.0.0"} if all("/test_search.py" in each for each in config.args) else {}
-    conftest._get_info = lambda url: {**ask(url), "cluster_enabled": 0, **version}
+    conftest._get_info = lambda url: {**ask(url), **version}
 
 
 @pytest.hookimpl(wrapper=True)
@@ -133,7 +133,7 @@ def pytest_collection_modifyitems(config, items):
 """A plug-in for redis-py's tests.
 
 Some would connect to ports and hosts that they take for granted: they reach the one server, and what they listen at themselves.
-A node says that it is one of a cluster, and is to be tried as any other client sees it. Of the modules, JSON and search are tested.
+Of the modules, JSON and search are tested.
 Search follows Redis 8.0, which has another default scorer than the version in INFO. Its tests with the mark ``fixed_client``
 choose their own protocol, and some fail if ``--protocol 3`` overrides it. An error is reported with the one that led to it.
 """
@@ -154,9 +154,12 @@ ON_THREE_NODES: Final = (
     "BLPOP unblock but the key is expired and then block again - reprocessing command",
     "Keyspace notifications: evicted events",
     "Tracking invalidation message is not interleaved with multiple keys response",
+    "publish to self inside multi",
+    "publish to self inside script",
+    "unsubscribe inside multi, and publish to self",
 )
 """Tests that fail only at a node that is not the primary. DEBUG SLEEP in a transaction, CONFIG SET maxmemory and DEBUG
-SET-ACTIVE-EXPIRE do not apply to the primary."""
+SET-ACTIVE-EXPIRE do not apply to the primary. The messages of a forwarded command arrive before its reply."""
 
 EMPTY: Final = frozenset(
     """aofrw client-eviction fuzzer hash-field-expire info-keysizes io-threads lazyfree list-2 maxmemory memefficiency mptcp

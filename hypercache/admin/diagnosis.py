@@ -30,7 +30,7 @@ SHARED_SETTINGS: Final = (
         "persistence.mode",
         "persistence.fsync",
     ),
-    *("cluster.sharding", "cluster.routing", "cluster.heartbeat", "cluster.max_frame"),
+    *("cluster.sharding", "cluster.heartbeat", "cluster.max_frame"),
     "cluster.failover_after",
     *("replication.replicas", "replication.lease", "raft.heartbeat", "raft.election", "raft.voters", "raft.out_after"),
     *("security.auth", "compression.codec", "loading.loader"),

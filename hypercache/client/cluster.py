@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from twisted.internet.interfaces import IReactorTime
+    from twisted.python.failure import Failure
 
     from hypercache.client.command_info import CommandTable
     from hypercache.client.connection import Connection
@@ -131,7 +132,8 @@ class Cluster:
             self.default_link.ensure_connected()
             return
         self._last_refresh = self._clock.seconds()
-        requests = [connection.request("CLUSTER", "SLOTS"), connection.request("HYPERCACHE.NODE", "LIST")]
+        slots = connection.request("HYPERCACHE.CLUSTER", "SLOTS").addErrback(_query_cluster_slots, connection)
+        requests = [slots, connection.request("HYPERCACHE.NODE", "LIST")]
         if not self.is_known:
             requests.append(connection.request("COMMAND"))
         DeferredList(requests, consumeErrors=True).addCallback(self._apply_topology)
@@ -160,3 +162,9 @@ class Cluster:
                 for connection in link.close():
                     connection.close()
         self._on_change(False)
+
+
+def _query_cluster_slots(failure: Failure, connection: Connection) -> Deferred[Any]:
+    """Ask a server without HYPERCACHE.CLUSTER, such as a node of a Redis Cluster or of release 0.7.0."""
+    failure.trap(CommandError)
+    return connection.request("CLUSTER", "SLOTS")

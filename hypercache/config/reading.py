@@ -44,6 +44,8 @@ _REMOVED: Final = MappingProxyType(
         "cluster.on_partition": "a node that is cut off from the majority always refuses commands",
         "search.relevance": "text queries are always ranked and stemmed",
         "resp.replica_json": "add json to resp.replica_supports",
+        "cluster.routing": "resp.listen always forwards commands, and resp_cluster.listen replies -MOVED",
+        "resp.standalone": "resp.listen is always a standalone server, and resp_cluster.listen is a Redis Cluster",
     }
 )
 """What applies instead of each setting of the previous release that is gone. A node ignores it, so that an upgrade goes on."""

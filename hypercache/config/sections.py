@@ -66,7 +66,6 @@ class RespSettings(_Section, frozen=True):
     notify_keyspace_events: str = ""
     busy_reply_threshold: Annotated[float, Spec(unit="seconds", max=_INT_MAX // 1000)] = limits.BUSY_SECONDS
     acl_pubsub_default: Annotated[str, Spec(choices=("resetchannels", "allchannels"))] = "resetchannels"
-    standalone: Annotated[str, Spec(choices=("auto", "always", "never"))] = "auto"
     role: Annotated[str, Spec(choices=("auto", "actual"))] = "auto"
     sentinel_names: tuple[str, ...] = ("mymaster",)
     sentinel_auth: bool = True
@@ -118,7 +117,6 @@ class ClusterSettings(_Section, frozen=True):
     batch_delay: Annotated[float, Spec(unit="seconds")] = 0.0
     streams_max: Annotated[int, Spec(min=1)] = limits.STREAMS_MAX_COUNT
     vnodes: Annotated[int, Spec(min=1, max=limits.VNODES_MAX_COUNT)] = limits.VNODES_COUNT
-    routing: Annotated[str, Spec(choices=("forward", "redirect"))] = "forward"
     sharding: Annotated[str, Spec(choices=("on", "off"))] = "off"
     relay: bool = True
     forward_timeout: Annotated[float, Spec(unit="seconds", min=0.1)] = limits.FORWARD_TIMEOUT_SECONDS

@@ -318,8 +318,7 @@ class Sentinel:
 
     def _is_referred(self, session: Session, store: str) -> bool:
         since_ms, until_ms = self._referrals.get((host_of(session), store), (0, 0))
-        # StackExchange.Redis sends no writes to a replica.
-        return since_ms <= session.connected_ms and session.keyspace.now_ms < until_ms and not is_stack_exchange(session)
+        return since_ms <= session.connected_ms and session.keyspace.now_ms < until_ms
 
     # Authentication
 
@@ -340,8 +339,3 @@ def _serves_all_users(source: Source, session: Session) -> bool:
 def host_of(session: Session) -> str:
     """Return the host that a client connects from."""
     return session.address.rpartition(":")[0]
-
-
-def is_stack_exchange(session: Session) -> bool:
-    """Return True if the client is StackExchange.Redis. Applications may append suffixes to its name."""
-    return session.library_name.startswith(b"SE.Redis")

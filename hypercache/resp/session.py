@@ -134,7 +134,7 @@ class Session:
         # `forwarded`: the commands come from a node that considers this one their primary, so they are never forwarded again.
         # `scripted`: the commands come from a script.
         self.clustered = self.forwarded = self.scripted = False
-        self.nesting = 0  # the depth, if the commands come from a plug-in's command or a peer; neither follows redirects
+        self.nesting = 0  # the depth, if the commands come from a plug-in's command
         self.current_request: list[bytes] | None = None  # the client's current top-level request; only its reply may be deferred
         self.origin_link: object | None = None  # for a forwarded session, the link to the originating node
         # Reports the client of the current command, or None if that is unknown. None if the session has its client's identity.

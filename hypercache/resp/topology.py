@@ -27,7 +27,6 @@ class TopologyNode(msgspec.Struct, frozen=True):
     is_down: bool = False  # the cluster has declared it dead
     is_suspected: bool = False  # this node suspects it
     is_linked: bool = True  # a link to it is up; always True for this node
-    plain_port: int = 0  # for this node, the standalone port if cluster clients use a separate port; otherwise 0
     replica_of: int = 0  # the primary of an unsharded store, if this node is one of its live replicas; otherwise 0
 
 
@@ -97,13 +96,12 @@ class StandaloneTopology:
         return []
 
 
-def format_node_id(node_id: int, *, plain: bool = False) -> bytes:
+def format_node_id(node_id: int) -> bytes:
     """Format a node ID for cluster clients: 40 hexadecimal digits that end with the ID.
 
-    Many tools show only the first 8 digits, so the ID is prefixed with its hash. ``plain`` yields a different ID, for the node's
-    standalone port if that is listed separately.
+    Many tools show only the first 8 digits, so the ID is prefixed with its hash.
     """
-    return b"%0*x%0*x" % (_HALF_DIGITS, xxh64_intdigest(b"%d" % node_id, int(plain)), _ID_DIGITS - _HALF_DIGITS, node_id)
+    return b"%0*x%0*x" % (_HALF_DIGITS, xxh64_intdigest(b"%d" % node_id), _ID_DIGITS - _HALF_DIGITS, node_id)
 
 
 def node_of(hex_id: bytes) -> int:

@@ -299,7 +299,6 @@ def _build_server(env: NodeEnvironment, data: DataParts, cluster: ClusterParts) 
         "replication": stats.replication,
         "raft": stats.raft,
         "persistence": data.persistence.stats,
-        "cluster": lambda: {"cluster_enabled": 1},
         **routing.sections,
     }
     services = routing.services | Services(

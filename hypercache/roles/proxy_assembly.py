@@ -81,8 +81,6 @@ def assemble_proxy(
     sections = {
         "replication": lambda: membership_info(identity, port),
         "proxy": data_path.stats,
-        # Clients see a single server that has all keys.
-        "cluster": lambda: {"cluster_enabled": 0},
     }
     services = data_path.services.copy()
     services["plugins"] = port.plugin_host.running

@@ -104,7 +104,6 @@ class Router:
         ring: provides the slot assignment.
         replicas: the replica count for stores that do not set their own.
         link_to: returns the link to a member; None if it is unreachable.
-        redirect: send MOVED to all clients instead of forwarding. Redis Cluster clients are always redirected.
         client_address: returns a node's client host and port; None if unknown.
         timeout: the timeout of a forwarded command, in seconds.
         handover: tracks this node's slots that still await handover from their previous primary; None if there are never any.
@@ -131,7 +130,6 @@ class Router:
         replicas: int,
         link_to: Callable[[int], PeerLink | None],
         clock: IReactorTime,
-        redirect: bool = False,
         client_address: Callable[[int], tuple[str, int] | None],
         timeout: float = FORWARD_TIMEOUT_SECONDS,
         tracer: Tracer | None = None,
@@ -160,7 +158,6 @@ class Router:
         self._seen_waiting: object = None
         self._replicas = replicas
         self._clock = clock
-        self._redirect = redirect
         # The last ring that this router has noticed, and the reactor time at which it did.
         self._last_view = ring.view
         self._changed_at = self._woken_at = -inf
@@ -393,7 +390,7 @@ class Router:
         store: Any = session.store
         if store.guard is not None:
             return ()
-        if self._redirects(session) or session.import_source or self.waiting_of(store) is not None:
+        if session.clustered or session.import_source or self.waiting_of(store) is not None:
             return ()
         if self.halted or session.forwarded or session.trace is not None or session.reply_mode != REPLY_ON:
             return ()
@@ -408,7 +405,7 @@ class Router:
             return ()
         if self.waiting_of(store) is not None:
             return ()
-        return _NOWHERE if session.forwarded or self._redirects(session) else self.primaries(store)
+        return _NOWHERE if session.forwarded or session.clustered else self.primaries(store)
 
     def _until(self, session: Session) -> float:
         """Return until when commands may wait here for memory; 0 for no limit. A forwarding node needs its response in time."""
@@ -434,7 +431,7 @@ class Router:
                 slots = [slot_of(request[pos]) for pos in key_positions(entry, request)]
                 if not slots and self._uses_one_primary(session) and not _is_for_this_node(entry):
                     slots = [0]
-                if passed and not self._redirects(session):
+                if passed and not session.clustered:
                     passed.update(slots)
                 for slot in slots:
                     if slot in passed or (
@@ -495,7 +492,7 @@ class Router:
         waiting = self.waiting_of(store)
         deferred: list[CommandTask] = []
         returned = ""  # the error that has returned a forwarded command. The later ones must not overtake it
-        redirects = self._redirects(session)
+        redirects = session.clustered
         for task in tasks:
             entry, request = task.entry, task.request
             slot = only_slot(entry, request)
@@ -560,7 +557,7 @@ class Router:
                 here.append(task)
             elif session.forwarded:
                 task.refuse(self._moved(0, primary))
-            elif self._redirects(session) and (moved := self.elsewhere(session, entry, task.request)).startswith("MOVED"):
+            elif session.clustered and (moved := self.elsewhere(session, entry, task.request)).startswith("MOVED"):
                 task.refuse(moved)
             else:
                 remote.append(task)
@@ -590,10 +587,6 @@ class Router:
         if node in (NO_NODE, self._ring.view.own_id) or (session.readonly and self._may_read_here(store, entry, request, slot)):
             return ""
         return self._moved(slot, node) if self._ring_has_propagated() and self._client_address(node) else ""
-
-    def _redirects(self, session: Session) -> bool:
-        """Return whether a client gets redirects instead of having its commands forwarded or split."""
-        return (self._redirect and not session.nesting) or session.clustered
 
     def on_ring_changed(self) -> None:
         """If the ring has changed, note the time and retry the commands that wait for a new primary."""
@@ -714,7 +707,7 @@ class Router:
         def done(replies: list[bytes]) -> None:
             moved = []
             for task, reply in zip(tasks, replies, strict=True):
-                if must_reroute(reply) and not (session.forwarded or self._redirects(session)):
+                if must_reroute(reply) and not (session.forwarded or session.clustered):
                     moved.append(task)
                 elif task.lost is not None and reply[:1] == b"-" and not may_run():
                     # A failed fetch or wait refuses a command without `call`.

@@ -27,9 +27,9 @@ STORAGE_TIER_ERROR: Final = "ERR a store with a storage tier cannot have indexes
 _log = Logger()
 
 
-def no_such_index(name: bytes, redis_text: str = "Unknown index name") -> CommandError:
+def no_such_index(name: bytes) -> CommandError:
     """Return the error for a missing index. Clients look for either of its two texts."""
-    return CommandError(f"ERR no such index {quoted(name)}: {redis_text}")
+    return CommandError(f"ERR no such index {quoted(name)}: Unknown index name")
 
 
 @implementer(IKeyObserver)

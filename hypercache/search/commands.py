@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from hypercache.errors import CommandError
-from hypercache.resp.replies import OK, bulks, error
+from hypercache.resp.replies import OK, bulks
 from hypercache.resp.reply_limit import check_reply_size
 from hypercache.resp.shares import Shares, call, decode_reply, gather_command, has_key_access, require_key_access
 from hypercache.resp.table import command
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
 # Without ERR, as in Redis: programs compare the whole text.
 _ALREADY_EXISTS: Final = "Index already exists"
-_UNKNOWN_INDEX: Final = "Unknown Index name"
+_UNKNOWN_INDEX: Final = "Unknown Index name"  # exactly as in Redis: clients compare the whole error of FT.DROPINDEX
 # By the ACL categories that they have in Redis 8, besides @search and @slow.
 _UNSUPPORTED_COMMANDS: Final = {
     "": (
@@ -98,11 +98,6 @@ def ft_create(session: Session, args: list[bytes]) -> Any:
     return Shares(check_numpy, [], store_definition) if schema.has_vectors else store_definition()
 
 
-def _adapt_drop_reply(session: Session, reply: bytes) -> bytes:
-    """A node cannot recognize the client of a proxy, so the proxy words the error for node-redis."""
-    return error(_UNKNOWN_INDEX) if _is_node_redis(session) and reply.startswith(b"-ERR no such index ") else reply
-
-
 @_command(
     "ft.dropindex",
     -2,
@@ -113,7 +108,6 @@ def _adapt_drop_reply(session: Session, reply: bytes) -> bytes:
     cluster_wide=True,
     timeout=DELETE_TIMEOUT_SECONDS,
     belongs="search dangerous",
-    adapt_reply=_adapt_drop_reply,
 )
 def ft_dropindex(session: Session, args: list[bytes]) -> Any:
     """Delete the documents first, so that an interrupted command can be repeated."""
@@ -126,24 +120,15 @@ def ft_dropindex(session: Session, args: list[bytes]) -> Any:
         raise CommandError("ERR syntax error: the only option of FT.DROPINDEX is DD")
     definition = catalog.definitions.get(name)
     if definition is None:
-        raise _nothing_to_drop(session, name)
+        raise CommandError(_UNKNOWN_INDEX)
 
     return _delete_documents(session, name, definition, b"") if deletes_documents else _drop_definition(session, name, definition)
 
 
 def _drop_definition(session: Session, name: bytes, definition: bytes) -> Generator[Any, Any, bytes]:
     if not (yield catalog_of(session).view.metadata.compare_and_set(name, definition, None)):
-        raise _nothing_to_drop(session, name)
+        raise CommandError(_UNKNOWN_INDEX)
     return OK
-
-
-def _nothing_to_drop(session: Session, name: bytes) -> CommandError:
-    return CommandError(_UNKNOWN_INDEX) if _is_node_redis(session) else no_such_index(name, _UNKNOWN_INDEX)
-
-
-def _is_node_redis(session: Session) -> bool:
-    """redis-om for Node drops an index before it creates one, and compares the whole error with that of Redis."""
-    return session.library_name.startswith(b"node-redis")
 
 
 def _delete_documents(session: Session, name: bytes, definition: bytes, start: bytes) -> Shares:

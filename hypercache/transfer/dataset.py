@@ -59,7 +59,7 @@ def _primaries_of(server: Connection) -> dict[int, tuple[str, int]]:
 
 
 def _forwards(server: Connection, by_slot: Mapping[int, tuple[str, int]]) -> bool:
-    """Return whether a server answers for all primaries, as HyperCache's plain port does. Its SCAN then has all keys."""
+    """Return whether a server answers for all primaries, as the plain port of 0.7.0 does. Its SCAN then has all keys."""
     info = server.info("server")
     if "hypercache_version" in info and info.get("redis_mode") == "cluster":
         # This port forwards only for a moment after a change of the ring, and never lists the keys of other nodes.

@@ -36,7 +36,7 @@ _FATAL: Final = {
     "OOM": "raise memory.maxmemory",
     "NOPERM": "use a user with all permissions",
     "MISCONF": "free disk space",
-    "MOVED": "use the plain client port of a node with cluster.routing = forward, or a proxy",
+    "MOVED": "use the plain client port of a node, or a proxy",
     "READONLY": "see that node's log",
 }
 _RESTORE_PARTS: Final = b"HYPERCACHE.RESTOREPARTS"

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 import pytest_twisted
 from twisted.internet.address import IPv4Address
-from twisted.internet.defer import DeferredList, ensureDeferred, gatherResults
+from twisted.internet.defer import ensureDeferred, gatherResults
 from twisted.web.test.requesthelper import DummyRequest
 
 from hypercache.admin._limits import ADMIN_BODY_MAX_BYTES
@@ -142,18 +142,6 @@ def test_required_client_certificates_apply_to_logins():
 def test_unprintable_bytes_are_escaped_and_long_ones_cut():
     assert display("é\0\u202e".encode() + b"\xff") == "é\\x00\\u202e\\xff"
     assert display(b"abcdef", 2) == "ab… (4 more bytes)"
-
-
-@pytest.mark.medium
-@pytest_twisted.ensureDeferred
-async def test_keys_can_be_browsed_where_clients_are_redirected(cluster):
-    first, second = await cluster(2, "cluster.routing=redirect", "cluster.sharding=on")
-    names = {f"key:{number}" for number in range(12)}
-    for name in names:
-        await DeferredList([node.set(name, name) for node in (first, second)], consumeErrors=True)
-    call = await log_in(second)
-    assert {row["name"] for row in (await call("keys"))["rows"]} == names
-    assert {(await call("key", key=encoded(name)))["text"] for name in names} == names
 
 
 async def check_values(first, call):

@@ -1,4 +1,6 @@
-"""Uses every kind of client with the installed Python and redis-py: ``compatibility_app.py PORT TLS_PORT CA_FILE``.
+"""Uses every kind of client with the installed Python and redis-py.
+
+Usage: ``compatibility_app.py PORT CLUSTER_PORT TLS_PORT TLS_CLUSTER_PORT CA_FILE``.
 
 It has no ``from __future__ import annotations``, because Python 3.14 evaluates annotations lazily without it.
 """
@@ -18,7 +20,8 @@ from hypercache_caching import cached, cached_batch
 if TYPE_CHECKING:
     from decimal import Decimal
 
-PORT, TLS_PORT, CA_FILE = int(sys.argv[1]), int(sys.argv[2]), sys.argv[3]
+PORT, CLUSTER_PORT, TLS_PORT, TLS_CLUSTER_PORT = map(int, sys.argv[1:5])
+CA_FILE = sys.argv[5]
 TLS = {"ssl": True, "ssl_ca_certs": CA_FILE, "password": "secret"}
 
 
@@ -26,10 +29,10 @@ def clients(module: Any) -> list[Any]:
     return [
         module.Redis(port=PORT, protocol=2, db=1),
         module.Redis(port=PORT, protocol=3, decode_responses=True),
-        module.RedisCluster(host="127.0.0.1", port=PORT),
+        module.RedisCluster(host="127.0.0.1", port=CLUSTER_PORT),
         module.Sentinel([("127.0.0.1", PORT)]).master_for("mymaster"),
         module.Redis(host="localhost", port=TLS_PORT, **TLS),
-        module.RedisCluster(host="localhost", port=TLS_PORT, **TLS),
+        module.RedisCluster(host="localhost", port=TLS_CLUSTER_PORT, **TLS),
         module.Sentinel([("localhost", TLS_PORT)], sentinel_kwargs=TLS).master_for("mymaster", **TLS),
     ]
 

@@ -44,5 +44,5 @@ def client(node: NodeProcess) -> Iterator[redis.Redis]:
 
 @pytest.fixture(params=["threads", "asyncio"])
 def app(request: pytest.FixtureRequest, node: NodeProcess, client: redis.Redis) -> Iterator[Application]:
-    with closing(Application(node.resp_port, is_async=request.param == "asyncio")) as application:
+    with closing(Application(node.resp_port, node.cluster_clients_port, is_async=request.param == "asyncio")) as application:
         yield application

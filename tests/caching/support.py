@@ -31,8 +31,8 @@ _names = (f"function{number}" for number in itertools.count())
 class Application:
     """Decorates plain functions. With ``is_async``, they become coroutine functions in an event loop that has its own thread."""
 
-    def __init__(self, port: int, *, is_async: bool) -> None:
-        self._port = port
+    def __init__(self, port: int, cluster_port: int = 0, *, is_async: bool) -> None:
+        self._ports = {"Redis": port, "RedisCluster": cluster_port}
         self._module: Any = redis.asyncio if is_async else redis
         self._clients: list[Any] = []
         self.is_async = is_async
@@ -64,7 +64,7 @@ class Application:
 
     def connect(self, kind: str = "Redis", retries: int = 0, **options: Any) -> Any:
         retry = self._module.retry.Retry(NoBackoff(), retries)
-        defaults = {"host": "127.0.0.1", "port": self._port, "socket_timeout": PATIENCE_SECONDS, "retry": retry}
+        defaults = {"host": "127.0.0.1", "port": self._ports[kind], "socket_timeout": PATIENCE_SECONDS, "retry": retry}
         self._clients.append(getattr(self._module, kind)(**defaults | options))
         return self._clients[-1]
 

@@ -33,13 +33,13 @@ SEND_TASKS = "import celery; app = celery.Celery(); [app.send_task('report') for
 
 @pytest.fixture(scope="module")
 def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[str]]:
-    """Return the port of a node with TLS and a password, and its authority."""
+    """Return the client ports of a node with TLS and a password, and its authority."""
     files = TestAuthority(tmp_path_factory.mktemp("certificates")).node(1)
     settings = ("resp.password=secret", f"resp_tls.certificate={files.certificate}", f"resp_tls.key={files.key}")
     options = ("--resp=0", "--listen=0", "--admin=off", *(f"--set={each}" for each in settings))
     process = NodeProcess(tmp_path_factory.mktemp("secured"), *options)
     try:
-        yield [str(process.wait_ready().resp_port), str(files.ca)]
+        yield [str(process.wait_ready().resp_port), str(process.cluster_clients_port), str(files.ca)]
     finally:
         process.kill()
 
@@ -88,7 +88,7 @@ def python(request: pytest.FixtureRequest) -> str:
 
 
 def test_every_kind_of_client_works(site: Site, node: NodeProcess, secured: list[str]) -> None:
-    assert site.run("compatibility_app.py", str(node.resp_port), *secured) == ""
+    assert site.run("compatibility_app.py", str(node.resp_port), str(node.cluster_clients_port), *secured) == ""
 
 
 CONNECT = """
@@ -133,7 +133,10 @@ def test_forked_process_inherits_no_lock_computation_or_connection(site: Site) -
 def test_every_kind_of_client_works_with_each_redis_py(site: Site, node: NodeProcess, secured: list[str], version: str) -> None:
     site.install(f"redis{version}", "cachetools==5.3.0" if version == REDIS_PY[0] else "cachetools")
     # -S hides the development environment, with its hiredis.
-    assert site.run(*["-S"] * (version == ""), "compatibility_app.py", str(node.resp_port), *secured) == ""
+    assert (
+        site.run(*["-S"] * (version == ""), "compatibility_app.py", str(node.resp_port), str(node.cluster_clients_port), *secured)
+        == ""
+    )
     assert "local tier" not in site.run("forking_app.py")
 
 

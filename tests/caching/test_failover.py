@@ -40,7 +40,7 @@ def form(cluster: ProcessCluster) -> list[Member]:
 
 def has_even_shares(client: redis.Redis) -> bool:
     counts: Counter[int] = Counter()
-    for first, last, primary, *_ in client.execute_command("CLUSTER", "SLOTS"):
+    for first, last, primary, *_ in client.execute_command("HYPERCACHE.CLUSTER", "SLOTS"):
         counts[primary[1]] += last - first + 1
     # The shares depend on the random node ids: 5,461 with a standard deviation of about 400.
     return len(counts) == 3 and min(counts.values()) > 3000
@@ -52,7 +52,7 @@ class Workload:
     def __init__(self, cleanup: ExitStack, seed: int, victim: Member, others: list[Member], proxy: Member) -> None:
         context = multiprocessing.get_context("spawn")
         node, through_proxy = (f"redis://127.0.0.1:{each.resp_at}" for each in (others[0], proxy))
-        cluster = f"cluster://127.0.0.1:{others[1].resp_at}"
+        cluster = f"cluster://127.0.0.1:{others[1].cluster_clients_port}"
         sentinel = f"redis+sentinel://{','.join(f'127.0.0.1:{each.resp_at}' for each in (victim, *others))}/mymaster"
         jobs = [
             (sentinel, Worker.write, range(0, KEYS_COUNT, 2)),
@@ -163,7 +163,7 @@ def test_partition_empties_the_local_tier(tmp_path: Path, side: str) -> None:
 def test_cluster_client_skips_only_the_frozen_node_and_reads_a_batch_with_one_write_per_node(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with ProcessCluster(tmp_path) as cluster, closing(Application(form(cluster)[0].resp_at, is_async=False)) as app:
+    with ProcessCluster(tmp_path) as cluster, closing(Application(0, form(cluster)[0].cluster_clients_port, is_async=False)) as app:
         client, writes, send = app.connect("RedisCluster", socket_timeout=0.2), [], redis.Connection.send_packed_command
         batch = app.cached_batch(client, ttl=600, name="f")(lambda number: dict.fromkeys(number, "stored"))
         one = app.cached(client, ttl=600, name="f")(lambda number: "computed")

@@ -11,7 +11,7 @@ import psutil
 
 from hypercache.testing.cluster.world import SHARDED
 from tests.chaos.wires import Wires, owner_of
-from tests.conftest import READY
+from tests.conftest import READY, free_port
 from tests.harness.processes import Member, has_workers
 from tests.http_pages import read_page
 
@@ -61,6 +61,9 @@ class ChaosNode(Member):
         # Workers would advertise the ports after the relay's, which belong to others. So their proxy is reached directly.
         names = ("--advertise", "127.0.0.1" if has_workers(options) else f"127.0.0.1:{relay_port}", "--name", f"n{number}")
         settings = [part for setting in SETTINGS for part in ("--set", setting)]
+        self.cluster_clients_at = free_port()
+        if role == "node":
+            settings.append(f"--set=resp_cluster.listen={self.cluster_clients_at}")
         super().__init__(directory, number, *names, *settings, *options, role=role)
 
     def start(self) -> None:

@@ -93,19 +93,21 @@ async def copies(cluster: ChaosCluster, keys: Sequence[bytes], store: str = "") 
     found = Copies()
     held: dict[tuple[bytes, int], Any] = {}
     for node_id, node in nodes.items():
-        connection = Connection(node.resp_at, store)
+        connection, local = Connection(node.resp_at, store), Connection(node.cluster_clients_at, store)
         try:
             await connection.open()
+            await local.open()
             await connection.ask("READONLY")
             # Read only local keys: a GET of a missing key would load it from the storage tier.
             slots = [("CLUSTER", "GETKEYSINSLOT", slot_of(key), len(keys)) for key in distinct(keys)]
-            here = {key for some in await connection.ask_many(slots) for key in some}
+            here = {key for some in await local.ask_many(slots) for key in some}
             found.kept += len(here)
             mine = [key for key in keys if key in here and node_id in holders[key]]
             replies = await connection.ask_many([("GET", key) for key in mine]) if mine else []
         except LostError, OSError:
             return None
         finally:
+            local.close()
             connection.close()
         held.update(((key, node_id), reply) for key, reply in zip(mine, replies, strict=True))
     for key, nodes_of_key in holders.items():

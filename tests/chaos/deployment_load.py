@@ -108,6 +108,7 @@ class WholeLoad(DataLoad):
     Args:
         nodes: the nodes' client ports.
         proxies: the ports of the proxies, which cache values for `NEAR_SECONDS`.
+        cluster_ports: the nodes' ports for Redis Cluster clients.
         rng: chooses the requests.
 
     Attributes:
@@ -115,11 +116,11 @@ class WholeLoad(DataLoad):
         fleeting: keys that expire, by client.
     """
 
-    def __init__(self, nodes: Sequence[int], proxies: Sequence[int], rng: random.Random) -> None:
+    def __init__(self, nodes: Sequence[int], proxies: Sequence[int], cluster_ports: Sequence[int], rng: random.Random) -> None:
         super().__init__([*nodes, *proxies], rng, clients=len(nodes) + len(proxies) + 1, strict=True, durable=True)
         self.stable = [Key(b"s%d" % number) for number in range(STABLE_COUNT)]
         self.fleeting = [[Fleeting(b"t%d:%d" % (each.number, at)) for at in range(FLEETING_COUNT)] for each in self.clients]
-        self._nodes = nodes
+        self._cluster_ports = cluster_ports
         self._proxies = frozenset(proxies)
         self._recent_writes: dict[bytes, deque[tuple[float, int, int]]] = {}
         self._reading: dict[tuple[int, bytes], list[float]] = {}
@@ -144,7 +145,7 @@ class WholeLoad(DataLoad):
 
     def connection(self, client: Client, at: int) -> Connection:
         if client is self.clients[-1]:
-            return Roaming(self._nodes)
+            return Roaming(self._cluster_ports)
         return super().connection(client, at)
 
     def size(self) -> int:

@@ -22,7 +22,6 @@ if TYPE_CHECKING:
 
 pytestmark = pytest.mark.trial
 
-MODES: Final = (pytest.param("forward", marks=pytest.mark.long), "redirect")
 KEYS_COUNT: Final = 300
 BENCHMARK_COUNT: Final = 3000
 
@@ -43,7 +42,7 @@ class Worker(threading.Thread):
         self._stopping = threading.Event()
 
     def run(self) -> None:
-        client = RedisCluster(startup_nodes=[ClusterNode("127.0.0.1", node.resp_at) for node in self._begin_at])
+        client = RedisCluster(startup_nodes=[ClusterNode("127.0.0.1", node.cluster_clients_at) for node in self._begin_at])
         rng = random.Random(1)
         try:
             while not self._stopping.is_set() and not self.wrong:
@@ -74,11 +73,11 @@ async def ran(*command: str, given: str = "", seconds: float = 60.0) -> str:
     return await asyncio.to_thread(run)
 
 
-def in_cluster(tmp_path: Path, seed: int, mode: str, test: Callable[[ChaosCluster, DataNemesis], object]) -> None:
+def in_cluster(tmp_path: Path, seed: int, test: Callable[[ChaosCluster, DataNemesis], object]) -> None:
     rng = random.Random(seed)
 
     async def run() -> None:
-        async with ChaosCluster(tmp_path, rng, (f"cluster.routing={mode}",)) as cluster:
+        async with ChaosCluster(tmp_path, rng, ()) as cluster:
             nemesis = DataNemesis(cluster, rng)
             try:
                 await cluster.found(3)
@@ -93,8 +92,7 @@ def in_cluster(tmp_path: Path, seed: int, mode: str, test: Callable[[ChaosCluste
     asyncio.run(run())
 
 
-@pytest.mark.parametrize("mode", MODES)
-def test_cluster_clients_count_correctly_during_rebalancing(tmp_path: Path, mode: str, seed: int) -> None:
+def test_cluster_clients_count_correctly_during_rebalancing(tmp_path: Path, seed: int) -> None:
     cli, benchmark = program("redis-cli", "redis-tools"), program("redis-benchmark", "redis-tools")
 
     async def test(cluster: ChaosCluster, nemesis: DataNemesis) -> None:
@@ -104,8 +102,18 @@ def test_cluster_clients_count_correctly_during_rebalancing(tmp_path: Path, mode
         await nemesis.add()
         commands = "\n".join(f"set cli:{number} {number}\nget cli:{number}" for number in range(50))
         asked, measured, _ = await asyncio.gather(
-            ran(cli, "-c", "-p", str(cluster.nodes[1].resp_at), given=commands),
-            ran(benchmark, "--cluster", "-p", str(cluster.nodes[2].resp_at), "-t", "set,get", "-n", str(BENCHMARK_COUNT), "-q"),
+            ran(cli, "-c", "-p", str(cluster.nodes[1].cluster_clients_at), given=commands),
+            ran(
+                benchmark,
+                "--cluster",
+                "-p",
+                str(cluster.nodes[2].cluster_clients_at),
+                "-t",
+                "set,get",
+                "-n",
+                str(BENCHMARK_COUNT),
+                "-q",
+            ),
             nemesis.drain(),
         )
         values = [line for line in asked.splitlines() if not line.startswith("->")]
@@ -117,4 +125,4 @@ def test_cluster_clients_count_correctly_during_rebalancing(tmp_path: Path, mode
         await worker.stop()
         assert not worker.wrong, worker.wrong
 
-    in_cluster(tmp_path, seed, mode, test)
+    in_cluster(tmp_path, seed, test)

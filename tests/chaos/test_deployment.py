@@ -63,7 +63,7 @@ class Trial:
         nodes, proxies = ([each.resp_at for each in some] for some in (self.whole.nodes, self.whole.proxies))
         for name, level in STORES.items():
             await self._make(name, level)
-        self.load = WholeLoad(nodes, proxies, self._rng)
+        self.load = WholeLoad(nodes, proxies, [each.cluster_clients_at for each in self.whole.nodes], self._rng)
         self.load.leaving = self.nemesis.leaving
         self.load.strict = self._strict
         await self.load.fill()

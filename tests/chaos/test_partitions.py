@@ -65,8 +65,10 @@ async def ask(node: ChaosNode, *command: Any, store: str = "") -> Any:
 
 async def key_of(node: ChaosNode) -> str:
     """Return a key whose primary is the node."""
-    own = await ask(node, "CLUSTER", "MYID")
-    ranges = [range(first, last + 1) for first, last, primary, *_ in await ask(node, "CLUSTER", "SLOTS") if primary[2] == own]
+    own = await ask(node, "HYPERCACHE.CLUSTER", "MYID")
+    ranges = [
+        range(first, last + 1) for first, last, primary, *_ in await ask(node, "HYPERCACHE.CLUSTER", "SLOTS") if primary[2] == own
+    ]
     return next(key for each in count() if any(slot_of((key := f"{{{each}}}").encode()) in slots for slots in ranges))
 
 

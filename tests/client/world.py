@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
     import pytest
 
-_ASKED_FIRST = {b"CLUSTER", b"HYPERCACHE.NODE", b"COMMAND", b"PING"}
+_ASKED_FIRST = {b"CLUSTER", b"HYPERCACHE.CLUSTER", b"HYPERCACHE.NODE", b"COMMAND", b"PING"}
 
 
 class Wire(StringTransport):
@@ -91,7 +91,7 @@ class World:
         told = array([command_info(3, entry) for entry in built_in_commands().commands.values()])
         for server in self.servers.values():
             server.replies[b"COMMAND"] = lambda _: told
-            server.replies[b"HYPERCACHE.NODE"] = lambda _: error("ERR unknown command")
+            server.replies[b"HYPERCACHE.CLUSTER"] = server.replies[b"HYPERCACHE.NODE"] = lambda _: error("ERR unknown command")
             server.replies[b"CLUSTER"] = lambda _: error("ERR This instance has cluster support disabled")
 
     def divide(self, *shares: tuple[int, int, str]) -> None:

@@ -178,9 +178,9 @@ def from_shards(reply: Any) -> list[int]:
     return [node_of(each[b"id"]) for each in nodes]
 
 
-def known_nodes(cluster: SimulatedCluster, number: int, *, clustered: bool = True) -> list[int]:
+def known_nodes(cluster: SimulatedCluster, number: int) -> list[int]:
     """Return the primary and its replicas, on which all topology replies of a node must agree."""
-    client = cluster.client(number, clustered=clustered)
+    client = cluster.client(number, clustered=True)
     found = from_nodes(client.ask("CLUSTER", "NODES"))
     assert found == from_slots(client.ask("CLUSTER", "SLOTS")) == from_shards(client.ask("CLUSTER", "SHARDS"))
     shard = client.ask("CLUSTER", "MYSHARDID")
@@ -193,7 +193,7 @@ def known_nodes(cluster: SimulatedCluster, number: int, *, clustered: bool = Tru
 def test_cluster_client_finds_the_next_primary_of_an_unsharded_store_at_a_replica() -> None:
     cluster = SimulatedCluster(3)
     cluster.set_sharding("off")
-    primary, *replicas = known_nodes(cluster, 1, clustered=False)
+    primary, *replicas = known_nodes(cluster, 1)
     assert (primary, sorted([primary, *replicas])) == (cluster.primary(), [1, 2, 3])
     cluster.kill(primary)
     cluster.wait(lambda: len(cluster.serving()) == 1)

@@ -241,9 +241,7 @@ def test_a_node_that_is_cut_off_names_no_primary(cluster, unsharded):
     assert cluster.reply(primary, "SENTINEL", "ckquorum", "mymaster").startswith("NOQUORUM 1 usable")
     assert cluster.reply(primary, "SENTINEL", "failover", "mymaster").startswith("NOQUORUM")
     assert cluster.named(one) not in (None, primary)
-    node_redis = Client(cluster, primary)
-    node_redis.run("CLIENT", "SETINFO", "LIB-NAME", "node-redis")
-    assert node_redis.run("SENTINEL", "master", "mymaster").startswith("NOQUORUM")
+    assert cluster.reply(primary, "SENTINEL", "master", "mymaster").startswith("NOQUORUM")
 
 
 def test_the_survivor_of_two_nodes_names_no_primary():
@@ -351,9 +349,7 @@ def test_only_the_new_connections_of_a_host_that_asked_for_replicas_see_a_replic
     assert [reported_roles(Client(cluster, number)) for number in (primary, one, other)] == [MASTER, REPLICA, REPLICA]
     _, host, port, *_ = cluster.reply(other, "ROLE")
     assert cluster.numbers[host, str(port)] == primary
-    stack_exchange = Client(cluster, other)
-    stack_exchange.run("CLIENT", "SETINFO", "LIB-NAME", "SE.Redis")
-    assert {reported_roles(client) for client in (earlier, stack_exchange, Client(cluster, other, "10.1.0.2"))} == {MASTER}
+    assert {reported_roles(client) for client in (earlier, Client(cluster, other, "10.1.0.2"))} == {MASTER}
     cluster.run(SENTINEL_REFERRAL_SECONDS)
     assert reported_roles(Client(cluster, other)) == MASTER
 

@@ -79,11 +79,11 @@ def test_cluster_client_port_is_preferred_if_set() -> None:
 def test_own_address_is_reported_before_it_is_committed() -> None:
     started = GivenTopology(own_addresses=("127.0.0.1:6379", "127.0.0.1:9379"))
     [node] = started.topology.nodes()
-    assert (node.host, node.port, node.plain_port) == ("127.0.0.1", 9379, 6379)
+    assert (node.host, node.port) == ("127.0.0.1", 9379)
     # Restarted on other ports, without a majority to commit the change.
     moved = GivenTopology(member(1, "10.0.0.1:6379", cluster_client_address="10.0.0.1:9379"), own_addresses=("0.0.0.0:6390", ""))
     [node] = moved.topology.nodes()
-    assert (node.host, node.port, node.plain_port) == ("10.0.0.1", 6390, 0)
+    assert (node.host, node.port) == ("10.0.0.1", 6390)
 
 
 def test_address_from_a_greeting_overrides_the_committed_one() -> None:

@@ -70,11 +70,11 @@ def test_numbered_stores_share_a_primary_and_named_stores_use_the_slot_of_their_
 
 def test_cluster_clients_see_all_slots_of_an_unsharded_store_at_its_primary() -> None:
     cluster = SimulatedCluster(3)
-    sharded = cluster.ask(2, "CLUSTER", "SLOTS")
+    sharded = cluster.ask(2, "HYPERCACHE.CLUSTER", "SLOTS")
     cluster.set_sharding("off")
-    [(first, last, (host, *_), *_)] = cluster.ask(2, "CLUSTER", "SLOTS")
+    [(first, last, (host, *_), *_)] = cluster.ask(2, "HYPERCACHE.CLUSTER", "SLOTS")
     assert (first, last, host) == (0, SLOTS - 1, b"10.0.0.%d" % cluster.primary())
-    assert cluster.client(2, 1).ask("CLUSTER", "SLOTS") == sharded
+    assert cluster.client(2, 1).ask("HYPERCACHE.CLUSTER", "SLOTS") == sharded
 
 
 @pytest.mark.medium

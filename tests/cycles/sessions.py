@@ -79,6 +79,7 @@ SESSIONS: Final = {
         hypercache.store set s maxmemory 1mb ttl 5; hypercache.store set 0 ttl 0
         hypercache.store info s; hypercache.store unmap 1; hypercache.store recover s accept-loss
         hypercache.metadata set s search n v; hypercache.metadata list; hypercache.metadata del s search n; hypercache.store drop s
+        hypercache.cluster info; hypercache.cluster myid; hypercache.cluster nodes; hypercache.cluster slots
         hypercache.node list; hypercache.node continuity; hypercache.node raise-feature-level; hypercache.node transfer 99
         hypercache.node weight 99 1; hypercache.node drain 99; hypercache.node remove 99; hypercache.node recover dry-run
         hypercache.remote add dr 127.0.0.1:1; hypercache.remote status; hypercache.remote promote dr

@@ -7,6 +7,7 @@ import contextlib
 import os
 import re
 import subprocess
+from operator import attrgetter
 from pathlib import Path
 from typing import NamedTuple
 
@@ -106,11 +107,13 @@ def balancer(cluster, tmp_path_factory):
 @pytest.fixture(params=["one_node", "password_and_tls", "another_node", "balancer", "proxy", "sentinel"])
 def server(request):
     """Return an empty server. In the cluster, the default store is sharded, as it is before an application first uses it."""
-    if reason := NOT_APPLICABLE.get((request.param, request.node.callspec.params.get("name"))):
+    name = request.node.callspec.params.get("name")
+    if reason := NOT_APPLICABLE.get((request.param, name)):
         pytest.skip(f"not applicable: {reason}")
+    port_of = attrgetter("cluster_clients_port" if name == "ioredisCluster" else "resp_port")
     if request.param == "password_and_tls":
         node, authority = request.getfixturevalue("secured")
-        url = f"rediss://:secret@localhost:{node.resp_port}/0"
+        url = f"rediss://:secret@localhost:{port_of(node)}/0"
         with redis.Redis.from_url(url, ssl_ca_certs=authority) as client:
             client.flushall()
         return Server(url, dict.fromkeys(("SSL_CERT_FILE", "NODE_EXTRA_CA_CERTS"), authority))
@@ -118,7 +121,7 @@ def server(request):
         node = request.getfixturevalue("single")
         with redis.Redis(port=node.resp_port) as client:
             client.flushall()
-        return Server(f"redis://{node.resp}/0", {})
+        return Server(f"redis://127.0.0.1:{port_of(node)}/0", {})
     nodes, proxy = request.getfixturevalue("cluster")
     with redis.Redis(port=nodes[0].resp_port) as client:
         client.flushall()
@@ -128,7 +131,7 @@ def server(request):
     if request.param == "balancer":
         return Server(f"redis://127.0.0.1:{request.getfixturevalue('balancer')}/0", {})
     node = proxy if request.param == "proxy" else next(node for node in nodes if node.resp_port != port)
-    return Server(f"redis://{node.resp}/0", {})
+    return Server(f"redis://127.0.0.1:{port_of(node)}/0", {})
 
 
 def run(server, directory, *command, name="", **environment):

@@ -221,7 +221,7 @@ def test_shard(clients):
     assert not is_unsharded(clients[0])
 
 def test_cluster_client(clients, hypercache_node):
-    client = redis.RedisCluster.from_url(hypercache_node.url)
+    client = redis.RedisCluster(hypercache_node.host, hypercache_node.redis_cluster_port)
     assert len(client.get_primaries()) == 1
     assert client.set("a", 1)
 

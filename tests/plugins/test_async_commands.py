@@ -278,12 +278,11 @@ def test_called_command_may_block() -> None:
 
 
 def test_call_is_not_redirected() -> None:
-    cluster = SimulatedCluster(
-        2, "replication.replicas=1", "cluster.routing=redirect", vnodes=8, plugins=Plugins(commands=COMMANDS)
-    )
+    cluster = SimulatedCluster(2, "replication.replicas=1", vnodes=8, plugins=Plugins(commands=COMMANDS))
     cluster.run(1.5)
-    assert error_of(cluster.ask(1, "SET", cluster.key_of(2), "v")).startswith("MOVED")
-    assert cluster.ask(1, "T.CALL", "-", "SET", cluster.key_of(2), "v") == b"OK"
+    client = cluster.client(1, clustered=True)
+    assert error_of(client.ask("SET", cluster.key_of(2), "v")).startswith("MOVED")
+    assert client.ask("T.CALL", "-", "SET", cluster.key_of(2), "v") == b"OK"
 
 
 @pytest.mark.medium

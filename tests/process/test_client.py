@@ -36,7 +36,8 @@ def start_three(directory: Path) -> list[NodeProcess]:
     for node in nodes:
         with redis.Redis(port=node.resp_port) as asking:
             wait_until(
-                lambda asking=asking: b"cluster_size:3" in asking.execute_command("CLUSTER", "INFO"), what="a share for each"
+                lambda asking=asking: b"cluster_size:3" in asking.execute_command("HYPERCACHE.CLUSTER", "INFO"),
+                what="a share for each",
             )
     return nodes
 

@@ -31,7 +31,7 @@ def nodes(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
         for node in started:
             with redis.Redis(port=node.resp_port) as client:
                 wait_until(
-                    lambda client=client: b"cluster_size:%d" % len(started) in client.execute_command("CLUSTER", "INFO"),
+                    lambda client=client: b"cluster_size:%d" % len(started) in client.execute_command("HYPERCACHE.CLUSTER", "INFO"),
                     what="a share of the slots for each",
                 )
         yield started

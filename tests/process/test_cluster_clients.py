@@ -26,7 +26,7 @@ def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[NodeProcess
             nodes.append(NodeProcess(tmp_path_factory.mktemp(f"node{number}"), *options).wait_ready())
         clients = [redis.Redis(port=node.resp_port) for node in nodes]
         wait_until(
-            lambda: all(b"cluster_size:3" in client.execute_command("CLUSTER", "INFO") for client in clients),
+            lambda: all(b"cluster_size:3" in client.execute_command("HYPERCACHE.CLUSTER", "INFO") for client in clients),
             what="a share of the slots for each",
         )
         assert clients[0].mset(dict.fromkeys(KEYS, "x"))
@@ -38,9 +38,8 @@ def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[NodeProcess
             node.kill()
 
 
-@pytest.mark.parametrize("port", ["resp_port", "cluster_clients_port"])
-def test_every_key_is_counted_once_from_either_port(three: list[NodeProcess], port: str) -> None:
-    with redis.RedisCluster(host="127.0.0.1", port=getattr(three[0], port), socket_timeout=PATIENCE_SECONDS) as client:
+def test_every_key_is_counted_once(three: list[NodeProcess]) -> None:
+    with redis.RedisCluster(host="127.0.0.1", port=three[0].cluster_clients_port, socket_timeout=PATIENCE_SECONDS) as client:
         assert sorted(client.scan_iter()) == sorted(KEYS)
         assert client.dbsize(target_nodes="primaries") == len(KEYS)
         assert sorted(client.keys("*", target_nodes="primaries")) == sorted(KEYS)
@@ -48,9 +47,8 @@ def test_every_key_is_counted_once_from_either_port(three: list[NodeProcess], po
         assert client.get("key:7") == b"x"
 
 
-@pytest.mark.parametrize("port", ["resp_port", "cluster_clients_port"])
-def test_redis_cli_adds_up_what_the_masters_hold(three: list[NodeProcess], port: str) -> None:
-    address = f"127.0.0.1:{getattr(three[1], port)}"
+def test_redis_cli_adds_up_what_the_masters_hold(three: list[NodeProcess]) -> None:
+    address = f"127.0.0.1:{three[1].cluster_clients_port}"
     cli = program("redis-cli", "redis-tools")
     for what, said in (("info", "100 keys in 3 masters"), ("check", "All 16384 slots covered")):
         run = subprocess.run([cli, "--cluster", what, address], capture_output=True, text=True, timeout=PATIENCE_SECONDS)
@@ -70,13 +68,12 @@ def test_each_port_reports_its_mode(three: list[NodeProcess]) -> None:
         with redis.Redis(port=port, decode_responses=True) as client:
             assert client.info("server")["redis_mode"] == mode
             assert client.execute_command("HELLO", 3)["mode"] == mode
-            # With 0, redis-cli --cluster and redis-py before 5.1 refuse to continue.
-            assert client.info("cluster")["cluster_enabled"] == 1
+            assert client.info("cluster")["cluster_enabled"] == (mode == "cluster")
 
 
 def test_commands_sent_to_every_node_are_applied_and_counted_once(three: list[NodeProcess]) -> None:
     code = "#!lua name=mine\nredis.register_function('one', function() return 1 end)"
-    with redis.RedisCluster(host="127.0.0.1", port=three[0].resp_port, socket_timeout=PATIENCE_SECONDS) as client:
+    with redis.RedisCluster(host="127.0.0.1", port=three[0].cluster_clients_port, socket_timeout=PATIENCE_SECONDS) as client:
         for _ in range(2):
             client.function_load(code)
             assert client.fcall("one", 1, "a") == 1
@@ -102,7 +99,7 @@ def test_cluster_slots_has_the_port_right_after_start_up(tmp_path_factory: pytes
     try:
         node.wait_ready()
         with redis.Redis(port=node.resp_port) as client:
-            [(_, _, (host, port, *_))] = client.execute_command("CLUSTER", "SLOTS")
+            [(_, _, (host, port, *_))] = client.execute_command("HYPERCACHE.CLUSTER", "SLOTS")
             assert (host, port) == (b"127.0.0.1", node.cluster_clients_port)
     finally:
         node.kill()
@@ -110,7 +107,7 @@ def test_cluster_slots_has_the_port_right_after_start_up(tmp_path_factory: pytes
 
 def test_after_a_flush_at_every_node_nothing_is_left(three: list[NodeProcess]) -> None:
     """Must run last: it deletes the shared nodes' keys."""
-    with redis.RedisCluster(host="127.0.0.1", port=three[2].resp_port, socket_timeout=PATIENCE_SECONDS) as client:
+    with redis.RedisCluster(host="127.0.0.1", port=three[2].cluster_clients_port, socket_timeout=PATIENCE_SECONDS) as client:
         first = client.get_node(port=three[0].cluster_clients_port, host="127.0.0.1")
         assert first is not None
         own = client.dbsize(target_nodes=first)

@@ -40,7 +40,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster
     """Yield three nodes and two proxies, the last with a near cache."""
     with ProcessCluster(tmp_path_factory.mktemp("cluster")) as cluster:
         cluster.form("cluster.sharding=on")
-        cluster.wait(lambda: b"cluster_size:3" in cluster.ask(3, "CLUSTER", "INFO"))
+        cluster.wait(lambda: b"cluster_size:3" in cluster.ask(3, "HYPERCACHE.CLUSTER", "INFO"))
         cluster.add(role="proxy")
         cluster.add("proxy.near_cache=1mb", role="proxy")
         yield cluster
@@ -195,7 +195,7 @@ def test_stopped_node_only_delays_the_reply(cluster: ProcessCluster, clients: li
         cluster.resume(3)
     for query in (("ACL", "USERS"), ("CONFIG", "GET", "maxmemory-samples")):
         wait_until(lambda query=query: last.execute_command(*query) == first.execute_command(*query), what="its catching up")
-    wait_until(lambda: b"cluster_size:3" in first.execute_command("CLUSTER", "INFO"), what="its return")
+    wait_until(lambda: b"cluster_size:3" in first.execute_command("HYPERCACHE.CLUSTER", "INFO"), what="its return")
 
 
 def test_config_set_survives_a_restart_until_the_file_is_edited_or_it_is_reset(tmp_path: Path) -> None:

@@ -37,4 +37,6 @@ def test_a_node_releases_its_default_port_to_a_node_that_is_configured_for_it(
     assert beside in (second.resp_port, second.cluster_port)
     assert "closing the port for Redis Cluster clients" in first.log.read_text()
     with Client(second.resp_port) as client:
-        wait_until(lambda: f"127.0.0.1:{port}@".encode() in client("CLUSTER", "NODES"), what="the main port being advertised")
+        wait_until(
+            lambda: f"127.0.0.1:{port}@".encode() in client("HYPERCACHE.CLUSTER", "NODES"), what="the main port being advertised"
+        )

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import redis
 
+from hypercache.slots import slot_of
 from tests.conftest import wait_until
 from tests.harness.processes import Member, ProcessCluster
 from tests.process.test_planned_events import LEVELS
@@ -19,9 +20,8 @@ FILL = "for n = 1, tonumber(ARGV[1]) do redis.call('set', KEYS[1] .. n, n) end"
 
 def primary_of(nodes: list[Member], key: str) -> Member:
     with nodes[0].client() as client:
-        slot = client.execute_command("CLUSTER KEYSLOT", key)
-        ranges = client.execute_command("CLUSTER", "SLOTS")
-    port = next(each[2][1] for each in ranges if each[0] <= slot <= each[1])
+        ranges = client.execute_command("HYPERCACHE.CLUSTER", "SLOTS")
+    port = next(each[2][1] for each in ranges if each[0] <= slot_of(key.encode()) <= each[1])
     return next(node for node in nodes if port in (node.resp_port, node.cluster_clients_port))
 
 

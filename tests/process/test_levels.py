@@ -32,7 +32,7 @@ def start_three(start_node: Callable[..., NodeProcess], level: str, *options: st
     ports = [node.resp_port for node in (first, *(start_node(*options, "--join", first.cluster) for _ in range(2)))]
     for port in ports:
         with closing(SocketClient(port)) as client:
-            wait_until(lambda: b"cluster_size:3" in client.run("cluster", "info"), what="a share of the slots for each")
+            wait_until(lambda: b"cluster_size:3" in client.run("HYPERCACHE.CLUSTER", "info"), what="a share of the slots for each")
     with closing(SocketClient(ports[0])) as client:
         assert client.run("hypercache.store", "create", "books", "level", level) == b"+OK\r\n"
     return ports

@@ -175,7 +175,7 @@ def test_clients_blocked_on_remote_keys_do_not_stall_peer_links(most: int, start
     count = min(most, 6000)
     clients = [redis.Redis(port=node.resp_port, socket_timeout=SLOW_SECONDS) for node in nodes]
     wait_until(
-        lambda: all(b"cluster_size:3" in client.execute_command("CLUSTER", "INFO") for client in clients),
+        lambda: all(b"cluster_size:3" in client.execute_command("HYPERCACHE.CLUSTER", "INFO") for client in clients),
         what="a share of the slots for each",
     )
     with Crowd(nodes[0].resp_port, count) as crowd:

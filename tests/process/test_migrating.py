@@ -32,7 +32,10 @@ def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[NodeProcess
             given = [started[0].cluster if option == "first" else option for option in options]
             started.append(NodeProcess(tmp_path_factory.mktemp("node"), *OPTIONS, *given).wait_ready())
         with redis.Redis(port=started[0].resp_port) as client:
-            wait_until(lambda: b"cluster_size:2" in client.execute_command("CLUSTER", "INFO"), what="a share of the slots for each")
+            wait_until(
+                lambda: b"cluster_size:2" in client.execute_command("HYPERCACHE.CLUSTER", "INFO"),
+                what="a share of the slots for each",
+            )
         yield started
     finally:
         for node in started:

@@ -304,7 +304,7 @@ def test_cluster_client_reaches_every_key(three: list[NodeProcess]) -> None:
     for node in three:
         with client_of(node) as client:
             wait_until(partial(has_all_primaries, client), what="a share of the slots for each")
-    with redis.RedisCluster(port=three[0].resp_port, host="127.0.0.1", socket_timeout=PATIENCE_SECONDS) as client:
+    with redis.RedisCluster(port=three[0].cluster_clients_port, host="127.0.0.1", socket_timeout=PATIENCE_SECONDS) as client:
         assert len(client.get_primaries()) == len(three)
         for number in range(100):
             assert client.set(f"r{number}", number)
@@ -324,7 +324,7 @@ def test_sigterm_ends_a_node_and_nothing_acknowledged_is_lost(three: list[NodePr
 
 def count_of_primaries(client: redis.Redis) -> int:
     """Return the number of nodes with slots in this node's ring view."""
-    info: Any = client.execute_command("CLUSTER", "INFO")
+    info: Any = client.execute_command("HYPERCACHE.CLUSTER", "INFO")
     return int(info.partition(b"cluster_size:")[2].split()[0])
 
 
@@ -473,10 +473,12 @@ def run_node(*options: str, cwd: Path) -> subprocess.CompletedProcess[str]:
 def test_cluster_clients_get_the_advertised_addresses(start_node: Callable[..., NodeProcess]) -> None:
     outer = ("--advertise", "127.0.0.1:17379", "--set", "resp.advertise=cache1.example.org:16379")
     with client_of(start_node(*outer)) as client:
-        wait_until(lambda: b"@0 " not in client.execute_command("CLUSTER", "NODES"), what="the node's own entry in the log")
-        [(first, last, (host, port, *_))] = client.execute_command("CLUSTER", "SLOTS")
+        wait_until(
+            lambda: b"@0 " not in client.execute_command("HYPERCACHE.CLUSTER", "NODES"), what="the node's own entry in the log"
+        )
+        [(first, last, (host, port, *_))] = client.execute_command("HYPERCACHE.CLUSTER", "SLOTS")
         assert (first, last, host, port) == (0, 16383, b"cache1.example.org", 16379)
-        assert b" cache1.example.org:16379@17379 myself,master " in client.execute_command("CLUSTER", "NODES")
+        assert b" cache1.example.org:16379@17379 myself,master " in client.execute_command("HYPERCACHE.CLUSTER", "NODES")
 
 
 @pytest.mark.medium

@@ -34,7 +34,7 @@ def test_a_lone_copy_neither_joins_nor_keeps_the_original_out(cluster: ProcessCl
     client.ask("FLUSHALL")
     assert cluster.ask(1, "GET", "k") == b"production"
     assert "may be a copy" in copy.log.read_text()
-    assert f":{nodes[0].cluster_clients_port}@".encode() not in client.ask("CLUSTER", "NODES")
+    assert f":{nodes[0].cluster_clients_port}@".encode() not in client.ask("HYPERCACHE.CLUSTER", "NODES")
     cluster.start(3)
     cluster.wait_ready(1, 2, 3)
     assert cluster.ask(3, "SET", "other", "v") == b"OK"

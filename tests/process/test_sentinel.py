@@ -55,9 +55,3 @@ def test_a_proxy_is_its_own_master_and_can_be_found_without_a_password(cluster):
         assert sentinel.discover_master("mymaster") == ("127.0.0.1", proxy.resp_port)
         assert sentinel.discover_slaves("mymaster") == []
         assert stack.enter_context(sentinel.master_for("mymaster")).set("a", 1)
-
-
-def test_redirection_shows_the_cluster_to_all_libraries(start_node):
-    with redis.Redis(port=start_node("--set", "cluster.routing=redirect").resp_port) as client:
-        client.client_setinfo("LIB-NAME", "rueidis")
-        assert client.info("cluster") == {"cluster_enabled": 1}

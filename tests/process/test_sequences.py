@@ -44,7 +44,7 @@ def test_watch_of_an_expired_key_aborts_nothing_in_a_quorum_store_of_one_node(st
 
 
 def compare(ours: SocketClient, theirs: SocketClient, rng: random.Random, nodes: int, level: str) -> None:
-    wait_until(lambda: b"cluster_size:%d" % nodes in ours.run("cluster", "info"), what="a share of the slots for each")
+    wait_until(lambda: b"cluster_size:%d" % nodes in ours.run("HYPERCACHE.CLUSTER", "info"), what="a share of the slots for each")
     theirs.run("flushall")
     if level != "async":
         assert ours.run("hypercache.store", "create", "books", "level", level) == b"+OK\r\n"

@@ -20,7 +20,7 @@ DATABASES = {"async": 1, "quorum": 2, "raft": 3}
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster]:
     with ProcessCluster(tmp_path_factory.mktemp("cluster")) as cluster:
         cluster.form("cluster.sharding=on", "persistence.mode=log", "persistence.fsync=no")
-        cluster.wait(lambda: b"cluster_size:3" in cluster.ask(3, "CLUSTER", "INFO"))
+        cluster.wait(lambda: b"cluster_size:3" in cluster.ask(3, "HYPERCACHE.CLUSTER", "INFO"))
         cluster.add("proxy.near_cache=1mb", role="proxy")
         for level in ("quorum", "raft"):
             assert cluster.ask(3, "HYPERCACHE.STORE", "CREATE", level, "LEVEL", level) == b"OK"

@@ -43,7 +43,9 @@ def test_user_created_anywhere_applies_everywhere_and_persists(cluster: ProcessC
 
     # Change a user through the proxy, and run scripts on keys of every node.
     with client_of(proxy) as client:
-        wait_until(lambda: b"cluster_size:2" in client_of(first).execute_command("CLUSTER", "INFO"), what="slots for both")
+        wait_until(
+            lambda: b"cluster_size:2" in client_of(first).execute_command("HYPERCACHE.CLUSTER", "INFO"), what="slots for both"
+        )
         client.execute_command("ACL", "SETUSER", "app", "on", ">app", "~app:*", "+@all", "-flushall")
         assert client.execute_command("ACL", "GETUSER", "app")
     with client_of(first) as client:

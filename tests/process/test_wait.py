@@ -32,8 +32,8 @@ def cluster(tmp_path_factory):
 
 def key_of(cluster, number):
     """Return a key whose primary is the given node."""
-    node_id = cluster.ask(number, "CLUSTER", "MYID")
-    ranges = [each[:2] for each in cluster.ask(number, "CLUSTER", "SLOTS") if each[2][2] == node_id]
+    node_id = cluster.ask(number, "HYPERCACHE.CLUSTER", "MYID")
+    ranges = [each[:2] for each in cluster.ask(number, "HYPERCACHE.CLUSTER", "SLOTS") if each[2][2] == node_id]
     return next(key for key in KEYS if any(first <= slot_of(key.encode()) <= last for first, last in ranges))
 
 
@@ -102,10 +102,10 @@ def test_a_client_that_disconnects_behind_an_endless_wait_is_released(tmp_path):
         key = KEYS[0]
 
         def primaries():
-            return {each[2][2] for each in cluster.ask(1, "CLUSTER", "SLOTS")}
+            return {each[2][2] for each in cluster.ask(1, "HYPERCACHE.CLUSTER", "SLOTS")}
 
         cluster.wait(lambda: len(primaries()) == 1 and cluster.ask(1, "WAIT", 2, 1000) == 2)
-        [primary] = [number for number in (1, 2, 3) if cluster.ask(number, "CLUSTER", "MYID") in primaries()]
+        [primary] = [number for number in (1, 2, 3) if cluster.ask(number, "HYPERCACHE.CLUSTER", "MYID") in primaries()]
         cluster.kill(primary % 3 + 1)
         with cluster.node(primary).client() as observer:
             with socket.create_connection(("127.0.0.1", cluster.node(primary).resp_port), PATIENCE_SECONDS) as waiter:

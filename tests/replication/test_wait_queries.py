@@ -305,8 +305,8 @@ def test_a_wait_on_an_unsharded_store_does_not_drop_the_nodes_of_another(cluster
     cluster.run(3.0)
     client = cluster.client(1)
     assert client.ask("SELECT", "jobs") == b"OK"
-    [primary] = {each[2][2] for each in client.ask("CLUSTER", "SLOTS")}
-    other = next(number for number in (2, 3) if cluster.ask(number, "CLUSTER", "MYID") != primary)
+    [primary] = {each[2][2] for each in client.ask("HYPERCACHE.CLUSTER", "SLOTS")}
+    other = next(number for number in (2, 3) if cluster.ask(number, "HYPERCACHE.CLUSTER", "MYID") != primary)
     withhold_from_replicas(cluster, other)
     assert ask_all(cluster, client, ("SELECT", 0), ("SET", cluster.key_of(other), 1), ("SELECT", "jobs")) == [b"OK"] * 3
     assert [client.ask("WAIT", 1, 500) for _ in range(2)][-1] >= 1

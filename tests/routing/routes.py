@@ -95,7 +95,7 @@ class Wire:
 class Node:
     """A node with in-memory clients."""
 
-    def __init__(self, net: RouterNet, node_id: int, view: View, *, redirect: bool) -> None:
+    def __init__(self, net: RouterNet, node_id: int, view: View) -> None:
         rng = random.Random(node_id)
         self.net = net
         self.ring: Any = Ring(view)
@@ -122,7 +122,6 @@ class Node:
             replicas=net.replicas,
             link_to=self.link_to,
             clock=net.clock,
-            redirect=redirect,
             client_address=lambda node: ("127.0.0.1", 7000 + node),
         )
         self.handler = CommandHandler(self.server, table, clock=net.clock, wall=net.wall, after=lambda: None)
@@ -188,14 +187,11 @@ class RouterNet:
     Args:
         count: number of nodes.
         replicas: number of copies of each slot.
-        redirect: redirect clients instead of forwarding.
         commands: extra commands for every node.
         primary: makes databases 0 and 1 unsharded, with this node first in their replica list.
     """
 
-    def __init__(
-        self, count: int, *, replicas: int = 1, redirect: bool = False, commands: Iterable[Entry] = (), primary: int = 0
-    ) -> None:
+    def __init__(self, count: int, *, replicas: int = 1, commands: Iterable[Entry] = (), primary: int = 0) -> None:
         self.primary = primary
         self.clock = Clock()
         self.commands = list(commands)
@@ -203,7 +199,7 @@ class RouterNet:
         self.members = [RingMember(node, 64) for node in range(1, count + 1)]
         self.nodes: dict[int, Node] = {}
         for node in range(1, count + 1):
-            self.nodes[node] = Node(self, node, self.view(node), redirect=redirect)
+            self.nodes[node] = Node(self, node, self.view(node))
         for own, each in self.nodes.items():
             each.wires = {other: Wire(self, other) for other in self.nodes if other != own}
 

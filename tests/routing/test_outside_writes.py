@@ -18,9 +18,8 @@ def cluster():
 
 
 @pytest.mark.parametrize("is_stamped", [False, True])
-@pytest.mark.parametrize("setting", ["cluster.routing=forward", "cluster.routing=redirect"])
-def test_a_node_without_the_slot_passes_the_write_on_and_keeps_nothing(is_stamped, setting):
-    cluster = SimulatedCluster(3, "replication.replicas=1", setting)
+def test_a_node_without_the_slot_passes_the_write_on_and_keeps_nothing(is_stamped):
+    cluster = SimulatedCluster(3, "replication.replicas=1")
     key = cluster.key_of(2)
     assert write(cluster, 1, change(key, b"v"), is_stamped and stamp_at(cluster, 1)) == DONE
     assert copies(cluster, key) == [None, b"v", None]

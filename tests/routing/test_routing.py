@@ -366,9 +366,10 @@ def test_only_slots_without_a_live_replica_are_down() -> None:
     assert client.run("SET", net.key_of(2), "x") == OK
 
 
-def test_redirect_mode_returns_moved() -> None:
-    net = RouterNet(2, redirect=True)
+def test_cluster_client_gets_moved() -> None:
+    net = RouterNet(2)
     client = net.nodes[1].client()
+    client.session.clustered = True
     key = net.key_of(2)
     assert client.run("SET", key, "x") == b"-MOVED %d 127.0.0.1:7002\r\n" % slot_of(key)
     assert client.run("SET", net.key_of(1), "x") == OK
@@ -377,8 +378,9 @@ def test_redirect_mode_returns_moved() -> None:
 
 
 def test_no_redirect_to_a_node_that_would_redirect_back() -> None:
-    net = RouterNet(3, replicas=2, redirect=True)
+    net = RouterNet(3, replicas=2)
     client = net.nodes[1].client()
+    client.session.clustered = True
     key = net.key_of(1)
     net.change(gone=[1], version=2, nodes=[1])
     client.send(request("SET", key, "x"))
@@ -400,11 +402,12 @@ class WholeSource:
 
 @pytest.mark.parametrize("source", [None, WholeSource()], ids=["memory alone", "a storage tier"])
 def test_a_readonly_client_reads_from_the_replica_and_writes_at_the_primary(source: object) -> None:
-    net = RouterNet(2, replicas=2, redirect=True)
+    net = RouterNet(2, replicas=2)
     key = net.key_of(2)
     net.nodes[1].store.source = source
     net.nodes[1].store.put(key, b"replica")
     client = net.nodes[1].client()
+    client.session.clustered = True
     assert client.run("GET", key).startswith(b"-MOVED ")
     assert client.run("READONLY") == OK
     assert client.run("GET", key) == bulk(b"replica")

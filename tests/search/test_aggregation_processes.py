@@ -62,7 +62,7 @@ def test_cursors_work_through_any_node_and_worker(tmp_path: Path) -> None:
                 clients = [RawClient(node, store) for node in ([proxy] if store == "raft" else [*[proxy] * 4, *cluster.nodes])]
                 await asyncio.to_thread(apply, clients[0], [model.definition(), *model.write(100)])
                 await asyncio.to_thread(compare, clients, model)
-            await asyncio.to_thread(lambda: use_redis_py(redis.RedisCluster("127.0.0.1", first.resp_at), model))
+            await asyncio.to_thread(lambda: use_redis_py(redis.RedisCluster("127.0.0.1", first.cluster_clients_at), model))
             assert "Traceback" not in "".join(path.read_text() for path in tmp_path.glob("*/log*"))
 
     asyncio.run(run())

@@ -83,7 +83,7 @@ def test_an_empty_path_is_refused(shared: Any) -> None:
 
 def test_errors_that_clients_recognize(shared: Any) -> None:
     assert str(create(shared, "SCHEMA a TAG")) == "Index already exists"
-    for command in ("FT.SEARCH nope *", "FT.INFO nope", "FT.DROPINDEX nope", "FT.DROPINDEX nope DD"):
+    for command in ("FT.SEARCH nope *", "FT.INFO nope"):
         assert "no such index" in str(shared.ask(*command.split()))
     for name in ("FT.HYBRID", "FT.ALTER", "FT.CONFIG", "FT.SUGADD"):
         assert str(shared.ask(name, "idx", "*")) == f"ERR {name} is not supported"
@@ -91,14 +91,11 @@ def test_errors_that_clients_recognize(shared: Any) -> None:
     assert module[b"ver"] >= 20810
 
 
-@pytest.mark.parametrize("library", ["node-redis", "node-redis(app)", "redis-py"])
 @pytest.mark.parametrize("is_proxy", [False, True])
-def test_only_node_redis_gets_the_exact_error_of_redis_for_dropping_a_missing_index(library: str, is_proxy: bool) -> None:
+def test_dropping_a_missing_index_gives_the_exact_error_of_redis(is_proxy: bool) -> None:
     cluster = simulated(1)
     client = cluster.client(cluster.add_proxy() if is_proxy else 1)
-    assert client.ask("CLIENT", "SETINFO", "LIB-NAME", library) == b"OK"
-    start = "ERR no such index 'nope': " if library == "redis-py" else ""
-    assert str(client.ask("FT.DROPINDEX", "nope")) == str(client.ask("FT.DROPINDEX", "nope", "DD")) == start + "Unknown Index name"
+    assert str(client.ask("FT.DROPINDEX", "nope")) == str(client.ask("FT.DROPINDEX", "nope", "DD")) == "Unknown Index name"
     assert str(client.ask("FT.INFO", "nope")) == "ERR no such index 'nope': Unknown index name"
     assert create(client, "SCHEMA a TAG") == b"OK"
     assert "the only option" in str(client.ask("FT.DROPINDEX", "idx", "KEEP"))

@@ -104,7 +104,7 @@ def test_redis_cluster_client(tmp_path: Path) -> None:
         async with ChaosCluster(tmp_path, random.Random(1), ()) as cluster:
             await cluster.found(3)
             await cluster.settled()
-            await asyncio.to_thread(lambda: use_redis_py(redis.RedisCluster("127.0.0.1", cluster.nodes[0].resp_at)))
+            await asyncio.to_thread(lambda: use_redis_py(redis.RedisCluster("127.0.0.1", cluster.nodes[0].cluster_clients_at)))
 
     asyncio.run(run())
 

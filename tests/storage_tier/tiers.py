@@ -66,7 +66,7 @@ def wait_for_members(node: NodeProcess, count: int) -> None:
     with client_of(node) as client:
 
         def settled() -> bool:
-            info = client.execute_command("CLUSTER", "INFO")
+            info = client.execute_command("HYPERCACHE.CLUSTER", "INFO")
             text = info.decode() if isinstance(info, bytes) else str(info)
             return "cluster_state:ok" in text and f"cluster_size:{count}" in text
 

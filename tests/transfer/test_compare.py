@@ -178,7 +178,7 @@ def test_sharded_and_unsharded_stores_are_read_through_any_port(tmp_path_factory
         def primaries(node, database):
             with connect(node.resp_port) as client:
                 client.execute_command("SELECT", database)
-                return len({each[2][2] for each in client.execute_command("CLUSTER", "SLOTS")})
+                return len({each[2][2] for each in client.execute_command("HYPERCACHE.CLUSTER", "SLOTS")})
 
         wait_until(lambda: all((primaries(each, 0), primaries(each, 1)) == (1, 3) for each in nodes), what="both layouts")
         run(nodes[0].resp_port, "SET a 1; SELECT 1; SET b 1; SET c 1; SET d 1; SET e 1")

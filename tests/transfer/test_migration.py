@@ -130,7 +130,7 @@ def test_migration_survives_faults_and_then_a_backup_and_restore(start_node, tmp
             with workload(source, ONE_KEY if is_sharded else ONE_KEY + SEVERAL_KEYS, seed):
                 with importer(source, nodes[0].resp_port) as process:
                     wait_for_importer(source, nodes[0].resp_port, process)
-                primary = run(nodes[0].resp_port, "CLUSTER SLOTS")[0][2][1]
+                primary = run(nodes[0].resp_port, "HYPERCACHE.CLUSTER SLOTS")[0][2][1]
                 victim = next(each for each in nodes if primary in (each.resp_port, each.cluster_clients_port))
                 port = next(each.resp_port for each in nodes if each is not victim)
                 process = stack.enter_context(importer(source, victim.resp_port))

@@ -89,11 +89,7 @@ class ClusterTopology:
             if member.node_id == self.own_id or (member.extended and member.node_type == NodeKind.CACHE)
         ]
         if self.own_id not in members:
-            result.append(
-                TopologyNode(
-                    self.own_id, *_address(moved.get(self.own_id, _NOWHERE), ""), is_self=True, plain_port=self._plain_port()
-                )
-            )
+            result.append(TopologyNode(self.own_id, *_address(moved.get(self.own_id, _NOWHERE), ""), is_self=True))
         return sorted(result, key=lambda node: node.node_id)
 
     def links(self) -> list[TopologyLink]:
@@ -136,11 +132,6 @@ class ClusterTopology:
                 moved[link.node_id] = greeting.client_address, ""
         return moved
 
-    def _plain_port(self) -> int:
-        """Return this node's ordinary client port if Redis Cluster clients use a different one, else 0."""
-        client_address, cluster_client_address = _NOWHERE if self._own_addresses is None else self._own_addresses()
-        return _parsed(client_address)[1] if cluster_client_address else 0
-
     def _node(self, member: Member, linked: set[int], moved: Mapping[int, ClientAddresses]) -> TopologyNode:
         is_self = member.node_id == self.own_id
         host, port = _address_of(member, moved)
@@ -153,7 +144,6 @@ class ClusterTopology:
             is_down=not member.is_alive,
             is_suspected=member.node_id in self._ring.suspects,
             is_linked=is_self or member.node_id in linked,
-            plain_port=self._plain_port() if is_self else 0,
             replica_of=self._primary_of(member) if member.is_alive else NO_NODE,
         )
 

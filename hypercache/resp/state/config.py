@@ -18,7 +18,6 @@ class ServerConfig(msgspec.Struct):
     database_map: DatabaseMap
     events: KeyspaceEvents
     output_max: Callable[[], int]  # returns the output limit of a client, in bytes
-    standalone: str = "auto"  # to which clients the plain port hides the cluster (``resp.standalone``)
     settings: Settings = msgspec.field(default_factory=Settings)  # as at the start of the process
     modules: dict[str, int] = {}  # the versions that plug-ins declare for MODULE LIST, by name
     converters: Converters = NO_CONVERTERS  # for the values of Redis modules

@@ -13,7 +13,6 @@ from hypercache.errors import CommandError
 from hypercache.resp._limits import HOTKEYS_CANDIDATES_COUNT, HOTKEYS_KEY_MAX_BYTES
 from hypercache.resp.acl.visibility import Subject, may_see
 from hypercache.resp.arguments import SYNTAX_ERROR, parse_int
-from hypercache.resp.commands.server.role import is_standalone
 from hypercache.resp.placement import key_positions
 from hypercache.resp.replies import OK, array, bulk, described, integer, nil
 from hypercache.resp.table import command, container
@@ -210,7 +209,7 @@ def _parse_options(session: Session, args: list[bytes]) -> Options:
             raise CommandError(SYNTAX_ERROR)
         if option in _RANGES:
             numbers[option] = _parse_between(args[i + 1], 1, *_RANGES[option])
-        elif is_standalone(session):
+        elif not session.clustered:
             raise CommandError("ERR SLOTS parameter cannot be used in non-cluster mode")
         elif slots:
             raise CommandError("ERR SLOTS parameter already specified")

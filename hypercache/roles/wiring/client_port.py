@@ -161,9 +161,6 @@ def _configure(server: ServerContext, settings: Settings) -> None:
     server.scripting.busy_after = settings.resp.busy_reply_threshold
     server.users.configure(SECOND_PASSWORD, settings.resp.second_password.encode())
     server.users.all_channels = settings.resp.acl_pubsub_default == "allchannels"
-    # With redirection, a client must follow -MOVED and therefore has to know of the cluster.
-    redirects = settings.cluster.routing == "redirect" and settings.resp.standalone == "auto"
-    server.config.standalone = "never" if redirects else settings.resp.standalone
     server.sentinel.names = sentinel_names(settings.resp)
     server.sentinel.requires_auth = settings.resp.sentinel_auth
     server.sentinel.names_source = settings.resp.sentinel_master != "local"

@@ -110,8 +110,8 @@ class Ports:
             except ConfigurationError as error:
                 await self.close(CLUSTER_CLIENTS)
                 _log.warn(
-                    "cannot open the port for Redis Cluster clients ({reason}): they are directed to the plain client port, "
-                    "where each node counts the keys of all. Set resp_cluster.listen to a free port, or to off",
+                    "cannot open the port for Redis Cluster clients ({reason}): they cannot start at this node. "
+                    "Set resp_cluster.listen to a free port, or to off",
                     reason=error,
                 )
 

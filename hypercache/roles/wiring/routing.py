@@ -109,7 +109,6 @@ class RoutingWiring:
             replicas=settings.replication.replicas,
             link_to=cluster_port.link_to,
             clock=reactor,
-            redirect=cluster.routing == "redirect",
             client_address=self._topology.client_address,
             timeout=cluster.forward_timeout,
             tracer=tracer,

@@ -131,7 +131,6 @@ class OutsideWrites:
             raise LinkLostError("this process is stopping")
         connection, server_side = Connection(), self._clients.buildProtocol(_ADDRESS)
         server_side.session.trust()
-        server_side.session.nesting = 1  # as for a plug-in's request, `cluster.routing` causes no redirects
         connect_in_memory(connection, server_side, _ADDRESS, self._clients.clock)
         try:
             await _select(connection, store)

@@ -27,6 +27,7 @@ def decode(answer: bytes) -> object:
 @pytest.fixture
 def client() -> EngineClient:
     client = EngineClient()
+    client.session.clustered = True
     client.server.cluster.topology = FixedTopology(
         1,
         [
@@ -68,20 +69,37 @@ def test_nodes_has_a_line_for_each_node(client: EngineClient) -> None:
     )
 
 
-def test_plain_client_port_is_listed_as_a_replica(client: EngineClient) -> None:
-    nodes = [
-        TopologyNode(1, "10.0.0.1", 9379, 7379, is_self=True, plain_port=6379),
-        TopologyNode(3, "10.0.0.3", 9379, 7379),
-    ]
-    client.server.cluster.topology = FixedTopology(1, nodes, [1] * SLOTS)
-    plain = format_node_id(1, plain=True).decode()
-    other = f"{THREE} 10.0.0.3:9379@7379 master - 0 0 1 connected\n"
-    assert decode(client.run("cluster", "nodes")) == (
-        f"{ONE} 10.0.0.1:9379@7379 master - 0 0 1 connected 0-16383\n"
-        f"{plain} 10.0.0.1:6379@7379 myself,slave {ONE} 0 0 1 connected\n{other}"
-    )
+@pytest.mark.parametrize("library", ["", "go-redis(,go1.22)", "redis-py", "rueidis", "SE.Redis"])
+def test_the_plain_port_is_a_standalone_server_to_every_library(library: str) -> None:
+    client = EngineClient()
+    client.run("client", "setinfo", "lib-name", library)
+    for line in (
+        "cluster info",
+        "cluster slots",
+        "cluster shards",
+        "cluster nodes",
+        "cluster keyslot a",
+        "cluster forget x",
+        "asking",
+    ):
+        assert client.run(*line.split()) == b"-ERR This instance has cluster support disabled\r\n"
+    assert b"cluster_enabled:0" in client.run("info")
+    assert client.run("sentinel", "masters").startswith(b"*1")
     client.session.clustered = True
-    assert decode(client.run("cluster", "nodes")) == f"{ONE} 10.0.0.1:9379@7379 myself,master - 0 0 1 connected 0-16383\n{other}"
+    assert b"cluster_enabled:1" in client.run("info")
+
+
+@pytest.mark.parametrize("subcommand", ["info", "myid", "nodes", "slots"])
+def test_hypercache_cluster_shows_the_topology_at_the_plain_port(client: EngineClient, subcommand: str) -> None:
+    expected = client.run("cluster", subcommand)
+    client.session.clustered = False
+    assert client.run("hypercache.cluster", subcommand) == expected
+
+
+def test_a_script_gets_the_cluster_commands_of_its_callers_port(client: EngineClient) -> None:
+    script = "return redis.call('cluster', 'keyslot', 'foo')"
+    assert client.run("eval", script, 0) == b":12182\r\n"
+    assert b"cluster support disabled" in EngineClient().run("eval", script, 0)
 
 
 def test_info_says_that_slots_are_not_served(client: EngineClient) -> None:
@@ -149,11 +167,11 @@ def test_links_shows_each_with_its_direction(client: EngineClient) -> None:
 
 
 def test_node_ids_are_40_hex_digits_with_a_distinct_8_digit_prefix(client: EngineClient) -> None:
-    shown = [format_node_id(node_id, plain=plain) for node_id in (1, 2, 0xABC, (1 << 64) - 1) for plain in (False, True)]
+    shown = [format_node_id(node_id) for node_id in (1, 2, 0xABC, (1 << 64) - 1)]
     assert {len(each) for each in shown} == {40}
     assert len({each[:8] for each in shown}) == len(shown)
-    assert shown[4][16:] == b"0" * 21 + b"abc"
-    assert [node_of(each) for each in shown] == [1, 0, 2, 0, 0xABC, 0, (1 << 64) - 1, 0]
+    assert shown[2][16:] == b"0" * 21 + b"abc"
+    assert [node_of(each) for each in shown] == [1, 2, 0xABC, (1 << 64) - 1]
     assert node_of(b"x") == node_of(b"") == node_of(b"f" * 40) == 0
     assert decode(client.run("cluster", "myid")) == decode(client.run("cluster", "myshardid")) == ONE
 
@@ -201,6 +219,7 @@ def test_unsupported_subcommand_suggests_the_alternative(client: EngineClient, a
 
 def test_standalone_node_is_the_primary_of_all_slots() -> None:
     client = EngineClient()
+    client.session.clustered = True
     client.server.process.run_id = "00000000000000ff" + "1" * 24
     own_id = format_node_id(0xFF).decode()
     assert decode(client.run("cluster", "slots")) == [[0, SLOTS - 1, ["", 0, own_id, []]]]

@@ -87,6 +87,7 @@ def real(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealCluster]:
 
 def pair(real: RealCluster, resp: int, own: int = 0) -> tuple[EngineClient, SocketClient]:
     ours, theirs = EngineClient(), real.clients[own]
+    ours.session.clustered = True
     ours.server.cluster.topology = real.topology(own)
     for client in (ours, theirs):
         client.run("hello", resp)
@@ -207,6 +208,7 @@ class _Connection(socketserver.BaseRequestHandler):
 
         served = self.server.client
         session = Session(1, served.keyspace, served.server, served.now_ms)
+        session.clustered = True
         engine = engine_for(session, served.server.table, RequestParser())
         while data := self.request.recv(1 << 16):
             with self.server.lock:

@@ -1,4 +1,4 @@
-"""What a node presents itself as: standalone mode, and Sentinel's authentication. tests/cluster/test_sentinel.py has the rest."""
+"""Sentinel's authentication and settings. tests/cluster/test_sentinel.py has the rest."""
 
 import pytest
 
@@ -7,7 +7,6 @@ from hypercache.errors import ConfigurationError
 from hypercache.roles.wiring.client_port import sentinel_names
 from tests.resp.exchange import EngineClient, request
 
-DISABLED = b"-ERR This instance has cluster support disabled\r\n"
 DISCOVERY = [
     "SENTINEL get-master-addr-by-name mymaster",
     "SENTINEL masters",
@@ -19,39 +18,6 @@ DISCOVERY = [
     "SUBSCRIBE +switch-master +replica-reconf-done",
     "PSUBSCRIBE switch-master [-+]sdown +slave +sentinel [-+]odown +slave-reconf-done",
 ]
-
-
-def sees_a_cluster(library: str, mode: str = "auto", *, clustered: bool = False) -> bool:
-    client = EngineClient()
-    client.server.stats.sections["cluster"] = lambda: {"cluster_enabled": 1}
-    client.server.config.standalone, client.session.clustered = mode, clustered
-    client.run("CLIENT", "SETINFO", "LIB-NAME", library)
-    (sees,) = {
-        b"cluster_enabled:1" in client.run("INFO"),
-        *(client.run("CLUSTER", subcommand) != DISABLED for subcommand in ("SLOTS", "SHARDS", "NODES", "INFO")),
-    }
-    return sees
-
-
-@pytest.mark.parametrize("library", ["rueidis", "valkey", "valkey(wrapper_v1)", "SE.Redis", "SE.Redis-DC"])
-def test_libraries_that_detect_a_cluster_see_none_on_the_plain_port(library):
-    assert not sees_a_cluster(library)
-    assert sees_a_cluster(library, clustered=True)
-    assert sees_a_cluster(library, "never")
-
-
-@pytest.mark.parametrize("library", ["", "redis-py", "valkey-py", "valkey-java", "iovalkey", "GlidePy", "go-redis(,go1.22)"])
-def test_cluster_clients_can_start_at_the_plain_port_unless_it_is_always_standalone(library):
-    assert sees_a_cluster(library)
-    assert not sees_a_cluster(library, "always")
-    assert sees_a_cluster(library, "always", clustered=True)
-
-
-def test_stack_exchange_does_not_take_a_node_for_a_sentinel():
-    client = EngineClient()
-    assert client.run("SENTINEL", "MASTERS").startswith(b"*1")
-    client.run("CLIENT", "SETINFO", "LIB-NAME", "SE.Redis")
-    assert client.run("SENTINEL", "MASTERS").startswith(b"-ERR")
 
 
 @pytest.mark.parametrize("command", DISCOVERY)

@@ -20,6 +20,7 @@ def report(client: EngineClient) -> dict[str, Any]:
 
 def started(options: str) -> EngineClient:
     client = EngineClient()
+    client.session.clustered = "SLOTS" in options
     client.server.monitor.timer = count(0, 4000).__next__
     assert client.run("HOTKEYS", "START", "METRICS", *options.split()) == b"+OK\r\n"
     return client

@@ -110,7 +110,7 @@ def test_write_that_the_target_has_lost_is_repeated(source, port, kind, monkeypa
 @pytest.mark.parametrize(("binary", "kind"), [("Redis", "tracking")], indirect=["binary"])
 def test_node_of_the_target_is_killed(source, kind, start_node):
     first, second, third = start_cluster(start_node, 3)
-    wait_until(lambda: b"cluster_known_nodes:3" in run(third.resp_port, "CLUSTER INFO"))
+    wait_until(lambda: b"cluster_known_nodes:3" in run(third.resp_port, "HYPERCACHE.CLUSTER INFO"))
     wait_until(lambda: run(first.resp_port, "SET probe 1; DEL probe; WAIT 1 100") >= 1)
     with writing([source]) as stop, importing(source, first.resp_port, kind) as follow:
         notes = follow(stop.wait, first.kill, stop.wait, stop)

@@ -1,4 +1,7 @@
-"""CLUSTER commands for cluster-aware clients, and READONLY, READWRITE and ASKING.
+"""CLUSTER commands for cluster-aware clients, HYPERCACHE.CLUSTER, and READONLY, READWRITE and ASKING.
+
+Only the Redis Cluster port serves CLUSTER: many libraries become cluster clients if it succeeds. HYPERCACHE.CLUSTER gives our own
+clients and tools the same topology at any port.
 
 Redis Cluster clients expect a node to have one role. In a sharded store every node is the primary of some slots and a replica of
 others, so each appears as a master with its slots. An unsharded store has one master, and its replicas are listed: many clients
@@ -6,11 +9,13 @@ know no other nodes than these, and need one of them to find the next primary.
 """
 
 from functools import partial, wraps
+from inspect import unwrap
 from typing import TYPE_CHECKING, Any, Final
+
+from msgspec.structs import replace
 
 from hypercache.errors import CommandError
 from hypercache.resp.arguments import parse_int
-from hypercache.resp.commands.server.role import is_standalone
 from hypercache.resp.metadata.traits import READS_STORE
 from hypercache.resp.replies import OK, ZERO, array, bulk, bulks, described, integer, mapping, text, verbatim
 from hypercache.resp.table import Command, CommandFunction, command, container
@@ -77,14 +82,19 @@ def _slots(resp: int, topology: Topology) -> bytes:
 _declare = partial(command, group=_GROUP, since="3.0.0")
 
 
+def _require_cluster_port(session: Session) -> None:
+    script = session.server.scripting.running if session.scripted else None
+    if not (session if script is None else script.caller).clustered:
+        raise CommandError("ERR This instance has cluster support disabled")
+
+
 def _command(name: str, arity: int, flags: str, summary: str, **more: Any) -> Callable[[CommandFunction], Command]:
-    """Declare a CLUSTER subcommand. It fails for the clients that are to see a standalone server."""
+    """Declare a CLUSTER subcommand. At the plain port, it fails as in a standalone Redis."""
 
     def declare(function: CommandFunction) -> Command:
         @wraps(function)
         def run(session: Session, args: list[bytes]) -> bytes | None:
-            if is_standalone(session):
-                raise CommandError("ERR This instance has cluster support disabled")
+            _require_cluster_port(session)
             return function(session, args)
 
         return _declare(name, arity, flags, summary, **more)(run)
@@ -158,9 +168,9 @@ def _ranges_of(topology: Topology, node_id: int) -> str:
     return cache["ranges", node_id].decode()
 
 
-def _line(node: TopologyNode, version: int, ranges: str, *, myself: bool) -> str:
+def _line(node: TopologyNode, version: int, ranges: str) -> str:
     """Return a node's line of CLUSTER NODES."""
-    flags = ["myself"] if myself else []
+    flags = ["myself"] if node.is_self else []
     flags.append("slave" if node.replica_of else "master")
     if node.is_down:
         flags.append("fail")
@@ -174,16 +184,6 @@ def _line(node: TopologyNode, version: int, ranges: str, *, myself: bool) -> str
     return f"{format_node_id(node.node_id).decode()} {address} {','.join(flags)} {master} 0 0 {version} {state}{ranges}"
 
 
-def _standalone_line(node: TopologyNode, version: int) -> str:
-    """Return the CLUSTER NODES line for the standalone port, as shown to that port's clients.
-
-    The port serves the whole cluster. It is listed as a replica so that tools which sum over masters skip it (`redis-cli
-    --cluster`).
-    """
-    own, master = format_node_id(node.node_id, plain=True).decode(), format_node_id(node.replica_of or node.node_id).decode()
-    return f"{own} {node.host}:{node.plain_port}@{node.cluster_port} myself,slave {master} 0 0 {version} connected"
-
-
 @_command(
     "cluster|nodes",
     2,
@@ -195,12 +195,7 @@ def _standalone_line(node: TopologyNode, version: int) -> str:
 def nodes(session: Session, args: list[bytes]) -> bytes:
     """Reply with one line per node, including its primary slots."""
     topology = _topology(session)
-    lines = []
-    for node in topology.nodes():
-        separate_line = node.is_self and not session.clustered and node.plain_port > 0
-        lines.append(_line(node, topology.version, _ranges_of(topology, node.node_id), myself=node.is_self and not separate_line))
-        if separate_line:
-            lines.append(_standalone_line(node, topology.version))
+    lines = [_line(node, topology.version, _ranges_of(topology, node.node_id)) for node in topology.nodes()]
     return verbatim(session.resp, "".join(f"{line}\n" for line in lines))
 
 
@@ -288,7 +283,7 @@ def _replica_lines(session: Session, hex_id: bytes) -> bytes:
     _check_known(session, hex_id)
     topology, master = _topology(session), node_of(hex_id)
     listed = [node for node in topology.nodes() if node.replica_of == master]
-    return array([text(_line(node, topology.version, "", myself=node.is_self)) for node in listed])
+    return array([text(_line(node, topology.version, "")) for node in listed])
 
 
 @_command(
@@ -474,6 +469,15 @@ cluster = container(
     usage_since="5.0.0",
 )
 
+hypercache_cluster = container(
+    "hypercache.cluster",
+    "A container for commands that show the topology at any port.",
+    [replace(each, name=f"hypercache.{each.name}", function=unwrap(each.function)) for each in (info, myid, nodes, slots)],
+    group=_GROUP,
+    since="7.0.0",
+    usage=("INFO | MYID | NODES | SLOTS", "    Return what the same subcommand of CLUSTER returns at the Redis Cluster port."),
+)
+
 
 # Connection flags
 
@@ -497,5 +501,6 @@ def readwrite(session: Session, args: list[bytes]) -> bytes:
 @_declare("asking", 1, "fast", "Precedes a command that was redirected by -ASK.", belongs="connection", complexity="O(1)")
 def asking(session: Session, args: list[bytes]) -> bytes:
     """Set the ASKING flag. HyperCache itself never replies with -ASK."""
+    _require_cluster_port(session)
     session.asking = True
     return OK

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 from hypercache.errors import CommandError
 from hypercache.resp.metadata.traits import ALLOW_PAUSED, DISCOVERY
 from hypercache.resp.replies import array, bulk, described, null_array, simple, text
-from hypercache.resp.sentinel import UNKNOWN_MASTER, Instance, Quorum, host_of, is_stack_exchange
+from hypercache.resp.sentinel import UNKNOWN_MASTER, Instance, Quorum, host_of
 from hypercache.resp.sentinel_events import label
 from hypercache.resp.table import command, container
 from hypercache.resp.topology import StandaloneTopology, format_node_id
@@ -108,8 +108,8 @@ def get_master_addr_by_name(session: Session, args: list[bytes]) -> bytes:
 @_by_name("sentinel|master", summary="Returns the state of a store's primary.", complexity="O(N) for N members", traits={DISCOVERY})
 def master(session: Session, args: list[bytes]) -> bytes:
     name = _name(session, args[2])
-    if session.library_name.startswith(b"node-redis") and _primary(session, name) is None:
-        # It asks the next node only after an error, not if the master is down.
+    if _primary(session, name) is None:
+        # Some clients ask the next node only after an error, not if the master is down.
         raise CommandError("NOQUORUM this node does not know the primary")
     return _describe_master(session, name)
 
@@ -117,9 +117,6 @@ def master(session: Session, args: list[bytes]) -> bytes:
 @_command("sentinel|masters", 2, _FLAGS, "Returns the primaries of all stores.", complexity="O(N) for N stores", traits={DISCOVERY})
 def masters(session: Session, args: list[bytes]) -> bytes:
     """List each store, and the default store again under each of its configured names: redis-py searches this list."""
-    if is_stack_exchange(session):
-        # It probes every server with this command, and takes one that replies for a Sentinel without data.
-        raise CommandError("ERR this node is a standalone server to StackExchange.Redis")
     sentinel = session.server.sentinel
     return array([_describe_master(session, name) for name in dict.fromkeys((*sentinel.names, *sentinel.stores()))])
 

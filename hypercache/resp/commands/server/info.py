@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Final
 
 from hypercache.resp.acl import permissions
 from hypercache.resp.commands.server.replication import remote_fields, replica_fields
-from hypercache.resp.commands.server.role import is_standalone, role_fields
+from hypercache.resp.commands.server.role import role_fields
 from hypercache.resp.execution.import_source import importer_count
 from hypercache.resp.pubsub.channels import CHANNEL, PATTERN, SHARD
 from hypercache.slots import SLOTS
@@ -251,8 +251,8 @@ def _section(session: Session, name: str) -> Mapping[str, str | int | float]:
     """Return a section as a client sees it, including the fields that other components add."""
     if name == "keyspace":
         return _keyspace(session)
-    if name == "cluster" and is_standalone(session):
-        return {"cluster_enabled": 0}
+    if name == "cluster":
+        return {"cluster_enabled": int(session.clustered)}
     own, others = _SECTIONS.get(name), session.server.stats.sections.get(name)
     fields = {**({} if own is None else own(session.server)), **({} if others is None else others())}
     if name == "server" and session.clustered:
@@ -267,8 +267,8 @@ def info_text(session: Session, wanted: set[str]) -> str:
     everything = bool(wanted & _EVERYTHING)
     by_default = "default" in wanted
     parts = []
-    # The keyspace is last, as in Redis.
-    for name in {**_SECTIONS, **session.server.stats.sections, "keyspace": None}:
+    # The cluster and the keyspace are last, as in Redis.
+    for name in {**_SECTIONS, **session.server.stats.sections, "cluster": None, "keyspace": None}:
         if everything or name in wanted or (by_default and name not in _NOT_BY_DEFAULT):
             fields = "".join([f"{field}:{value}\r\n" for field, value in _section(session, name).items()])
             parts.append(f"# {'CPU' if name == 'cpu' else name.capitalize()}\r\n{fields}")

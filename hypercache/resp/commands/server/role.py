@@ -1,21 +1,17 @@
-"""Reports the server's role and identity to clients: ROLE, the matching INFO fields, standalone mode, LOLWUT and MODULE."""
+"""Reports the server's role and identity to clients: ROLE, the matching INFO fields, LOLWUT and MODULE."""
 
-import re
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.errors import CommandError
 from hypercache.resp.metadata.traits import SKIP_AUDIT, SKIP_COMMIT
 from hypercache.resp.replies import EMPTY_ARRAY, array, bulk, bulks, described, integer, text, verbatim
-from hypercache.resp.sentinel import is_stack_exchange
 from hypercache.resp.table import Command, command, container
 
 if TYPE_CHECKING:
     from hypercache.resp.session import Session
 
 _GROUP: Final = "server"
-_DETECTS_CLUSTER: Final = re.compile(rb"(rueidis|valkey)(\(.*\))?")
-"""rueidis and valkey-go, with the optional suffix of a wrapping library. Not valkey-py, which has a separate cluster client."""
 
 
 _command = partial(command, group=_GROUP)
@@ -55,18 +51,6 @@ def role_fields(session: Session) -> dict[str, str | int]:
         return {"role": "slave", **about_master, "master_sync_in_progress": 0, "slave_repl_offset": 0, "slave_read_only": 0}
     lines = [f"ip={each.host},port={each.port},state=online,offset=0,lag=0" for each in sentinel.replicas_of(session)]
     return {"connected_slaves": len(lines), **{f"slave{i}": line for i, line in enumerate(lines)}} if lines else {}
-
-
-def is_standalone(session: Session) -> bool:
-    """Return True if the node answers this client as a server without cluster support.
-
-    Some libraries have one client for both kinds of server. They name themselves, then try a CLUSTER command, and refuse commands
-    across slots if it succeeds.
-    """
-    mode = session.server.config.standalone
-    if session.clustered or mode == "never":
-        return False
-    return mode == "always" or is_stack_exchange(session) or _DETECTS_CLUSTER.fullmatch(session.library_name) is not None
 
 
 @_command(
