@@ -80,7 +80,9 @@ class Descriptor:
         if stat.S_ISREG(status.st_mode):
             # Another process may write to the file too, or truncate it.
             fcntl.fcntl(self._descriptor, fcntl.F_SETFL, fcntl.fcntl(self._descriptor, fcntl.F_GETFL) | os.O_APPEND)
-        _write_to_stream(self._descriptor, lines)
+        # At the start, another worker may hold the lock while the reader stalls.
+        if lines:
+            _write_to_stream(self._descriptor, lines)
 
     def close(self) -> None:
         """Do nothing: the descriptor belongs to the process."""
@@ -181,7 +183,8 @@ class RotatedFile:
             raise
 
 
-def _write_all(descriptor: int, data: bytes) -> None:
+def write_all(descriptor: int, data: bytes) -> None:
+    """Write all data. This blocks, even on a non-blocking descriptor. Raises OSError."""
     while data:
         try:
             data = data[os.write(descriptor, data) :]
@@ -194,7 +197,7 @@ def _write_all(descriptor: int, data: bytes) -> None:
 def _write_whole(descriptor: int, data: bytes) -> None:
     size = os.fstat(descriptor).st_size
     try:
-        _write_all(descriptor, data)
+        write_all(descriptor, data)
     except OSError:
         with suppress(OSError):
             os.ftruncate(descriptor, min(size, os.fstat(descriptor).st_size))
@@ -206,7 +209,7 @@ def _write_to_stream(descriptor: int, data: bytes) -> None:
     with suppress(OSError):
         fcntl.lockf(descriptor, fcntl.LOCK_EX)
     try:
-        _write_all(descriptor, data)
+        write_all(descriptor, data)
     finally:
         with suppress(OSError):
             fcntl.lockf(descriptor, fcntl.LOCK_UN)

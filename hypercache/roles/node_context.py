@@ -1,6 +1,5 @@
 """The environment of a real cache node."""
 
-import os
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -11,6 +10,7 @@ from hypercache.errors import StorageError
 from hypercache.persistence.io_worker import JournalThread
 from hypercache.persistence.stores.saved_boots import read_machine_boot
 from hypercache.roles.base import RoleContext
+from hypercache.roles.process.log_queue import exit_at_once
 from hypercache.roles.role import PORT_SECTIONS
 from hypercache.roles.wiring.consensus import control_plane_on_disk
 from hypercache.roles.wiring.persistence import LocalPersistence
@@ -85,4 +85,4 @@ def _exit_on_failure(error: BaseException) -> None:
     _log.critical("this node ends: {reason}", reason=error)
     if not isinstance(error, StorageError):
         _log.failure("what ended it", Failure(error))
-    os._exit(1)
+    exit_at_once(1)

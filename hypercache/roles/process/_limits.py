@@ -33,6 +33,15 @@ GC_FULL_EXCESS_PERCENT: Final = 25
 LAST_COPY_ABSENT_SECONDS: Final = 5.0
 LAST_COPY_POLL_SECONDS: Final = 0.05
 
+# The log
+
+# The lines that may wait for a slow destination. Further ones are dropped, and a later line has their number.
+LOG_QUEUE_MAX_BYTES: Final = 4 * MIB
+# How long a caller waits for its line to be written. Once that has failed, nobody waits until the queue is empty.
+LOG_LINE_SECONDS: Final = 0.005
+# How long a process that exits waits for its last lines.
+LOG_EXIT_SECONDS: Final = 1.0
+
 # Start and shutdown
 
 # How often the service manager's timeout is extended.

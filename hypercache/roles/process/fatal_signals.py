@@ -5,8 +5,7 @@ import os
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
-from twisted.logger import ILogObserver, LogEvent, globalLogPublisher
-from zope.interface import implementer
+from hypercache.roles.process.log_queue import LOG
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -27,20 +26,20 @@ def log_fatal_signals(twistd: Mapping[str, Any], directory: Path) -> None:
     elif name == "-":
         faulthandler.enable(_STDOUT)
     else:
-        globalLogPublisher.addObserver(_LogFile(directory / name))
+        LOG.written.subscribe(_LogFile(directory / name).follow)
 
 
-@implementer(ILogObserver)
 class _LogFile:
-    """Keeps the handlers on the current log file: a log observer that checks for a rotation after each line."""
+    """Keeps the handlers on the current log file."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
         self._descriptor = os.dup(_STDERR)
         faulthandler.enable(self._descriptor)
-        self({})
+        self.follow()
 
-    def __call__(self, event: LogEvent) -> None:
+    def follow(self) -> None:
+        """Check for a rotation."""
         # If the file cannot be opened (after a chroot, for example), the previous one stays in use.
         with suppress(OSError):
             if not os.path.samestat(self._path.stat(), os.fstat(self._descriptor)):

@@ -21,6 +21,7 @@ from hypercache.roles.process._removal import POD_VARIABLE, move_old_files, reco
 from hypercache.roles.process.fatal_signals import log_fatal_signals
 from hypercache.roles.process.huge_pages import use_huge_pages
 from hypercache.roles.process.log_output import configure_log
+from hypercache.roles.process.log_queue import LOG, exit_at_once
 from hypercache.roles.process.ownership import DataDirectoryOwner
 from hypercache.roles.process.signals import install_signal_handlers
 from hypercache.roles.process.systemd import ServiceManager
@@ -94,6 +95,7 @@ class Launch(Service):
     def privilegedStartService(self) -> None:
         """Build the role if this is a daemon."""
         log_fatal_signals(self._twistd, self._directory)
+        LOG.start()
         if self._forks:
             try:
                 # twistd may have changed directory. Paths in the settings are relative to the original one.
@@ -153,7 +155,7 @@ class Launch(Service):
             record_removal(self._directory / node.data_dir, removal, pod)
         if removal is Removal.AT_START:
             # As in `abort_start`.
-            atexit.register(os._exit, 1)
+            atexit.register(exit_at_once, 1)
         self._reactor.callLater(0, self._reactor.stop)
 
     def _cannot_start(self, failure: Failure) -> None:

@@ -2,7 +2,6 @@
 
 import atexit
 import gc
-import os
 import time
 from contextlib import contextmanager
 from functools import partial
@@ -13,6 +12,7 @@ from twisted.logger import Logger, LogLevel
 from hypercache.core._compiled import seconds_by
 from hypercache.errors import BackendError, ConfigurationError, PluginError, StorageError
 from hypercache.roles.process._limits import FAILED_STOP_SECONDS, GC_FULL_AFTER_COUNT
+from hypercache.roles.process.log_queue import exit_at_once
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -86,7 +86,7 @@ def abort_start(reactor: IReactor, failure: Any) -> str:
     else:
         _log.failure("cannot start", failure)
     # reactor.stop exits with 0. Use atexit, so that twistd removes its pid file first.
-    atexit.register(os._exit, 1)
+    atexit.register(exit_at_once, 1)
     if reactor.running:
         reactor.stop()
     else:
@@ -96,8 +96,8 @@ def abort_start(reactor: IReactor, failure: Any) -> str:
 
 def exit_after_failure(reactor: IReactor) -> None:
     """Stop a process whose event loop has failed, with exit code 1, so that its supervisor restarts it."""
-    atexit.register(os._exit, 1)
-    reactor.callLater(FAILED_STOP_SECONDS, os._exit, 1)
+    atexit.register(exit_at_once, 1)
+    reactor.callLater(FAILED_STOP_SECONDS, exit_at_once, 1)
     reactor.stop()
     _log.critical("the event loop has failed and all ports are closed; exiting")
 
