@@ -32,7 +32,6 @@ if TYPE_CHECKING:
     from hypercache.persistence.stores.fsync_guard import LogGuard
     from hypercache.persistence.stores.log import StoreLog
     from hypercache.proxy.forwarding import ProxyForwarding
-    from hypercache.proxy.reads import ProxyReads
     from hypercache.proxy.router import ProxyRouter, _ChangeToken
     from hypercache.raft_stores.gateway import _StoreLog
     from hypercache.replication._copies.copies import Copies
@@ -113,9 +112,7 @@ if TYPE_CHECKING:
     freshness: list[contracts.FreshnessLike] = [cast("_Freshness", ...)]
     origin: list[contracts.OriginLike] = [cast("OriginSource", ...)]
     sampler: list[contracts.SamplerLike] = [cast("Sampler", ...)]
-    proxy_reads: list[contracts.ProxyReadsLike] = [cast("ProxyRouter", ...).reads]
     node_router: list[contracts.NodeRouterLike] = [cast("Router", ...)]
-    proxy_router: list[contracts.ProxyRouterLike] = [cast("ProxyRouter", ...)]
     awaited_keys: list[contracts.AwaitedKeysLike] = [cast("WaitQueues", ...)]
     store: list[contracts.StoreLike[Store, Command]] = [cast("Store", ...)]
     keyspace: list[contracts.KeyspaceLike[Store]] = [cast("Keyspace", ...)]
@@ -158,7 +155,6 @@ if TYPE_CHECKING:
     router: list[contracts.RouterLike[Store, Session]] = [cast("Router", ...), cast("ProxyRouter", ...)]
     forwarding: list[contracts.ForwardingLike[Session]] = [cast("Forwarding", ...), cast("ProxyForwarding", ...)]
     bundles: list[contracts.BundlesLike[Session, Command, Message]] = [cast("Bundles", ...)]
-    read_batches: list[contracts.ReadBatchesLike[Store, Session, Command]] = [cast("ProxyReads", ...)]
     command_reply: list[contracts.CommandReplyLike] = [cast("CommandReply", ...)]
     message: list[contracts.MessageLike] = [cast("Message", ...)]
     field: list[contracts.FieldLike] = [cast("Number", ...), cast("Fixed", ...)]

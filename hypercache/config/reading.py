@@ -46,6 +46,7 @@ _REMOVED: Final = MappingProxyType(
         "resp.replica_json": "add json to resp.replica_supports",
         "cluster.routing": "resp.listen always forwards commands, and resp_cluster.listen replies -MOVED",
         "resp.standalone": "resp.listen is always a standalone server, and resp_cluster.listen is a Redis Cluster",
+        "proxy.coalesce": "a proxy sends every read to a node, unless it has a near cache",
     }
 )
 """What applies instead of each setting of the previous release that is gone. A node ignores it, so that an upgrade goes on."""

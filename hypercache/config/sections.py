@@ -238,7 +238,6 @@ class LoadingSettings(_Section, frozen=True):
 class ProxySettings(_Section, frozen=True):
     """``[proxy]``: read routing, the near cache, circuit breakers and workers."""
 
-    coalesce: bool = True
     near_cache: Annotated[int, Spec(unit="bytes")] = 0
     near_cache_max_age: Annotated[float, Spec(unit="seconds", min=0.001)] = _limits.NEAR_MAX_AGE_SECONDS
     near_cache_stores: tuple[str, ...] = ()

@@ -562,7 +562,7 @@ class ForwardQueue:
         other: contracts.BundlesLike[_SessionT, _CommandT, _MessageT],
         forwarding: contracts.ForwardingLike[_SessionT],
         timeout: float,
-        reads: contracts.ReadBatchesLike[_StoreT, _SessionT, _CommandT] | None = None,
+        relays_gets: bool = False,
     ) -> None: ...
 
 class NodeBatch[SessionT, CommandT]:
@@ -595,8 +595,6 @@ class NodeBatch[SessionT, CommandT]:
 class ForwardedBatch[SessionT, CommandT]:
     @property
     def count(self) -> int: ...
-    @property
-    def joins(self) -> bool: ...
     @property
     def commands(self) -> bytes: ...
     @property

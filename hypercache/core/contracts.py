@@ -439,7 +439,6 @@ class SessionLike(Protocol[StoreT]):
     last_command: str
     last_ms: int
     later: Callable[[Callable[[bytes], None]], None] | None
-    seen: int
     store: StoreT
     transaction: Any
     watched: dict[tuple[StoreT, bytes], bytes]
@@ -592,6 +591,8 @@ class ChannelsLike(Protocol[SessionT]):
     def send_invalidations(self) -> Callable[[], None]: ...
     @property
     def may_have_remote_subscribers(self) -> bool: ...
+    @property
+    def records_published(self) -> bool: ...
     @property
     def has_stale_counts(self) -> bool: ...
     @property
@@ -790,20 +791,6 @@ class NodeRouterLike(Protocol):
     def halted(self) -> str: ...
 
 
-class ProxyReadsLike(Protocol):
-    """The reads of a proxy, which are numbered in the order in which they are sent."""
-
-    @property
-    def number(self) -> int: ...
-
-
-class ProxyRouterLike(Protocol):
-    """The router of a proxy. `reads` serves the GETs that are not simply forwarded."""
-
-    @property
-    def reads(self) -> ProxyReadsLike: ...
-
-
 class ForwardingLike(Protocol[SessionT_contra]):
     """The counters and limits of forwarded commands."""
 
@@ -838,16 +825,6 @@ class BundlesLike(Protocol[SessionT, CommandT, MessageT_contra]):
         call: Callable[[CommandT, list[bytes]], bytes],
         done: Callable[[Sequence[bytes] | str], None],
     ) -> None: ...
-
-
-class ReadBatchesLike(Protocol[StoreT_contra, SessionT, CommandT]):
-    """Coalesces a proxy's concurrent reads."""
-
-    number: int
-    waiting: int
-
-    def joins(self, count: int) -> bool: ...
-    def lane_for(self, store: StoreT_contra, resp: int) -> dict[bytes, ForwardedBatch[SessionT, CommandT]] | None: ...
 
 
 class CommandReplyLike(Protocol):

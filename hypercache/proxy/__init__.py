@@ -1,1 +1,1 @@
-"""The proxy: routing, read coalescing, hedging and caching (docs/guide/proxy.md)."""
+"""The proxy: routing, hedging and caching (docs/guide/proxy.md)."""

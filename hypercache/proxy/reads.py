@@ -1,8 +1,4 @@
-"""GET handling in a proxy: near cache, cuckoo filters, coalescing, replica reads and hedging.
-
-A proxy that only forwards does not coalesce pipelines of more than eight GETs, because indexing their keys costs as much as
-answering them.
-"""
+"""GET handling in a proxy: near cache, cuckoo filters, replica reads and hedging."""
 
 from heapq import heappop, heappush
 from typing import TYPE_CHECKING, Any, Final
@@ -11,15 +7,13 @@ import msgspec
 from twisted.logger import Logger
 
 from hypercache.errors import MalformedMessageError
-from hypercache.levels import ASYNC
-from hypercache.limits import FORWARDS_MAX_COUNT
 from hypercache.proxy.filtering.view import FilterView
 from hypercache.proxy.near_cache.cache import NearCache, NearReply
 from hypercache.proxy.recent_keys import RecentKeys
 from hypercache.proxy.replica_choice import PRIMARY, HedgeBudget, LatencyTracker, ReadPolicies, ReplicaChooser
 from hypercache.resp.commands.cluster.near_get import near_get, near_request
 from hypercache.resp.replies import NIL2, NIL3, error
-from hypercache.routing.forwarding import BUSY, CommandTask
+from hypercache.routing.forwarding import CommandTask
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -44,7 +38,6 @@ class ReadOptions(msgspec.Struct):
     policies: ReadPolicies
     choice: ReplicaChooser
     latencies: LatencyTracker
-    coalesce: bool = True  # whether concurrent reads of a key of an async store share one request
     near: NearCache | None = None  # None if disabled
     filters: FilterView | None = None  # the nodes' key filters; None if disabled
     budget: HedgeBudget | None = None  # limits hedged reads; None disables hedging
@@ -58,7 +51,7 @@ class ReadOptions(msgspec.Struct):
 
 
 class InFlightRead:
-    """An in-flight GET and all clients waiting for its reply (`hypercache.routing.forwarding.ReplySink`)."""
+    """An in-flight GET of one client (`hypercache.routing.forwarding.ReplySink`)."""
 
     __slots__ = (
         "_reads",
@@ -66,7 +59,6 @@ class InFlightRead:
         "deadline",
         "done",
         "key",
-        "lane",
         "near",
         "node",
         "number",
@@ -75,12 +67,13 @@ class InFlightRead:
         "session",
         "slot",
         "source",
-        "waiting",
+        "store",
+        "task",
     )
 
-    def __init__(self, reads: ProxyReads, lane: _Lane, session: Session, task: CommandTask, slot: int, node: int) -> None:
+    def __init__(self, reads: ProxyReads, session: Session, task: CommandTask, slot: int, node: int) -> None:
         self._reads = reads
-        self.lane = lane
+        self.store: str = session.store.name
         self.session = session
         self.key = task.request[1]
         self.slot = slot
@@ -92,8 +85,7 @@ class InFlightRead:
         self.number = 0  # increasing sequence number
         self.done = False
         self.replicas: tuple[int, ...] = ()
-        self.waiting = [task]
-        # `call` and `deadline` are those of the first GET.
+        self.task = task
         self.call: Callable[[Command, list[bytes]], bytes] = task.sink.call
         self.deadline: float = task.sink.deadline
 
@@ -102,23 +94,8 @@ class InFlightRead:
         self._reads.on_reply(self, index, reply)
 
 
-class _Lane:
-    """The in-flight GETs of one store and protocol version, by key."""
-
-    __slots__ = ("flights", "store")
-
-    def __init__(self, store: str) -> None:
-        self.store = store
-        self.flights: dict[bytes, InFlightRead] = {}
-
-
 class ProxyReads:
-    """Serves the GETs of a proxy's clients on quorum and async stores.
-
-    A GET may join an in-flight GET of the same key only if that one started after everything its client has seen (monotonic reads),
-    and after the reply to this proxy's latest write of the key. It may still miss a write that was acknowledged elsewhere, so
-    only the GETs of `async` stores are coalesced.
-    """
+    """Serves the GETs of a proxy's clients on quorum and async stores."""
 
     def __init__(
         self,
@@ -136,24 +113,16 @@ class ProxyReads:
         self._primary_of = primary_of
         self._get = get
         self._send_hedge = send_hedge  # sends a hedged request to another replica
-        self._lanes: dict[tuple[str, int], _Lane] = {}
-        # Like `_lanes`, for the GETs that the compiled core has sent (`hypercache/core/engine/forwarding.pxi`).
-        self._core_lanes: dict[tuple[str, int], dict[bytes, Any]] = {}
-        # Without other work per read, batches join as a whole (`join_all`).
-        self._joins_each = not options.is_forward_only
-        self.waiting = 0  # coalesced GETs that are waiting now
+        # By store and key, the one flight whose reply may fill the near cache.
+        self._fills: dict[tuple[str, bytes], InFlightRead] = {}
         # Heap of flights by the time at which they are hedged.
         self._due: list[tuple[float, int, InFlightRead]] = []
         self._timer: Any = None
         self._filters = options.filters
         self._is_timed = options.budget is not None or options.policies.reads_replicas
-        self.number = 0  # sequence number of the last flight
+        self._number = 0  # sequence number of the last flight
         # Counters.
-        self.joined = self.filtered = self.hedged = self.hedge_wins = self.replica_reads = 0
-
-    def coalesces(self, store: Any) -> bool:
-        """Return whether the GETs of a store may join those in flight."""
-        return self.options.coalesce and store.level == ASYNC
+        self.filtered = self.hedged = self.hedge_wins = self.replica_reads = 0
 
     def near_replies(self, session: Session, entries: Sequence[Command], requests: Sequence[list[bytes]]) -> list[bytes] | None:
         """Return the replies to a batch of GETs if the near cache has all of them, otherwise None."""
@@ -181,16 +150,6 @@ class ProxyReads:
             if reply is not None:
                 task.reply(reply)
                 return None
-        lane = self._lanes.get((name, session.resp))
-        if lane is None:
-            lane = self._lanes[name, session.resp] = _Lane(name)
-        flight = lane.flights.get(key)
-        if flight is not None:
-            if self._joins_each and self.coalesces(store) and flight.number > session.seen:
-                self._join(flight, task)
-                return None
-            # The flight is about to be replaced, so a write could no longer invalidate it.
-            flight.source = None
         node = primary
         if policy != PRIMARY and not self._is_recent(name, key):
             node = options.choice.choose(policy, primary, view.holders(slot, count), view.live)
@@ -199,14 +158,13 @@ class ProxyReads:
             task.reply(NIL2 if session.resp == 2 else NIL3)
             return None
         elif policy == PRIMARY and near is not None:
-            return node, self._start_flight(lane, session, task, slot, node, near, view, count)
+            return node, self._start_flight(session, task, slot, node, near, view, count)
         if node != primary:
             self.replica_reads += 1
-        return node, self._start_flight(lane, session, task, slot, node, None, view, count)
+        return node, self._start_flight(session, task, slot, node, None, view, count)
 
     def _start_flight(
         self,
-        lane: _Lane,
         session: Session,
         task: CommandTask,
         slot: int,
@@ -216,63 +174,25 @@ class ProxyReads:
         count: int,
     ) -> CommandTask:
         """Start a flight and return the request to send."""
-        self.number += 1
-        flight = InFlightRead(self, lane, session, task, slot, node)
-        flight.number = self.number
-        lane.flights[flight.key] = flight
+        self._number += 1
+        flight = InFlightRead(self, session, task, slot, node)
+        flight.number = self._number
         if self._is_timed or near is not None:
             flight.sent_at = self._seconds()
         budget = self.options.budget
         if budget is not None:
             budget.earn()
-            if not self._is_recent(lane.store, flight.key):
+            if not self._is_recent(flight.store, flight.key):
                 self._schedule_hedge(flight, node, view.holders(slot, count), view.live)
         if near is not None:
             flight.near = True
-            flight.source = near.source_of(node)
-            return CommandTask(near_get, near_request(flight.key), flight, _FIRST, is_shared=True)
-        return CommandTask(task.entry, task.request, flight, _FIRST, is_shared=True)
-
-    def _join(self, flight: InFlightRead, task: CommandTask) -> None:
-        if self.joins(1):
-            flight.waiting.append(task)
-        else:
-            task.refuse(BUSY)
-
-    def join_all(self, session: Session, tasks: Sequence[CommandTask]) -> bool:
-        """Coalesce GETs with those in flight. Return False, with no effect, unless all of them can join.
-
-        If one GET must be sent anyway, adding the others to its message is cheaper than making them wait.
-        """
-        lane = self._lanes.get((session.store.name, session.resp))
-        if lane is None:
-            return False
-        flights = []
-        for task in tasks:
-            flight = lane.flights.get(task.request[1])
-            # A retried GET could join its own flight.
-            if flight is None or flight.number <= session.seen or task.attempts:
-                return False
-            flights.append(flight)
-        if not self.joins(len(tasks)):
-            return False
-        for flight, task in zip(flights, tasks, strict=True):
-            flight.waiting.append(task)
-        return True
-
-    def joins(self, count: int) -> bool:
-        """Account for ``count`` coalesced GETs. Return False if too many are waiting."""
-        if self.waiting + count > FORWARDS_MAX_COUNT:
-            return False
-        self.waiting += count
-        self.joined += count
-        return True
-
-    def lane_for(self, store: Any, resp: int) -> dict[bytes, Any] | None:
-        """Return the compiled core's index of in-flight GETs by key, or None if coalescing does not apply."""
-        if not self.coalesces(store):
-            return None
-        return self._core_lanes.setdefault((store.name, resp), {})
+            # The earliest flight fills the cache. The latest one would never do so for a hot key.
+            earlier = self._fills.get((flight.store, flight.key))
+            if earlier is None or earlier.source is None:
+                self._fills[flight.store, flight.key] = flight
+                flight.source = near.source_of(node)
+            return CommandTask(near_get, near_request(flight.key), flight, _FIRST)
+        return CommandTask(task.entry, task.request, flight, _FIRST)
 
     def mark_retried(self, flight: InFlightRead) -> None:
         """Mark a flight as retried: its node and start time are no longer known."""
@@ -293,19 +213,18 @@ class ProxyReads:
             if flight.near:
                 reply = self._cache_reply(flight, reply)
             if self._filters is not None and reply in _NILS:
-                self._filters.missed(flight.node, flight.lane.store)
+                self._filters.missed(flight.node, flight.store)
             if flight.done:
                 return
         flight.done = True
-        if flight.lane.flights.get(flight.key) is flight:
-            del flight.lane.flights[flight.key]
-        waiting = flight.waiting
-        self.waiting -= len(waiting) - 1
-        for task in waiting:
-            task.reply(reply)
+        if self._fills.get((flight.store, flight.key)) is flight:
+            del self._fills[flight.store, flight.key]
+            # After a hedge has won, a write could no longer invalidate the first request.
+            flight.source = None
+        flight.task.reply(reply)
 
     def _cache_reply(self, flight: InFlightRead, reply: bytes) -> bytes:
-        """Cache a HYPERCACHE.NEAR reply if it is still valid, and return the GET reply for the clients."""
+        """Cache a HYPERCACHE.NEAR reply if it is still valid, and return the GET reply for the client."""
         try:
             parsed = NearReply.parse(reply)
         except MalformedMessageError as malformed:
@@ -315,7 +234,7 @@ class ProxyReads:
             return reply
         near = self.options.near
         if near is not None and flight.source is not None and self._primary_of(flight.session.store, flight.slot) == flight.node:
-            near.fill(flight.node, flight.source, flight.lane.store, flight.key, parsed, flight.sent_at)
+            near.fill(flight.node, flight.source, flight.store, flight.key, parsed, flight.sent_at)
         return parsed.reply
 
     # Writes
@@ -323,16 +242,9 @@ class ProxyReads:
     def writes(self, store: str, keys: Iterable[bytes]) -> None:
         """Invalidate cached and in-flight reads of written keys. Call this before the client sees the write's reply."""
         near, recent = self.options.near, self.options.recent
-        for resp in (2, 3):
-            lane = self._lanes.get((store, resp))
-            if lane is not None and lane.flights:
-                for key in keys:
-                    flight = lane.flights.pop(key, None)
-                    if flight is not None:
-                        flight.source = None
-            if core_lane := self._core_lanes.get((store, resp)):
-                for key in keys:
-                    core_lane.pop(key, None)
+        for key in keys if self._fills else ():
+            if (flight := self._fills.pop((store, key), None)) is not None:
+                flight.source = None
         if near is not None:
             near.wrote(store, keys)
         if recent is not None:
@@ -340,14 +252,9 @@ class ProxyReads:
 
     def flushes(self, store: str | None) -> None:
         """Like `writes`, for a flush of one store or, with None, of all stores."""
-        for lane in self._lanes.values():
-            if store is None or lane.store == store:
-                for flight in lane.flights.values():
-                    flight.source = None
-                lane.flights.clear()
-        for (name, _), core_lane in self._core_lanes.items():
-            if store is None or name == store:
-                core_lane.clear()
+        for flight in self._fills.values():
+            if store is None or flight.store == store:
+                flight.source = None
         if self.options.near is not None:
             self.options.near.flushed(store)
 
@@ -400,7 +307,6 @@ class ProxyReads:
         """Return the counters for INFO and metrics."""
         budget = self.options.budget
         return {
-            "reads_joined": self.joined,
             "reads_filtered": self.filtered,
             "reads_of_copies": self.replica_reads,
             "hedges": self.hedged,

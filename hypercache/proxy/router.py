@@ -32,8 +32,6 @@ if TYPE_CHECKING:
     from hypercache.routing.router import Ring
 
 _NO_COPY: Final = "CLUSTERDOWN the hedged read failed"
-_JOINABLE_MAX_COUNT: Final = 8
-"""Indexing the GETs of a longer pipeline costs as much as answering them on a node."""
 
 
 class ProxyRouter(Router):
@@ -88,8 +86,7 @@ class ProxyRouter(Router):
         self._is_forward_only = options.is_forward_only
         self._token = _ChangeToken()
         self.reads = ProxyReads(options, clock=clock, primary_of=self._primary_of, get=get, send_hedge=self._send_hedge)
-        # The compiled core forwards GETs only if it is given the reads.
-        self.forward_queue = Bundles(self.forwarding, clock, timeout, self.reads if self._is_forward_only else None).queue
+        self.forward_queue = Bundles(self.forwarding, clock, timeout, relays_gets=self._is_forward_only).queue
 
     def run(
         self, session: Session, entries: Sequence[Command], requests: Sequence[list[bytes]], call: Call, done: Done
@@ -102,7 +99,6 @@ class ProxyRouter(Router):
             self._any_node.send(session, [CommandTask(entry, request, pending, index) for index, (entry, request) in pairs])
             return pending.settle()
         if session.tracking is None and not session.import_source and (hits := self.reads.near_replies(session, entries, requests)):
-            session.seen = self.reads.number
             return hits
         flushed = "all" if IS_BATCH in entries[0].traits and _writes_unlisted_keys(session, requests[0]) else entries[0].flushes
         emptied = None if flushed == "all" else store.name
@@ -110,14 +106,10 @@ class ProxyRouter(Router):
         def on_reply(replies: list[bytes]) -> None:
             if flushed:
                 self.reads.flushes(emptied)
-            session.seen = self.reads.number
             done(replies)
 
         pending = PendingBatch(len(entries), call, on_reply, self._clock.seconds() + self._timeout)
-        replies = self._spread_out(session, entries, requests, pending)
-        if replies is not None:
-            session.seen = self.reads.number
-        return replies
+        return self._spread_out(session, entries, requests, pending)
 
     @property
     def ownership_inputs(self) -> tuple[Ring, Any]:
@@ -157,19 +149,13 @@ class ProxyRouter(Router):
             return
         view, count = self.view.of(store.name), self.count_of(store)
         # Tracking clients must read from the primary, which sends the invalidations. Importers see other keys than the rest.
-        served = session.tracking is None and not session.import_source
+        served = not self._is_forward_only and session.tracking is None and not session.import_source
         if view.unsharded:
             if not primaries[0]:
                 refuse(tasks, NO_PRIMARY)
                 return
             # A write without a fixed key may change keys that it does not name.
             served = served and all(each.entry.only_key or "write" not in each.entry.flags for each in tasks)
-        if served and self._is_forward_only:
-            # As in the compiled core: a batch joins reads in flight as a whole, and only a short batch of GETs can be joined.
-            served = self.reads.coalesces(store) and session.trace is None and all(each.entry is self._get for each in tasks)
-            if served and self.reads.join_all(session, tasks):
-                return
-            served = served and len(tasks) <= _JOINABLE_MAX_COUNT
         written = written_keys(tasks) if served else set()
         to_primaries: dict[int, list[CommandTask]] = {}
         to_replicas: dict[int, list[CommandTask]] = {}

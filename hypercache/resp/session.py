@@ -90,7 +90,6 @@ class Session:
         "reservation",
         "resp",
         "scripted",
-        "seen",
         "server",
         "store",
         "subject",
@@ -145,7 +144,6 @@ class Session:
         self.held_until = 0.0  # the reactor time at which throttled forwarded commands go back to their sender; 0 if none waited
         # For scripts on a Raft store, the draft that receives their writes; None if commands change the store directly.
         self.draft: Draft | None = None
-        self.seen = 0  # the last shared read that started before this client's last reply was sent (`hypercache.proxy.reads`)
         self.blocked: BlockedClient | None = None  # set while the client is blocked on keys
         self.channels: dict[Name, None] = {}  # Pub/Sub subscriptions
         self.listens = [0, 0, 0]  # subscription counts: channels, patterns and shard channels

@@ -44,18 +44,18 @@ class Bundles:
 
     Args:
         timeout: the timeout of a command, in seconds.
-        reads: the reads in flight that GETs may join; None on a node.
+        relays_gets: on a proxy, whether GETs need nothing but forwarding.
 
     Attributes:
         queue: the compiled queue of commands to forward.
     """
 
-    def __init__(self, forwarding: Forwarding, clock: IReactorTime, timeout: float, reads: Any = None) -> None:
+    def __init__(self, forwarding: Forwarding, clock: IReactorTime, timeout: float, *, relays_gets: bool = False) -> None:
         self._forwarding = forwarding
         self._clock = clock
         self._timeout = timeout
         self._splits = RetryQueue(clock, _SPLIT_SLICE_COUNT)
-        self.queue: Any = ForwardQueue(self, forwarding, timeout, reads)
+        self.queue: Any = ForwardQueue(self, forwarding, timeout, relays_gets)
 
     def send(self, bundle: NodeBatch[Session, CommandEntry]) -> None:
         """Send a bundle. If that fails, forward its commands through the general path."""
@@ -149,8 +149,7 @@ class Bundles:
         self, node: int, forwarded_batch: ForwardedBatch[Session, CommandEntry], replies: bytes | None, deadline: float
     ) -> None:
         forwarding = self._forwarding
-        if not forwarded_batch.joins:
-            forwarding.answered -= forwarded_batch.count
+        forwarding.answered -= forwarded_batch.count
         tasks = _tasks(forwarded_batch, deadline)
         if replies is None:
             refuse(tasks, "ERR internal error, see the node's log")

@@ -106,7 +106,6 @@ class CommandTask(msgspec.Struct, eq=False):
         attempts: the number of delayed retries.
         waits: how often a node returned it as the first command that was waiting for memory.
         is_part: whether it is a part of a split command.
-        is_shared: whether other clients may wait for its reply too.
         lost: the request in which this write, or this read and a later write, was sent to a primary that has not responded.
             None if it has certainly not run.
     """
@@ -119,7 +118,6 @@ class CommandTask(msgspec.Struct, eq=False):
     waits: int = 0
     is_part: bool = False
     lost: LostRequest | None = None
-    is_shared: bool = False
 
     def reply(self, reply: bytes | Pieces) -> None:
         """Deliver the reply to the sink."""
@@ -413,7 +411,7 @@ class Forwarding:
             self._queues.renew(remaining)
         if len(replies) < len(tasks):
             session.server.clients.collect(session, len(data))
-            if session.closing and not any(task.is_shared or not _may_repeat(task) for task in remaining):
+            if session.closing and all(map(_may_repeat, remaining)):
                 refuse(remaining, _DISCONNECTED)
                 return
         if moved:

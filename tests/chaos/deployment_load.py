@@ -162,7 +162,7 @@ class WholeLoad(DataLoad):
     def known(self, key: Key, port: int) -> int:
         if port not in self._proxies:
             return key.acknowledged
-        # A value may come from the near cache or a coalesced older read, but writes through this proxy are visible at once.
+        # A value may come from the near cache, but writes through this proxy are visible at once.
         since = min(self._reading.get((port, key.name), ()), default=time.monotonic()) - NEAR_SECONDS
         writes = self._recent_writes.get(key.name, ())
         return max((number for moment, number, via in writes if moment < since or via == port), default=key.floor)

@@ -42,7 +42,7 @@ class Back:
 
     node_id = PROXY_ID
     connected_now = True
-    waiting_bytes = 0
+    waiting_bytes = held_bytes = 0
     longest = (MAX_FRAME_BYTES,) * 256
 
     def __init__(self, proxy: Proxy, wire: ProxyWire) -> None:
@@ -151,7 +151,6 @@ class Proxy:
         percentile: float = 0.0,
         policy: str = "primary",
         failures: int = 8,
-        coalesce: bool = True,
         filters: Any = None,
     ) -> None:
         self.net = net
@@ -183,7 +182,6 @@ class Proxy:
             policies,
             ReplicaChooser(self.latencies, lambda node: self.link_to(node) is not None and not self.breakers.is_open(node)),
             self.latencies,
-            coalesce,
             self.near if near else None,
             filters,
             HedgeBudget() if percentile else None,

@@ -130,12 +130,24 @@ def test_overtaken_read_is_not_cached_after_a_write() -> None:
     slow.send(request("GET", key))
     net.clock.advance(LATENCY_SECONDS)
     proxy.wires[2].hold_responses = 0.0
-    # This client has seen a later reply, so its read is not coalesced with the slow one.
-    quick.run("GET", net.key_of(1))
     assert quick.run("GET", key) == bulk(b"old")
     assert quick.run("SET", key, "new") == OK
     assert slow.raw(b"") == bulk(b"old")
     assert quick.run("GET", key) == bulk(b"new")
+
+
+def test_key_is_cached_although_its_reads_overlap() -> None:
+    net, proxy, key = cached()
+    first, second = proxy.client(), proxy.client()
+    proxy.wires[2].hold_responses = 0.1
+    first.send(request("GET", key))
+    net.clock.advance(LATENCY_SECONDS)
+    proxy.wires[2].hold_responses = 0.5
+    second.send(request("GET", key))
+    reply = first.raw(b"")
+    proxy.sent()
+    assert first.run("GET", key) == reply
+    assert proxy.sent() == 0
 
 
 def test_response_from_a_former_primary_is_not_cached() -> None:

@@ -128,15 +128,6 @@ def test_read_of_a_recently_written_key_is_not_hedged() -> None:
     assert proxy.router.stats()["hedges"] == 0
 
 
-def test_replica_reads_are_coalesced() -> None:
-    _, proxy, key = filled(policy="replica")
-    clients = [proxy.client() for _ in range(5)]
-    for client in clients:
-        client.send(request("GET", key))
-    assert proxy.sent() == 1
-    assert len({client.raw(b"") for client in clients}) == 1
-
-
 class Filter:
     """Fake filter view with a set of absent keys."""
 

@@ -1,4 +1,4 @@
-"""Proxy routing of commands by key, and coalescing of concurrent reads."""
+"""Proxy routing of commands by key."""
 
 from typing import Any
 
@@ -13,7 +13,7 @@ from tests.resp.exchange import request
 from tests.routing.routes import LATENCY_SECONDS, RouterNet
 
 both = pytest.mark.parametrize("options", [{}, {"percentile": 99.0}], ids=["runs", "single reads"])
-"""Reads are coalesced per batch if they are only forwarded, and per command if they may be hedged."""
+"""The compiled core forwards the reads, unless they may be hedged."""
 
 
 def test_proxy_stores_nothing_and_routes_each_command_to_its_primary() -> None:
@@ -54,7 +54,7 @@ def test_commands_after_an_http_line_never_reach_a_node(options: dict[str, Any])
 
 
 @pytest.mark.parametrize("options", [{}, {"percentile": 99.0}, {"near": 1 << 20}])
-def test_pipeline_order_is_kept_when_reads_are_coalesced(options: dict[str, Any]) -> None:
+def test_pipeline_order_is_kept(options: dict[str, Any]) -> None:
     net = RouterNet(2)
     proxy = Proxy(net, **options)
     key = net.key_of(1)
@@ -65,154 +65,22 @@ def test_pipeline_order_is_kept_when_reads_are_coalesced(options: dict[str, Any]
 
 
 @both
-def test_read_is_not_coalesced_with_one_that_may_see_its_clients_later_write(options: dict[str, Any]) -> None:
-    net = RouterNet(2)
-    proxy = Proxy(net, **options)
-    key = net.key_of(1)
-    other, client = proxy.client(), proxy.client()
-    proxy.wires[1].hold_requests = 0.1
-    other.send(request("GET", key))
-    net.clock.advance(LATENCY_SECONDS)
-    proxy.wires[1].hold_requests = 0.0
-    assert client.raw(request("GET", key) + request("SET", key, "new")) == NIL2 + OK
-    assert other.raw(b"") == bulk(b"new")
-
-
-@both
-def test_reads_of_one_key_by_many_clients_are_one_request(options: dict[str, Any]) -> None:
-    net = RouterNet(2)
-    proxy = Proxy(net, **options)
-    key = net.key_of(2)
-    clients = [proxy.client() for _ in range(20)]
-    for client in clients:
-        client.send(request("GET", key))
-    assert proxy.sent() == 1
-    assert [client.raw(b"") for client in clients] == [NIL2] * 20
-    assert proxy.router.stats()["reads_joined"] == 19
-    assert clients[0].run("GET", key) == NIL2
-    assert proxy.sent() == 1
-
-
-def test_read_batch_is_coalesced_entirely_or_sent_entirely() -> None:
-    net = RouterNet(2)
-    proxy = Proxy(net)
-    keys = [net.key_of(1, number) for number in range(4)]
-    for key in keys:
-        net.nodes[1].store.put(key, key)
-    first, joining, sending = (proxy.client() for _ in range(3))
-    first.send(b"".join(request("GET", key) for key in keys[:3]))
-    assert proxy.sent() == 3
-    joining.send(request("GET", keys[2]) + request("GET", keys[0]) + request("GET", keys[2]))
-    assert proxy.sent() == 0
-    sending.send(request("GET", keys[0]) + request("GET", keys[3]))
-    assert proxy.sent() == 2
-    assert joining.raw(b"") == bulk(keys[2]) + bulk(keys[0]) + bulk(keys[2])
-    assert first.raw(b"") == b"".join(map(bulk, keys[:3]))
-    assert sending.raw(b"") == bulk(keys[0]) + bulk(keys[3])
-    assert proxy.router.stats()["reads_joined"] == 3
-
-
-@pytest.mark.medium
-@both
-def test_reads_are_not_coalesced_when_disabled(options: dict[str, Any]) -> None:
-    net = RouterNet(2)
-    proxy = Proxy(net, coalesce=False, **options)
-    clients = [proxy.client() for _ in range(3)]
-    for client in clients:
-        client.send(request("GET", net.key_of(2)))
-    assert proxy.sent() == 3
-    assert [client.raw(b"") for client in clients] == [NIL2] * 3
-
-
-@both
-def test_resp2_and_resp3_reads_are_not_coalesced(options: dict[str, Any]) -> None:
-    net = RouterNet(1)
-    proxy = Proxy(net, **options)
-    old, new = proxy.client(), proxy.client()
-    new.session.resp = 3
-    old.send(request("GET", "k"))
-    new.send(request("GET", "k"))
-    assert (old.raw(b""), new.raw(b"")) == (NIL2, b"_\r\n")
-
-
-@both
-def test_read_is_not_coalesced_with_one_that_predates_an_acknowledged_write(options: dict[str, Any]) -> None:
-    net = RouterNet(2)
-    proxy = Proxy(net, **options)
-    key = net.key_of(1)
-    reader, writer = proxy.client(), proxy.client()
-    # Delay the first read's response until long after the write.
-    wire = proxy.wires[1]
-    wire.hold_responses = 0.5
-    reader.send(request("GET", key))
-    net.clock.advance(LATENCY_SECONDS)
-    wire.hold_responses = 0.0
-    assert writer.run("SET", key, "new") == OK
-    # This applies to other clients too, because they may know of the write.
-    assert proxy.client().run("GET", key) == bulk(b"new")
-    assert writer.run("GET", key) == bulk(b"new")
-    assert reader.raw(b"") == NIL2
-
-
-@both
-def test_read_is_not_coalesced_with_one_that_overtook_a_write(options: dict[str, Any]) -> None:
-    net = RouterNet(2)
-    proxy = Proxy(net, **options)
-    key = net.key_of(1)
-    reader, writer = proxy.client(), proxy.client()
-    wire = proxy.wires[1]
-    # The write arrives after the read, but the read's response arrives much later.
-    wire.hold_requests = 0.1
-    writer.send(request("SET", key, "new"))
-    net.clock.advance(LATENCY_SECONDS)
-    wire.hold_requests, wire.hold_responses = 0.0, 0.5
-    reader.send(request("GET", key))
-    net.clock.advance(LATENCY_SECONDS)
-    wire.hold_responses = 0.0
-    assert writer.raw(b"") == OK
-    assert proxy.client().run("GET", key) == bulk(b"new")
-    assert reader.raw(b"") == NIL2
-
-
-@both
-def test_coalescing_keeps_reads_monotonic_per_connection(options: dict[str, Any]) -> None:
-    net = RouterNet(2)
-    proxy = Proxy(net, **options)
-    key = net.key_of(1)
-    first, second = proxy.client(), proxy.client()
-    net.nodes[1].store.put(key, b"old")
-    wire = proxy.wires[1]
-    wire.hold_responses = 0.5
-    first.send(request("GET", key))
-    net.clock.advance(LATENCY_SECONDS)
-    wire.hold_responses = 0.0
-    # This write bypasses the proxy.
-    net.nodes[1].store.put(key, b"new")
-    assert second.run("MGET", key) == b"*1\r\n" + bulk(b"new")
-    assert second.run("GET", key) == bulk(b"new")
-    assert first.raw(b"") == bulk(b"old")
-
-
-@both
 @pytest.mark.parametrize("read", [request("GET", "k"), b"GET k\r\n"], ids=["array", "inline"])
-@pytest.mark.parametrize("earlier_level", [QUORUM, ASYNC])
-def test_read_of_a_quorum_store_sees_a_write_that_bypassed_the_proxy(
-    options: dict[str, Any], read: bytes, earlier_level: str
-) -> None:
+@pytest.mark.parametrize("level", [QUORUM, ASYNC])
+def test_read_sees_a_write_that_bypassed_the_proxy(options: dict[str, Any], read: bytes, level: str) -> None:
     net = RouterNet(1)
-    proxy = Proxy(net, level=earlier_level, **options)
+    proxy = Proxy(net, level=level, **options)
     first, second = proxy.client(), proxy.client()
     proxy.wires[1].hold_responses = 0.5
     first.send(read)
     net.clock.advance(LATENCY_SECONDS)
     proxy.wires[1].hold_responses = 0.0
-    proxy.keyspace.stores["default"].level = QUORUM
     assert net.nodes[1].client().run("SET", "k", "new") == OK
     assert second.raw(read) == bulk(b"new")
     assert first.raw(b"") == NIL2
 
 
-def test_reads_that_the_core_does_not_forward_are_coalesced_and_retried() -> None:
+def test_reads_that_the_core_does_not_forward_are_retried() -> None:
     net = RouterNet(2)
     proxy = Proxy(net)
     clients = [proxy.client(), proxy.client()]
@@ -221,11 +89,11 @@ def test_reads_that_the_core_does_not_forward_are_coalesced_and_retried() -> Non
         client.send(b"GET %b\r\n" % net.key_of(1))
     proxy.restore(1)
     assert [client.raw(b"") for client in clients] == [NIL2] * 2
-    assert (proxy.sent(), proxy.router.reads.waiting) == (1, 0)
+    assert proxy.sent() == 2
 
 
 @both
-def test_failure_of_a_coalesced_read_reaches_all_waiters(options: dict[str, Any]) -> None:
+def test_reads_at_a_silent_node_fail(options: dict[str, Any]) -> None:
     net = RouterNet(2)
     proxy = Proxy(net, **options)
     proxy.wires[2].fault = "lost"

@@ -157,6 +157,7 @@ def test_a_configuration_means_what_it_did_and_a_node_starts_with_it(data: Path,
     del written["cluster"]["on_partition"]
     # It is ignored: only the Redis Cluster port redirects.
     del written["cluster"]["routing"]
+    written.get("proxy", {}).pop("coalesce", None)
     for section, settings in written.items():
         assert {key: means[section].get(key) for key in settings} == {key: EXPECTED["config"][section][key] for key in settings}
     node = Node(tmp_path / "node", arguments=["--config", str(file)])

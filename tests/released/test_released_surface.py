@@ -263,6 +263,7 @@ def test_a_cluster_with_plugins_serves_and_its_tools_and_names_are_those_of_the_
         then["commands"]["save"][1] = ["admin", "no_multi", "noscript"]
         then["commands"]["wait"][1] = []
         del then["settings"]["cluster"]["on_partition"], then["settings"]["cluster"]["routing"]
+        del then["settings"]["proxy"]["coalesce"]
         # The separate protocol of `quorum` stores is gone, and the entries of SlotRecords have a new name.
         then["messages"]["SlotRecords"][1][-1]["entry"]["name"] = "BatchedRecord"
         gone = gone_from(then, surface_of(one, client))

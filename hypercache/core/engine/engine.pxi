@@ -686,7 +686,7 @@ cdef class Engine:
             self.relays = self.plain and self.router.relays
             self.plain = self.plain and not self.relays
             self.follows = self.follows and not self.router.relays
-            self.relays_gets = self.relays and (<ForwardQueue>self.router.forward_queue).reads is not None
+            self.relays_gets = self.relays and (<ForwardQueue>self.router.forward_queue).relays_gets
         return 0
 
     cdef int refresh_store(self) except -1:

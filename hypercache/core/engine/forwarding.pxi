@@ -2,9 +2,8 @@
 #
 # This applies to single-key commands, and to those of `atomic_forwarding.pxi`, in sessions without special state
 # (`hypercache.routing.router.Router.fast_path_primaries`). Other commands, and error replies, go through
-# `hypercache.routing.forwarding`. A proxy forwards all single-key commands this way and coalesces GETs of the same key, as
-# `hypercache.proxy.reads` does. The ordering rules there apply: a connection has one pending batch at a time, and its commands
-# for one node travel in one message.
+# `hypercache.routing.forwarding`. A proxy forwards all single-key commands this way. A connection has one pending batch at a time,
+# and its commands for one node travel in one message.
 #
 #                                  NodeBatch (node 2)   NodeBatch (node 3)
 #   PendingBatch (connection A)    ForwardedBatch       ForwardedBatch       + commands run locally
@@ -22,8 +21,6 @@ cdef enum:
     QUEUED_MAX_COUNT = 1024
     QUEUED_MAX_BYTES = 1 << 18
     PENDING_BATCH_BYTES = 1 << 20
-    # GETs of a longer pipeline are not coalesced: tracking their keys costs as much as answering them on a node.
-    JOINED_MAX_COUNT = 8
 
 
 cdef struct ReplySlot:
@@ -42,19 +39,17 @@ cdef class ForwardQueue:
         other: the Python fallback for batches that need more than a send and a response (`hypercache.routing.bundles.Bundles`).
         forwarding: counts the requests in flight.
         timeout: the command timeout in seconds.
-        reads: a proxy's reads in flight (`hypercache.proxy.reads.ProxyReads`); None on a node.
+        relays_gets: on a proxy, whether GETs need nothing but forwarding.
 
     Attributes:
         connections: the connection last used for each node.
     """
 
-    cdef object fallback, forwarding, reads
+    cdef object fallback, forwarding
+    cdef bint relays_gets
     cdef double timeout
     cdef public dict connections
     cdef dict failing_nodes
-    # Cache of the in-flight reads that GETs may join, with the store, consistency level and RESP version it is for.
-    cdef object lane, lane_store, lane_level
-    cdef bint lane_resp3
     # The Raft log that has admitted a simple SET since the last flush, or None.
     cdef object admitting
     # The log that has accepted a GET in this round, or None.
@@ -74,9 +69,9 @@ cdef class ForwardQueue:
     # The event loop will flush at the end of its round; it is flushing now.
     cdef bint loop_will_flush, ends_round
 
-    def __cinit__(self, other, forwarding, double timeout, reads=None):
+    def __cinit__(self, other, forwarding, double timeout, bint relays_gets=False):
         self.fallback, self.forwarding, self.failing_nodes = other, forwarding, forwarding.failing_nodes
-        self.timeout, self.reads = timeout, reads
+        self.timeout, self.relays_gets = timeout, relays_gets
         self.connections = {}
         self.bundles = {}
         self.barrier_batches = []
@@ -90,14 +85,6 @@ cdef class ForwardQueue:
         if batch is None:
             batch = self.bundles[key] = NodeBatch(self, node, store, resp3, writes, replicas)
         return <NodeBatch>batch
-
-    cdef object lane_for(self, Engine engine):
-        """Return the in-flight reads that a client's GETs may join, by key, or None."""
-        level = engine.store.level
-        if engine.store is not self.lane_store or level is not self.lane_level or engine.resp3 != self.lane_resp3:
-            self.lane = self.reads.lane_for(engine.store, 3 if engine.resp3 else 2)
-            self.lane_store, self.lane_level, self.lane_resp3 = engine.store, level, engine.resp3
-        return self.lane
 
     cdef bint send(self, NodeBatch batch) except -1:
         """Send a small batch to a healthy node. Return False, with nothing done, to fall back to Python.
@@ -293,7 +280,6 @@ cdef class NodeBatch:
                         break
                     end = next
                     found += 1
-                joined = forwarded_batch.close()
                 if forwarded_batch.may_write and position is not None:
                     forwarded_batch.pending.engine.session.writes.ended_at(self.store, self.node, position)
                 if valid and plain and found == forwarded_batch.count:
@@ -302,8 +288,6 @@ cdef class NodeBatch:
                     forwarded_batch.settle(replies, begin, end)
                 else:
                     left.append((forwarded_batch, replies[begin:end] if valid else None))
-                if joined:
-                    complete_joined(joined, replies, begin, end, valid, left)
         finally:
             self.forward_queue.busy -= 1
             self.forwarded_batches = None
@@ -314,12 +298,8 @@ cdef class NodeBatch:
 
     def untaken(self):
         """Detach and return all forwarded batches, because no replies arrived."""
-        cdef ForwardedBatch each
         forwarded_batches, self.forwarded_batches = self.forwarded_batches, None
-        cdef list joined = []
-        for each in forwarded_batches:
-            joined += [waiting for _, waiting in each.close() or ()]
-        return forwarded_batches + joined
+        return forwarded_batches
 
 
 @cython.final
@@ -328,22 +308,13 @@ cdef class ForwardedBatch:
 
     Attributes:
         count: number of commands.
-        joins: whether this is a GET that waits for the reply to another GET of the same key.
     """
 
     cdef PendingBatch pending
     cdef NodeBatch bundle
     cdef readonly int count
-    cdef readonly bint joins
     # Whether the client's session knows that the node may run a write.
     cdef bint may_write
-    # For GETs that others may join: their keys, the dict that indexes them, and the batch's sequence number. `joined` has (index of
-    # the GET, waiting batch) pairs, or is None.
-    cdef list keys, joined
-    cdef dict lane
-    cdef int64_t number
-    # The encoded command, if `joins`.
-    cdef bytes command
     cdef size_t first, last  # range of the commands in the node batch
     cdef bytes replies
     cdef size_t begin, end   # range of their replies
@@ -351,8 +322,6 @@ cdef class ForwardedBatch:
     @property
     def commands(self):
         """The encoded commands."""
-        if self.joins:
-            return self.command
         return PyBytes_FromStringAndSize(self.bundle.out.ptr + self.first, self.last - self.first)
 
     @property
@@ -377,39 +346,6 @@ cdef class ForwardedBatch:
         if not self.pending.missing:
             self.pending.end()
         return 0
-
-    cdef list close(self):
-        """Stop accepting coalesced GETs. Return those that have joined."""
-        if self.keys is None:
-            return None
-        for key in self.keys:
-            # This may also remove a newer batch's entry, which only costs an extra request.
-            self.lane.pop(key, None)
-        joined, self.joined, self.keys = self.joined, None, None
-        if joined:
-            self.bundle.forward_queue.reads.waiting -= len(joined)
-        return joined
-
-
-cdef int complete_joined(list joined, bytes replies, size_t begin, size_t end, bint valid, list left) except -1:
-    """Give the GET replies in a range to the coalesced GETs that wait for them; see `NodeBatch.distribute`."""
-    cdef const char* ptr = PyBytes_AS_STRING(replies)
-    cdef list ends = [begin]
-    cdef ForwardedBatch waiting
-    cdef size_t first, last
-    while valid and begin < end:
-        begin = reply_end(ptr, begin, end)
-        ends.append(begin)
-    for index, waiting in joined:
-        if not valid or index + 1 >= len(ends):
-            left.append((waiting, b"" if valid else None))
-            continue
-        first, last = ends[index], ends[index + 1]
-        if ptr[first] == c"-":
-            left.append((waiting, replies[first:last]))
-        else:
-            waiting.settle(replies, first, last)
-    return 0
 
 
 @cython.final
@@ -506,7 +442,7 @@ cdef bint start_pending_batch(Engine engine, const char* base, size_t size, Requ
     cdef list long_texts = engine.large_strings
     cdef size_t long_bytes = engine.large_bytes
     cdef int index, replicas = 0, status = PARSE_COMPLETE
-    cdef bint writes = False, are_gets = engine.relays
+    cdef bint writes = False
     cdef bint guarded = engine.table.guarded
     if not (engine.plain or engine.relays) or engine.core.paused or engine.queue is not None:
         return False
@@ -515,22 +451,14 @@ cdef bint start_pending_batch(Engine engine, const char* base, size_t size, Requ
     for index in range(pos, found):
         if index > pos and requests[index].op in (engine.core.multi_op, engine.core.wait_op):
             # It starts the next pending batch.
-            replicas = 0 if guarded or are_gets else replicas_to_query(engine, &requests[index])
+            replicas = 0 if guarded else replicas_to_query(engine, &requests[index])
             found, status = index, PARSE_INCOMPLETE
             break
         if not is_batchable(engine, &requests[index]):
             return False
         writes = writes or engine.core.writes[requests[index].op]
-        are_gets = are_gets and requests[index].op == GET
     engine.core.record_batch_time()
     queue = engine.router.forward_queue
-    reads = queue.lane_for(engine) if are_gets else None
-    if reads:
-        pending = joined_reads(engine, queue, reads, requests, pos, found)
-        if pending is not None:
-            pending.end_at = requests[found - 1].end
-            pending.begin()
-            return True
     if queue.count > QUEUED_MAX_COUNT or queue.size > QUEUED_MAX_BYTES:
         queue.flush()
     pending = PendingBatch(engine)
@@ -544,7 +472,7 @@ cdef bint start_pending_batch(Engine engine, const char* base, size_t size, Requ
     # The saved large strings belong to earlier replies.
     engine.large_strings = None
     try:
-        fill_pending_batch(engine, pending, queue, reads, base, size, requests, pos, found, status, guarded, are_gets)
+        fill_pending_batch(engine, pending, queue, base, size, requests, pos, found, status, guarded)
     finally:
         queue.busy -= 1
         pending.large_strings = engine.large_strings
@@ -571,8 +499,8 @@ cdef inline bint find_primaries(Engine engine, Request* first, bint guarded) exc
 
 
 cdef inline int fill_pending_batch(
-    Engine engine, PendingBatch pending, ForwardQueue queue, reads,
-    const char* base, size_t size, Request* requests, int pos, int found, int status, bint guarded, bint are_gets,
+    Engine engine, PendingBatch pending, ForwardQueue queue,
+    const char* base, size_t size, Request* requests, int pos, int found, int status, bint guarded,
 ) except -1:
     """Forward or run requests until the batch is full. Parse further requests while ``status`` is PARSE_COMPLETE."""
     cdef RequestParser reader = engine.reader
@@ -604,8 +532,6 @@ cdef inline int fill_pending_batch(
             run_all_local(pending, &requests[pos], end - pos)
             if guarded:
                 gated = add_to_barrier(pending, gated, queue, &requests[pos], end - pos)
-        if reads is not None and pending.count <= JOINED_MAX_COUNT:
-            open_reads(engine, queue, pending, reads, &requests[pos], end - pos)
         pending.end_at = requests[end - 1].end
         if not pending.is_last() or pending.own.size + engine.large_bytes > engine.replies_max:
             break
@@ -617,7 +543,7 @@ cdef inline int fill_pending_batch(
         reader.discard_complete()
         pos = 0
         end = engine.read_batch(base, size, requests, &status)
-        found = count_batchable(engine, requests, end, pending.writes, are_gets)
+        found = count_batchable(engine, requests, end, pending.writes)
         if found < end:
             # Parsing on would skip the requests that were left out.
             status = PARSE_INCOMPLETE
@@ -650,18 +576,14 @@ cdef inline bint keeps_order(PendingBatch pending, int op, node) except -1:
     return True
 
 
-cdef inline int count_batchable(Engine engine, Request* requests, int found, bint writes, bint are_gets) except -1:
+cdef inline int count_batchable(Engine engine, Request* requests, int found, bint writes) except -1:
     """Return how many of the leading requests may extend a pending batch.
 
-    Writes stay out of a read batch, where they could delay the reads. Other commands stay out of a batch of joinable GETs.
+    Writes stay out of a read batch, where they could delay the reads.
     """
     cdef int index
     for index in range(found):
-        if (
-            not is_batchable(engine, &requests[index])
-            or (engine.core.writes[requests[index].op] and not writes)
-            or (are_gets and requests[index].op != GET)
-        ):
+        if not is_batchable(engine, &requests[index]) or (engine.core.writes[requests[index].op] and not writes):
             return index
     return found
 
@@ -669,56 +591,6 @@ cdef inline int count_batchable(Engine engine, Request* requests, int found, bin
 cdef inline bytes sole_key(Engine engine, Request* request):
     cdef Argument* key = &engine.reader.arguments[request.first + engine.core.key_index[request.op]]
     return PyBytes_FromStringAndSize(key.ptr, key.size)
-
-
-cdef PendingBatch joined_reads(Engine engine, ForwardQueue queue, dict reads, Request* requests, int pos, int found):
-    """Coalesce GETs with reads in flight if all of them qualify; otherwise return None (`hypercache.proxy.reads`)."""
-    cdef PendingBatch pending
-    cdef ForwardedBatch other, waiting
-    cdef int64_t seen = engine.session.seen
-    cdef int index
-    cdef list others = []
-    for index in range(pos, found):
-        key = sole_key(engine, &requests[index])
-        each = reads.get(key)
-        if each is None or (<ForwardedBatch>each).number <= seen:
-            return None
-        others.append((key, each))
-    if not queue.reads.joins(len(others)):
-        return None
-    pending = PendingBatch(engine)
-    for key, each in others:
-        other, waiting = each, ForwardedBatch()
-        waiting.pending, waiting.bundle = pending, other.bundle
-        waiting.joins, waiting.count = True, 1
-        waiting.command = b"*2\r\n$3\r\nGET\r\n$%d\r\n%b\r\n" % (len(key), key)
-        if other.joined is None:
-            other.joined = []
-        other.joined.append((other.keys.index(key), waiting))
-        pending.add(len(pending.forwarded_batches), GET)
-        pending.forwarded_batches.append(waiting)
-        pending.missing += 1
-    engine.last_op = GET
-    engine.runs += len(others)
-    return pending
-
-
-cdef int open_reads(Engine engine, ForwardQueue queue, PendingBatch pending, dict reads, Request* requests, int count) except -1:
-    """Register queued GETs so that later GETs can join them."""
-    cdef ForwardedBatch forwarded_batch
-    cdef int pos, first = pending.count - count
-    cdef int64_t number = queue.reads.number + 1
-    queue.reads.number = number
-    for pos in range(count):
-        forwarded_batch = pending.forwarded_batches[pending.reply_slots[first + pos].forwarded_batch]
-        if forwarded_batch.keys is None:
-            forwarded_batch.keys = []
-            forwarded_batch.lane = reads
-            forwarded_batch.number = number
-        key = sole_key(engine, &requests[pos])
-        forwarded_batch.keys.append(key)
-        reads[key] = forwarded_batch
-    return 0
 
 
 cdef inline bint is_remote(Engine engine, Request* request) noexcept:
@@ -895,8 +767,6 @@ cdef bint finish_pending_batch(Engine engine, OutputBuffer* out) except -1:
         if core.fan_out.sent_count != pending.sent_count:
             engine.session.await_deliveries(pending.sent_count)
     engine.waits = len(<list>engine.python_engine.stalled_requests) > 0
-    if engine.relays:
-        engine.session.seen = engine.router.reads.number
     if pending.reads is not None:
         run_cleared(engine, pending, out)
     note_answered_writes(engine, pending)

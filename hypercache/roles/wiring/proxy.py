@@ -122,7 +122,6 @@ class ProxyWiring:
             policies,
             ReplicaChooser(self._latencies, self._is_usable),
             self._latencies,
-            proxy.coalesce,
             self.near if proxy.near_cache else None,
             None if self.filtering is None else self.filtering.view,
             HedgeBudget() if hedges else None,
