@@ -9,6 +9,7 @@ concurrent write. A version vector cannot express that, so stores with a conflic
 """
 
 from collections import deque
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from hypercache.slots import slot_of
@@ -92,6 +93,20 @@ class ExpiryEvents:
 def _publish(store: Store, key: bytes, stamp: int) -> None:
     if store._events is not None:
         store._events.happened(store, "x", "expired", key)
+    commits = store.table.commits
+    if commits is not None and store.table.awaits_commit:
+        # The event waits for this commit. If the deletion left before it, a failover in between would lose the event.
+        commits.hold(commits.next_position(), partial(_on_commit, store, key, stamp))
+    else:
+        _replicate(store, key, stamp)
+
+
+def _on_commit(store: Store, key: bytes, stamp: int, is_committed: bool) -> None:
+    if is_committed and (store.owned is None or store.owned[slot_of(key)]):
+        _replicate(store, key, stamp)
+
+
+def _replicate(store: Store, key: bytes, stamp: int) -> None:
     # A record with an earlier stamp has come from another node since, because the expired one was a stale write.
     if store.dirty is not None and store.is_later(key, stamp + 1) and not store.table.stamp_of(key):
         note_removal(store, key, stamp + 1, had_deadline=True)
