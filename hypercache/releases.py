@@ -56,6 +56,9 @@ WAITING_SLOTS_LEVEL: Final = 8
 XSETID_CHECK_LEVEL: Final = 8
 """From this level on, XSETID in a `raft` store refuses an ID below the highest deleted one (`hypercache.raft_stores.batches`)."""
 
+LOSS_REPORTS_LEVEL: Final = 8
+"""A member of a release with this level reports the pub/sub messages that another one may have missed."""
+
 FAST_FAILOVER_LEVEL: Final = 6
 """From this level on, each member records its own timeouts, and a closed port starts a failover (docs/internals/failover.md)."""
 

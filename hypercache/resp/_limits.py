@@ -30,7 +30,7 @@ TRANSACTION_MAX_BYTES: Final = 256 * MIB
 
 # While this much waits for a commit on a node, a PUBLISH that would wait too is refused.
 HELD_MESSAGES_MAX_BYTES: Final = 256 * MIB
-# At this size, keyspace events are dropped. Their writes have run, so they cannot be refused.
+# At this size, keyspace events are dropped, and their subscribers disconnected. Their writes have run, so they cannot be refused.
 HELD_EVENTS_MAX_BYTES: Final = 2 * HELD_MESSAGES_MAX_BYTES
 
 # Commands on all nodes

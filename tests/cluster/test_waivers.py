@@ -24,7 +24,7 @@ NEWS = (CHANNEL, b"news")
 class Link:
     """One end of a link. Its messages stay in `sent` until the test delivers them."""
 
-    conn, usable, extended = None, True, False
+    conn, usable, extended, node_id = None, True, False, 1
     greeting = SimpleNamespace(node_type=NodeType.CACHE)
 
     def __init__(self) -> None:

@@ -35,6 +35,9 @@ class Audience(Trio):
         assert one == other
         return one
 
+    def are_disconnected(self) -> list[bool]:
+        return [each.is_closed for each in self._subscribers]
+
     def after_acks(self) -> list[bytes]:
         self.cluster.resume(self.slow)
         return self.messages()
@@ -108,15 +111,13 @@ def test_a_message_is_refused_while_too_many_are_held(is_given_up: bool, monkeyp
     assert trio.messages()[-1] == b"later"
 
 
-def test_events_are_dropped_while_too_many_are_held(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_subscribers_of_events_are_disconnected_while_too_many_are_held(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(held_messages, "HELD_EVENTS_MAX_BYTES", 1)
     trio = Audience("SUBSCRIBE", EVENT)
     client = trio.cluster.client(trio.primary)
     client.send_all(SET, ("DEL", "k"))
     assert trio.messages() == []
-    assert trio.after_acks() == [b"set"]
-    client.send("INCR", "k")
-    assert trio.messages() == [b"set", b"incrby"]
+    assert trio.are_disconnected() == [True, True]
 
 
 FROM_OTHER_STORES = {
@@ -137,8 +138,17 @@ def test_a_script_in_a_store_without_replicas_publishes_at_the_commit(kind: str)
     assert trio.after_acks() == [b"hello"]
 
 
+def test_subscribers_of_the_events_of_writes_that_are_given_up_are_disconnected() -> None:
+    trio = Audience("SUBSCRIBE", EVENT)
+    trio.cluster.send(trio.primary, *SET)
+    trio.cluster.run(0.01)
+    trio.cluster.node(trio.primary).sharding.replication.committer.discard()
+    assert trio.after_acks() == []
+    assert trio.are_disconnected() == [True, True]
+
+
 def test_the_messages_of_writes_that_are_given_up_are_dropped() -> None:
-    trio = Audience("SUBSCRIBE", "news", EVENT)
+    trio = Audience("SUBSCRIBE", "news")
     client = trio.cluster.client(trio.primary)
     for command in (SET, PUBLISH):
         client.send(*command)

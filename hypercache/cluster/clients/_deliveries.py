@@ -103,6 +103,10 @@ class Deliveries:
             self.tracking_links ^= {link}
             self.tracking_changed()
 
+    def is_confirmed(self, link: PeerLink) -> bool:
+        """Return whether all notifications on a link are known to have arrived."""
+        return link not in self._recipients
+
     def link_down(self, link: PeerLink) -> None:
         """Stop waiting for a link."""
         self.set_tracking(link, False)

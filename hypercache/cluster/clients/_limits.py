@@ -2,6 +2,8 @@
 
 from typing import Final
 
+from hypercache.limits import KIB
+
 # Control plane
 
 # A reply waits at most this long for a live member that does not catch up. The check for silent members runs this often.
@@ -19,6 +21,12 @@ WAIVER_END_MAX_SECONDS: Final = 0.25
 # Waived subscription changes are sent after this time, or when there are this many.
 WAIVED_CHANGES_SECONDS: Final = 0.1
 WAIVED_CHANGES_MAX_COUNT: Final = 1024
+# The channels that a member remembers having published on. Beyond this, it reports all channels to a member that was unlinked.
+PUBLISHED_CHANNELS_MAX_BYTES: Final = 48 * KIB
+# A member whose port is closed this soon after its link has broken is taken to have published nothing since.
+DIED_WITH_LINK_SECONDS: Final = 2.0
+# How long subscribers stay connected while a member is unlinked, and has not reported what they have missed.
+LOSS_REPORT_MAX_SECONDS: Final = 5.0
 # A CLIENT command fails if a member neither responds nor is marked down within this time; a silent proxy is marked down after about
 # 3 s. The command checks its members this often.
 CLIENT_COMMAND_MAX_SECONDS: Final = 5.0

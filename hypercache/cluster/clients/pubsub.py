@@ -4,7 +4,8 @@ Each node sends its subscriber counts per channel and pattern to all other nodes
 subscribers, and PUBLISH can return the number of receivers. A node delivers a received message to its own clients and never
 forwards it. A subscription is confirmed to its client after a barrier (`hypercache.cluster.clients.barrier`), when all nodes know
 it, unless they have waived that (`hypercache.cluster.clients.waivers`). A publisher gets its reply when the message has arrived
-(`hypercache.cluster.clients._deliveries`).
+(`hypercache.cluster.clients._deliveries`). A subscriber that may have missed one is disconnected
+(`hypercache.cluster.clients._subscriber_guard`).
 """
 
 from typing import TYPE_CHECKING, Final
@@ -12,16 +13,18 @@ from typing import TYPE_CHECKING, Final
 from hypercache.cluster._limits import SMALL_MESSAGE_BYTES
 from hypercache.cluster.clients._deliveries import Deliveries, write_gathered
 from hypercache.cluster.clients._limits import WAIVED_CHANGES_MAX_COUNT, WAIVED_CHANGES_SECONDS
+from hypercache.cluster.clients._loss_reports import LOSS, Loss, LossReports, reports_losses
 from hypercache.cluster.clients.barrier import serves_clients
 from hypercache.cluster.clients.waivers import WAIVER, GrantedWaivers, HeldWaivers, Step
 from hypercache.core._compiled import GlobSet
 from hypercache.core.handlers import PublishFastPath
+from hypercache.errors import BusyError, MessageTooLargeError
+from hypercache.listeners import Listeners
 from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.resp.glob import Glob
 from hypercache.resp.pubsub.channels import (
     AWAITED,
     CHANNEL,
-    KEY_EVENT_PREFIXES,
     PATTERN,
     PREFIX,
     TRACKING,
@@ -29,6 +32,7 @@ from hypercache.resp.pubsub.channels import (
     Name,
     may_match_key_events,
 )
+from hypercache.resp.pubsub.held_messages import KEY_EVENT_PREFIXES
 from hypercache.resp.pubsub.tracking import FLUSHED_STORE, REPLACED_STORE
 from hypercache.resp.replies import EMPTY_ARRAY, null_array
 from hypercache.wire.messages import Interest, Interests, Publish
@@ -59,6 +63,10 @@ class ClusterPubSub:
     """Exchanges subscriptions and published messages with other nodes.
 
     ``is_in_doubt`` returns whether this member may have lost its links unnoticed, and its waivers with them.
+
+    Attributes:
+        loss_reported: called with a link, a `Loss` and a channel for each entry of another member's report.
+        events_dropped: called with a `Loss`, between commands, if this node has dropped keyspace events.
     """
 
     def __init__(
@@ -86,7 +94,7 @@ class ClusterPubSub:
         self._flushes_soon = self._flushes_later = False
         self._is_in_doubt = is_in_doubt
         self._held = HeldWaivers(self._send_step)
-        self._granted = GrantedWaivers(clock, self._send_step, self._granted_changed)
+        self._granted = GrantedWaivers(clock, self._send_step, self._recipients_changed)
         self.refresh_counts = self._granted.revoke
         # Called with a link, a key prefix and the number of that node's clients that track the prefix.
         self._on_prefix_interest = on_prefix_interest
@@ -96,6 +104,13 @@ class ClusterPubSub:
         self.after_delivery = self._deliveries.after_delivery
         self.is_delivered = self._deliveries.is_delivered
         self.redirected = self._deliveries.redirected
+        self.losses = LossReports(channels, self._send_losses)
+        # By new link, the link that it has replaced. Its subscriptions count until those of the new one have arrived.
+        self._replaced: dict[PeerLink, PeerLink] = {}
+        self._dropped: set[Loss] = set()
+        self.loss_reported: Listeners[[PeerLink, int, bytes]] = Listeners()
+        self.events_dropped: Listeners[[Loss]] = Listeners()
+        channels.held.events_dropped.subscribe(self._on_events_dropped)
         channels.remote, channels.may_have_remote_subscribers = self, False
 
     def handlers(self) -> list[object]:
@@ -105,24 +120,45 @@ class ClusterPubSub:
     # Links
 
     def link_up(self, link: PeerLink) -> None:
-        """Send all local subscriber counts to a newly linked node."""
-        if serves_clients(link):
-            self._interests.setdefault(link, {})
-            send_interests([link], self._channels.counts().items())
+        """Send a newly linked node what it may have missed, and all local subscriber counts."""
+        if not serves_clients(link):
+            return
+        self._interests[link] = {}
+        counts = list(self._channels.counts().items())
+        if reports_losses(link):
+            self.losses.link_up(link)
+            counts.append(((LOSS, b""), Loss.END))
+        send_interests([link], counts)
+        self._recipients_changed()
 
     def link_down(self, link: PeerLink) -> None:
         """Discard the node's subscriptions."""
-        self._interests.pop(link, None)
-        self._patterns.pop(link, None)
-        self._held.link_down(link)
-        self._granted.on_end(link)
-        self._granted_changed()
-        self._deliveries.link_down(link)
+        self.losses.link_down(link, is_confirmed=self._deliveries.is_confirmed(link))
+        self._discard(self._replaced.pop(link, None), link)
+        self._stop_using(link)
 
     def link_moved(self, old: PeerLink, new: PeerLink) -> None:
         """Switch to another link to the same node."""
-        self.link_down(old)
+        self.losses.link_replaced(old, is_confirmed=self._deliveries.is_confirmed(old))
+        if reports_losses(new) and old not in self._replaced:
+            self._replaced[new] = old
+        else:
+            self._discard(old)
+            if old in self._replaced:
+                self._replaced[new] = self._replaced.pop(old)
         self.link_up(new)
+        self._stop_using(old)
+
+    def _discard(self, *links: PeerLink | None) -> None:
+        for link in filter(None, links):
+            self._interests.pop(link, None)
+            self._patterns.pop(link, None)
+
+    def _stop_using(self, link: PeerLink) -> None:
+        self._held.link_down(link)
+        self._granted.on_end(link)
+        self._recipients_changed()
+        self._deliveries.link_down(link)
 
     def _on_publish(self, sender: PeerLink, message: Publish) -> None:
         if message.kind == PREFIX:
@@ -144,8 +180,14 @@ class ClusterPubSub:
             self._channels.publish_local(message.kind, message.channel, message.message)
 
     def _on_interests(self, link: PeerLink, message: Interests) -> None:
-        names = self._interests.setdefault(link, {})
+        names = self._interests.get(link)
         for each in message.interests:
+            if each.kind == LOSS:
+                self._on_loss(link, each.listeners, each.name)
+                continue
+            if names is None:
+                # The link has been replaced.
+                continue
             if each.kind == PREFIX:
                 self._on_prefix_interest(link, each.name, each.listeners)
                 continue
@@ -167,7 +209,38 @@ class ClusterPubSub:
                 elif each.kind == PATTERN:
                     self._patterns[link].discard(each.name)
                 self._channels.forget(name)
-        self._channels.may_have_remote_subscribers = bool(self._granted.links) or any(self._interests.values())
+        self._channels.may_have_remote_subscribers = self._has_recipients()
+
+    def _has_recipients(self) -> bool:
+        return bool(self._granted.links or self.losses.new_links) or any(self._interests.values())
+
+    def _recipients_changed(self) -> None:
+        self._channels.has_stale_counts = self._granted.holds_commands
+        self._channels.may_have_remote_subscribers = self._has_recipients()
+        self._channels.forget()
+
+    # Losses
+
+    def _on_loss(self, link: PeerLink, loss: int, channel: bytes) -> None:
+        self.loss_reported(link, loss, channel)
+        if loss == Loss.END:
+            self.losses.on_end(link)
+            self._discard(self._replaced.pop(link, None))
+            self._recipients_changed()
+
+    def _send_losses(self, link: PeerLink, losses: list[Name]) -> None:
+        write_gathered(link)
+        send_interests([link], [((LOSS, channel), loss) for loss, channel in losses])
+
+    def _on_events_dropped(self, has_expired: bool) -> None:
+        if not self._dropped:
+            self._clock.callLater(0, self._report_dropped)
+        self._dropped.add(Loss.EVENTS if has_expired else Loss.WRITE_EVENTS)
+
+    def _report_dropped(self) -> None:
+        loss, self._dropped = max(self._dropped), set()
+        self.losses.report_to_all(loss)
+        self.events_dropped(loss)
 
     # Waivers
 
@@ -186,11 +259,6 @@ class ClusterPubSub:
         if link.usable:
             send_interests([link], [((WAIVER, b""), step)], _gather)
             self._clock.callLater(0, self._write_gathered)
-
-    def _granted_changed(self) -> None:
-        self._channels.has_stale_counts = self._granted.holds_commands
-        self._channels.may_have_remote_subscribers = bool(self._granted.links) or any(self._interests.values())
-        self._channels.forget()
 
     def _is_waived(self, link: PeerLink, kind: int, channel: bytes) -> bool:
         """Return whether a node may have subscribers of a channel that it has not reported."""
@@ -238,7 +306,9 @@ class ClusterPubSub:
             write_gathered(link)
 
     def has_subscribers(self, kind: int, channel: bytes) -> bool:
-        """Return True if a message must be sent to another node."""
+        """Return True if a message must be sent to another node, or recorded."""
+        if self.losses.new_links or self.losses.is_unrecorded(kind, channel):
+            return True
         return any(
             self._is_waived(link, kind, channel) or (names and self._count(link, kind, channel))
             for link, names in self._interests.items()
@@ -266,26 +336,35 @@ class ClusterPubSub:
         """Send a message to the nodes that have subscribers, and return the number of subscribers."""
         receivers, size = 0, len(channel) + len(message) + _PUBLISH_HEAD_BYTES
         is_published = not channel.startswith(KEY_EVENT_PREFIXES)
+        self.losses.record(kind, channel)
         for link in list(self._interests):
             count = self._count(link, kind, channel)
             if self._granted.links and self._is_waived(link, kind, channel):
                 # The publisher did not wait for exact counts. Later messages need not go to nodes without subscribers.
                 self._granted.revoke()
-            elif not count:
+            elif not count and link not in self.losses.new_links:
+                # A new link gets every message until its subscriptions have arrived.
                 continue
-            if link.usable:
-                self._deliveries.sent(link, is_published, size)
-                write_gathered(link)
+            if not link.usable:
+                self.losses.skip(link, channel)
+                continue
+            self._deliveries.sent(link, is_published, size)
+            write_gathered(link)
+            try:
                 link.send(Publish(kind, channel, message))
-                receivers += count
+            except BusyError, MessageTooLargeError:
+                if not reports_losses(link):
+                    raise
+                self._send_losses(link, [(Loss.ALL, b"")])
+            receivers += count
         return receivers
 
     def begin_publishing(self, kind: int, channel: bytes) -> tuple[int, list[PeerLink] | None]:
         """Like `publish`, for any number of messages that the compiled core gathers itself, on the returned links."""
-        if self._granted.links:
+        if self._granted.links or self.losses.new_links or self.losses.is_unrecorded(kind, channel):
             return 0, None
-        counts = {link: count for link in self._interests if (count := self._count(link, kind, channel)) and link.usable}
-        if not all(link.extended for link in counts):
+        counts = {link: count for link in self._interests if (count := self._count(link, kind, channel))}
+        if not all(link.extended and link.usable for link in counts):
             return 0, None
         for link in counts:
             self._deliveries.sent(link)

@@ -186,7 +186,8 @@ cdef class FanOut:
         """Find a channel's subscribers (`hypercache.resp.pubsub.channels.Channels.subscribers_of`)."""
         cdef Route route = Route.__new__(Route)
         cdef tuple name = (kind, channel)
-        route.elsewhere = self.channels.may_have_remote_subscribers and self.channels.remote.has_subscribers(kind, channel)
+        if self.channels.may_have_remote_subscribers or (self.channels.records_published and not is_event_channel(channel)):
+            route.elsewhere = self.channels.remote.has_subscribers(kind, channel)
         if may_have_alias and kind == CHANNEL_KIND and self.channels.alias_of(channel):
             found = self.channels.subscribers_of(kind, channel)
             route.subscriber_sets, route.heads = [self.subscribers_to(each[0]) for each in found], [each[2] for each in found]
@@ -406,6 +407,10 @@ cdef class FanOut:
             return PyBytes_FromStringAndSize(out.ptr, out.size)
         finally:
             free(out.ptr)
+
+
+cdef inline bint is_event_channel(bytes channel) except -1:
+    return channel.startswith(b"__keyspace@") or channel.startswith(b"__keyevent@")
 
 
 cdef inline bint may_publish(Engine engine, Request* request, Argument* a) noexcept:

@@ -88,6 +88,7 @@ class PeerLink(SendingLink):
         key_id: the id of the key that authenticated the link; empty if keys are not used.
         last_received: reactor time of the last read.
         max_gap, after_gap: the listeners are called before data is handled that follows a silence of more than so many seconds.
+        dropped: the listeners are called with the type of a message of the peer that is refused, or whose fragments are dropped.
         is_late: whether the requests that arrive may have been given up (`hypercache.cluster.links.late_requests`).
         asks_positions, reports_positions: whether this side has sent `CommandFlag.POSITIONS`, and whether the peer has.
         peer_keeps_replies: `Hello.keeps_replies` of the peer.
@@ -123,6 +124,7 @@ class PeerLink(SendingLink):
         self.last_received = factory.clock.seconds()
         self.max_gap = inf
         self.after_gap: Listeners[[PeerLink]] = Listeners()
+        self.dropped: Listeners[[int]] = Listeners()
         self.is_late = self.asks_positions = self.reports_positions = self.peer_keeps_replies = False
         self.reply_keeper = ReplyKeeper(self)
         self.unanswered_since: float | None = None

@@ -211,6 +211,7 @@ class Responder:
         link = self._link
         meter = self._link.meters.meter(error.message_type)
         meter.errors += 1
+        link.dropped(error.message_type)
         if error.message_type == GenericError.TYPE or (extension is not None and extension.reply):
             return
         if link.extended:

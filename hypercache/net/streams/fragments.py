@@ -269,6 +269,7 @@ class Reassembler:
         expired = [stream_id for stream_id, (_, deadline) in self._assemblies.items() if now > deadline]
         for stream_id in expired:
             _log.warn("a message from {address} took too long, and is dropped", address=self._link.address)
+            self._link.dropped(self._assemblies[stream_id][0].message_type)
             self._drop(stream_id)
 
     def lost(self) -> None:

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Any, Final
 from hypercache.core._compiled import GlobSet
 from hypercache.listeners import Listeners
 from hypercache.resp.glob import Glob, literal_prefix
-from hypercache.resp.pubsub.held_messages import HeldMessages
+from hypercache.resp.pubsub.held_messages import KEY_EVENT_PREFIXES, HeldMessages
 from hypercache.resp.pubsub.remote import NoRemoteChannels, RemoteChannels
 from hypercache.resp.replies import bulk
 from hypercache.resp.sentinel_events import is_event
@@ -30,8 +30,6 @@ AWAITED: Final = 4
 
 TRACKING: Final = 6
 """Node-to-node kind: the sender has clients with CLIENT TRACKING."""
-
-KEY_EVENT_PREFIXES: Final = (b"__keyspace@", b"__keyevent@")
 
 _PREFIXES: Final = (b"", b"p", b"s")
 Name = tuple[int, bytes]
@@ -64,6 +62,7 @@ class Channels:
         self.remote: RemoteChannels = NoRemoteChannels()
         self.held = HeldMessages(self)
         self.may_have_remote_subscribers = True  # `remote` clears it while none are reported
+        self.records_published = False  # whether `remote` must also see the first message of a channel without them
         self.has_stale_counts = False  # whether commands that count subscribers must wait for `remote.refresh_counts`
         # The number of notifications sent to other nodes, and whether a published message may not have arrived yet.
         self.sent_count = 0

@@ -1,14 +1,15 @@
 """Keyspace events and published messages that wait for the commit of the writes that they follow.
 
-They wait at most ``cluster.forward_timeout``. If the writes are given up, so are the messages.
+They wait at most ``cluster.forward_timeout``. If the writes are given up, so are the messages. The publisher of such a
+message gets an error. A write that is given up may survive, so its events count as lost.
 """
 
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import msgspec
-from twisted.logger import Logger
 
+from hypercache.listeners import Listeners
 from hypercache.resp._limits import HELD_EVENTS_MAX_BYTES, HELD_MESSAGES_MAX_BYTES
 
 if TYPE_CHECKING:
@@ -17,9 +18,9 @@ if TYPE_CHECKING:
     from hypercache.core._compiled import Commits
     from hypercache.resp.pubsub.channels import Channels
 
-_MESSAGE_OVERHEAD_BYTES: Final = 150
+KEY_EVENT_PREFIXES: Final = (b"__keyspace@", b"__keyevent@")
 
-_log = Logger()
+_MESSAGE_OVERHEAD_BYTES: Final = 150
 
 
 class _Batch(msgspec.Struct, eq=False):
@@ -44,7 +45,8 @@ class HeldMessages:
         self._channels = channels
         self._batches: list[_Batch] = []
         self._size = 0
-        self._has_warned = False  # of dropped events, since nothing was last held
+        # Called when keyspace events are dropped, with whether any may be an `expired` event. A command may be running.
+        self.events_dropped: Listeners[[bool]] = Listeners()
 
     @property
     def is_full(self) -> bool:
@@ -58,9 +60,7 @@ class HeldMessages:
     def add(self, commits: Commits, position: int, kind: int, channel: bytes, message: bytes) -> None:
         """Publish a message on all nodes once a position is committed. At `HELD_EVENTS_MAX_BYTES`, drop it."""
         if self._size >= HELD_EVENTS_MAX_BYTES:
-            if not self._has_warned:
-                self._has_warned = True
-                _log.warn("dropping keyspace events, because too many are waiting for the commit of their writes")
+            self.events_dropped(True)
             return
         batches, channels = self._batches, self._channels
         if not batches or batches[-1].position != position or batches[-1].is_given_up:
@@ -91,7 +91,8 @@ class HeldMessages:
     def _release(self, batch: _Batch, is_committed: bool) -> None:
         self._batches.remove(batch)
         self._size -= batch.size
-        if not self._batches:
-            self._has_warned = False
-        for each in batch.messages if is_committed else ():
-            self._channels.publish(*each)
+        if is_committed:
+            for each in batch.messages:
+                self._channels.publish(*each)
+        elif events := [channel for _, channel, _ in batch.messages if channel.startswith(KEY_EVENT_PREFIXES)]:
+            self.events_dropped(any(each.endswith(b"__:expired") for each in events))

@@ -2,7 +2,8 @@
 
 from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.resp.pubsub.channels import CHANNEL, KEY_EVENT_PREFIXES, Channels
+from hypercache.resp.pubsub.channels import CHANNEL, Channels
+from hypercache.resp.pubsub.held_messages import KEY_EVENT_PREFIXES
 
 if TYPE_CHECKING:
     from hypercache.resp.contracts import KeyspaceLike, StoreLike

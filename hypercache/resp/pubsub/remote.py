@@ -31,7 +31,7 @@ class RemoteChannels(Protocol):
         """Count an invalidation that is about to be sent to a REDIRECT target on another node, for `after_delivery`."""
 
     def has_subscribers(self, kind: int, channel: bytes) -> bool:
-        """Return True if a channel has remote subscribers. `Channels.forget` must be called when the result changes."""
+        """Return True if `publish` must see a channel's messages. `Channels.forget` must be called when the result changes."""
 
     def count(self, name: tuple[int, bytes]) -> int:
         """Return the number of a name's remote subscribers."""

@@ -297,6 +297,10 @@ class ClusterPort:
         """Return the other members, whether they are reachable or not."""
         return self.membership.members if self.membership is not None else []
 
+    def member(self, node_id: int) -> Member | None:
+        """Return another member, or None."""
+        return self.membership.member(node_id) if self.membership is not None else None
+
     def link_to(self, node_id: int) -> PeerLink | None:
         """Return the link to a member, or None if it is unreachable."""
         return self.membership.link_to(node_id) if self.membership is not None else None

@@ -3,6 +3,7 @@
 from typing import TYPE_CHECKING
 
 from hypercache.cluster.clients._deliveries import Deliveries
+from hypercache.cluster.clients._subscriber_guard import SubscriberGuard
 from hypercache.cluster.clients.master_names import SharedMasterNames
 from hypercache.cluster.clients.pubsub import ClusterPubSub
 from hypercache.cluster.clients.tracking import RemoteTracking
@@ -15,7 +16,9 @@ if TYPE_CHECKING:
 
     from hypercache.cluster.clients.barrier import ClusterBarrier
     from hypercache.cluster.clients.pubsub import PrefixInterest
+    from hypercache.replication.ring_view import RingView
     from hypercache.resp import ServerContext
+    from hypercache.ring import View
     from hypercache.roles.wiring.cluster_port import ClusterPort
 
 
@@ -23,6 +26,7 @@ def connect_notifications(
     server: ServerContext,
     cluster_port: ClusterPort,
     barrier: ClusterBarrier,
+    ring: RingView,
     clock: IReactorTime,
     on_prefix_interest: PrefixInterest = lambda *_: None,
     deliveries: Deliveries | None = None,
@@ -41,6 +45,7 @@ def connect_notifications(
         on_flushed_store=trackers.flushed,
         deliveries=deliveries,
     )
+    guard = _guard_subscribers(server, cluster_port, barrier, ring, clock, pubsub)
 
     def update_tracked() -> None:
         channels.set_tracked(here=bool(trackers), elsewhere=bool(deliveries.tracking_links))
@@ -59,9 +64,35 @@ def connect_notifications(
     barrier.deliveries = deliveries
     barrier.before_round.subscribe(pubsub.flush)
     # The barrier comes last: on a new link, its requests must follow the messages of the others.
-    cluster_port.watch_links(pubsub, tracking, SharedMasterNames(server, clock), barrier)
+    cluster_port.watch_links(guard, pubsub, tracking, SharedMasterNames(server, clock), barrier)
     cluster_port.add_handler(*pubsub.handlers(), barrier.handler())
     origins = OriginHandler()
     server.cluster.forward_timed_out = origins.timed_out
     cluster_port.add_handler(origins, AwaitedHandler())
     return tracking
+
+
+def _guard_subscribers(
+    server: ServerContext,
+    cluster_port: ClusterPort,
+    barrier: ClusterBarrier,
+    ring: RingView,
+    clock: IReactorTime,
+    pubsub: ClusterPubSub,
+) -> SubscriberGuard:
+    """Connect both sides of the reports on lost messages. Return the receiver."""
+
+    def is_primary(node: int, store: str) -> bool:
+        return bool(ring.view.of(store).served_by((node,)))
+
+    def served_in(view: View) -> list[str]:
+        return [each.name for each in server.keyspace.all_stores() if view.of(each.name).served_by((view.own_id,))]
+
+    pubsub.losses.served_stores = lambda: served_in(ring.view)
+    ring.changed.subscribe(lambda before, _: pubsub.losses.record_served(served_in(before)))
+    guard = SubscriberGuard(
+        server, clock, member_of=cluster_port.member, is_primary=is_primary, is_responsive=barrier.is_responsive
+    )
+    pubsub.loss_reported.subscribe(guard.on_report)
+    pubsub.events_dropped.subscribe(guard.disconnect)
+    return guard

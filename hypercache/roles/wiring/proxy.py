@@ -134,7 +134,7 @@ class ProxyWiring:
         self._users = ProxyUsers(self._client, server.users, self._reactor, self._own_id, is_new=self._is_new)
         self.start_hold = StartHold(server, self._reactor)
         server.cluster.copies = WaitService(server, self._writes, self._reactor)
-        tracking = connect_notifications(server, self._cluster_port, self._barrier, self._reactor)
+        tracking = connect_notifications(server, self._cluster_port, self._barrier, self.ring, self._reactor)
         self._cluster_port.add_handler(OneWayHandler(Invalidate, self.near.on_invalidate, tracking.on_invalidate))
         self.ring.changed.subscribe(tracking.ring_changed, self._ring_changed)
         self._observer.applied.subscribe(self._state_changed)

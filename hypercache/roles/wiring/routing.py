@@ -223,7 +223,9 @@ class RoutingWiring:
         server.channels.send_invalidations.subscribe(
             changes.drain, sink.send_keys, lambda: self._near.send_to(deliveries.tracking_links)
         )
-        tracking = connect_notifications(server, cluster_port, self._barrier, self._reactor, sink.interested, deliveries)
+        tracking = connect_notifications(
+            server, cluster_port, self._barrier, self._sharding.ring, self._reactor, sink.interested, deliveries
+        )
         cluster_port.watch_links(sink)
         outcomes = OutcomeHandler(cluster_port.peers)
         self._sharding.ring.changing.subscribe(outcomes.ring_changed)

@@ -413,7 +413,7 @@ class Publish(Message, frozen=True, gc=False):
 
 
 class Interest(Message, frozen=True, gc=False):
-    """The number of subscribers to one name; kind 0 channel, 1 pattern, 2 shard channel, 3 a prefix, 5 a waiver, 6 any tracking."""
+    """The number of subscribers to one name; kind 0 channel, 1 pattern, 2 shard channel, 3 prefix, 5 waiver, 6 tracking, 7 loss."""
 
     PARTS = (u8("kind"), u32("listeners"), length("name", 4), blob("name"))
     kind: int
