@@ -34,6 +34,8 @@ LARGE_REPLY_BYTES: Final = 16 * KIB
 OUTPUT_BUFFER_MAX_BYTES: Final = 256 * MIB
 # A reply of up to this size is never refused, however low the output limit is set.
 REPLY_UNCHECKED_BYTES: Final = 1 * MIB
+# Commands may allocate this much before the process is measured again. It is well within the margin of the memory budget.
+UNMEASURED_MAX_BYTES: Final = 2 * MIB
 # A request of up to this size is never refused for lack of memory.
 REQUEST_UNCHECKED_BYTES: Final = 1 * MIB
 # However little memory is free, a client's commands run until they have this many bytes of replies.

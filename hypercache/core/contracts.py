@@ -285,6 +285,15 @@ class BlocksLike(Protocol):
     def optional(self) -> bool: ...
 
 
+class AllocatesLike(Protocol):
+    """The memory that a command declares."""
+
+    @property
+    def from_arguments(self) -> int: ...
+    @property
+    def is_limited_in_core(self) -> bool: ...
+
+
 class CommandLike(Protocol[SessionT_contra]):
     """An entry of the command table."""
 
@@ -296,6 +305,8 @@ class CommandLike(Protocol[SessionT_contra]):
     def flags(self) -> frozenset[str]: ...
     @property
     def function(self) -> Callable[[SessionT_contra, list[bytes]], bytes | None]: ...
+    @property
+    def allocates(self) -> AllocatesLike | None: ...
     @property
     def min_arguments(self) -> int: ...
     @property
@@ -687,6 +698,19 @@ class ClusterServicesLike(Protocol[StoreT_contra]):
     def copies(self) -> WaitServiceLike[StoreT_contra] | None: ...
 
 
+class CommandMemoryLike(Protocol):
+    """Admits commands by the memory that they declare."""
+
+    def admits(self, allocates: Any, store: Any, request: list[bytes], unmeasured: int) -> bool: ...
+
+
+class AdmissionLike(Protocol):
+    """The conditions under which commands are refused."""
+
+    @property
+    def memory(self) -> CommandMemoryLike: ...
+
+
 class ServerLike(Protocol[StoreT_contra, SessionT, CommandT_contra]):
     """The state that all client connections of a node share."""
 
@@ -710,6 +734,8 @@ class ServerLike(Protocol[StoreT_contra, SessionT, CommandT_contra]):
     def scheduler(self) -> SchedulerLike[SessionT]: ...
     @property
     def scripting(self) -> ScriptingLike: ...
+    @property
+    def admission(self) -> AdmissionLike: ...
     @property
     def trackers(self) -> TrackersLike: ...
     @property

@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING, Any
 
-from hypercache.core._compiled import crc64, rdb_decode, rdb_encode, rdb_items, rdb_stream_node
+from hypercache.core._compiled import crc64, rdb_decode, rdb_encode, rdb_extent, rdb_items, rdb_stream_node
 from hypercache.values import _rdb_pieces, rdb
 
 if TYPE_CHECKING:
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from hypercache.values._versions import LargeValue
     from hypercache.values.streams import Id
 
-__all__ = ["crc64", "dump", "encode_large", "encode_value", "restore"]
+__all__ = ["crc64", "dump", "encode_large", "encode_value", "rdb_extent", "restore"]
 
 
 class _Reader(rdb.Reader):

@@ -22,6 +22,7 @@ from hypercache.filters.shared import (
     reserve_for,
 )
 from hypercache.resp.blobs import blob_changed, look_up_blob, own_blob
+from hypercache.resp.metadata.allocations import LITTLE
 from hypercache.resp.replies import OK, array, boolean, bulk, bulks, error, integer, mapping, nil, simple
 from hypercache.resp.table import Needs, command
 
@@ -37,7 +38,7 @@ _FLOAT: Final = re.compile(rb"[+-]?(?:inf(?:inity)?|(?:\d+(?:\.\d*)?|\.\d+)(?:e[
 _FILTER_BYTES: Final = 32
 _SUB_FILTER_BYTES: Final = 64
 
-_command = partial(command, keys=(1, 1, 1), group="bf", belongs="bloom", needs=Needs.KEY)
+_command = partial(command, keys=(1, 1, 1), group="bf", belongs="bloom", needs=Needs.KEY, allocates=LITTLE)
 
 
 class _Options(msgspec.Struct):

@@ -20,6 +20,7 @@ from hypercache.filters.shared import (
     reserve_for,
 )
 from hypercache.resp.blobs import blob_changed, look_up_blob, own_blob
+from hypercache.resp.metadata.allocations import LITTLE
 from hypercache.resp.replies import OK, array, boolean, bulk, bulk_or_nil, integer, mapping, simple
 from hypercache.resp.table import Needs, command
 
@@ -45,7 +46,7 @@ _ADD_COMPLEXITY: Final = "O(K+I) for K sub-filters and at most I iterations"
 _INSERT_COMPLEXITY: Final = "O(N*(K+I)) for N items, K sub-filters and at most I iterations"
 _INSERT_SYNTAX: Final = "&key [CAPACITY:#capacity] [NOCREATE] ITEMS item..."
 
-_command = partial(command, keys=(1, 1, 1), group="cf", belongs="cuckoo", needs=Needs.KEY)
+_command = partial(command, keys=(1, 1, 1), group="cf", belongs="cuckoo", needs=Needs.KEY, allocates=LITTLE)
 
 
 def _existing(session: Session, key: bytes) -> CuckooFilter:

@@ -8,6 +8,7 @@ from msgspec import Raw
 
 from hypercache.errors import CommandError
 from hypercache.json_documents.differences import write_differences
+from hypercache.json_documents.memory import declaration
 from hypercache.json_documents.paths import Path, check_path_length, compile_path
 from hypercache.json_documents.selectors import Deadline, Match
 from hypercache.json_documents.text import DAMAGED, TYPE_NAME, check_depth, check_syntax, compact, encode_value, least_size
@@ -45,6 +46,7 @@ _Function = Callable[["Session", list[bytes]], bytes]
 def json_command(name: str, arity: int, flags: str, summary: str, syntax: str, **more: Any) -> Callable[[_Function], Any]:
     """Declare a JSON command. By default, its first argument is the key."""
     options: dict[str, Any] = {"keys": (1, 1, 1), "complexity": "O(N) for N bytes in the document", **more}
+    options["allocates"] = declaration(name, options["keys"], is_stored="denyoom" in flags)
 
     def declare(function: _Function) -> Any:
         @wraps(function)

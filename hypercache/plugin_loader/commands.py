@@ -14,10 +14,11 @@ from hypercache.plugin_loader.generators import contained_walk, internal_error
 from hypercache.plugin_loader.replies import TYPE_BYTES, ReplyCheck, describe
 from hypercache.plugin_loader.stores import RestrictedStore
 from hypercache.resp.execution.effects import EffectRecorder
+from hypercache.resp.metadata.allocations import Allocates, whole
 from hypercache.resp.metadata.traits import NO_MULTI
 from hypercache.resp.placement import key_positions
 from hypercache.resp.replies import Pieces, error
-from hypercache.resp.table import ANY_CHANGE, Shares
+from hypercache.resp.table import ANY_CHANGE, Shares, counted
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Hashable, Mapping, Sequence
@@ -25,6 +26,9 @@ if TYPE_CHECKING:
 
     from hypercache.resp.session import Session
     from hypercache.resp.table import Blocks, Command, Walk
+
+_DEFAULT_COPIES_COUNT: Final = 3
+"""How many copies of its keys' values a command is assumed to make, unless it declares `Command.allocates`."""
 
 _FALLBACKS: Final[Mapping[str, object]] = {
     "find_keys": (),
@@ -60,8 +64,11 @@ def checked_command(command: Command) -> Command:
         changes["traits"] = command.traits | {NO_MULTI}
     # The function calls `wants` itself.
     inspectors.pop("wants", None)
-    function = (AsyncCommand if command.is_async else _checked)(command, tuple(inspectors.values()))
-    return msgspec.structs.replace(command, function=function, subcommands=subcommands, **changes)
+    checked: Any = (AsyncCommand if command.is_async else _checked)(command, tuple(inspectors.values()))
+    if command.allocates is None and command.has_keys and not command.is_async and "fast" not in command.flags:
+        changes["allocates"] = Allocates(whole(keys=partial(_valid_positions, command)), _DEFAULT_COPIES_COUNT)
+        checked = counted(checked, changes["allocates"])
+    return msgspec.structs.replace(command, function=checked, subcommands=subcommands, **changes)
 
 
 def _checked_blocks(blocks: Blocks) -> Blocks:

@@ -12,8 +12,9 @@ from hypercache.plugin_loader._collections import lent_overlay
 from hypercache.plugin_loader.arguments import check_size, checked_collection, checked_deadline, checked_key, invalid
 from hypercache.resp.blobs import PATCH
 from hypercache.resp.execution.read_only import require_writable
+from hypercache.resp.metadata.allocations import ENCODED_COPIES_COUNT, is_encoded
 from hypercache.store import Store
-from hypercache.values import Opaque, type_of
+from hypercache.values import Opaque, measured, type_of
 from hypercache.values.blobs import Blob
 from hypercache.values.expiring_hashes import EXPIRING_HASH, has_field_ttls
 from hypercache.values.registry import is_built_in, stored_form
@@ -169,6 +170,7 @@ class RestrictedStore:
         """Check a value, and return it in a form that the plug-in cannot change unnoticed."""
         if type(value) is bytes:
             self._check_size("a string", len(value))
+            self._require_memory(len(value))
             return value
         if type(value) is Blob:
             return self._blob_to_store(key, value)
@@ -176,7 +178,14 @@ class RestrictedStore:
             return Tagged(self._to_store(key, value.value), value.tags)
         if type(value) is Opaque:
             return type_of(value).copy(value)
-        return checked_collection(value) if is_built_in(value) else stored_form(value, copies=True)
+        stored = checked_collection(value) if is_built_in(value) else stored_form(value, copies=True)
+        self._require_memory(measured(stored))
+        return stored
+
+    def _require_memory(self, size: int) -> None:
+        """Raise CommandError if the log and the replicas cannot get a value of this size."""
+        if self._server is not None and is_encoded(self._store):
+            self._server.admission.memory.require(ENCODED_COPIES_COUNT * size, self._store)
 
     def _blob_to_store(self, key: bytes, blob: Blob) -> Blob:
         self._check_blob(blob)

@@ -17,6 +17,7 @@ from hypercache.resp.execution.tag_invalidation import expire_tagged
 from hypercache.resp.placement import key_positions
 from hypercache.resp.pubsub.keyspace_events import notify
 from hypercache.resp.replies import OK, error
+from hypercache.resp.state._command_memory import CommandMemory
 from hypercache.resp.state._reply_limits import ReplyLimits
 from hypercache.resp.stats.slowlog_monitor import CommandMonitor
 from hypercache.values.encoding_limits import Packing
@@ -48,7 +49,8 @@ class _Server:
     unsupported: Mapping[str, str] = {}  # the proposer of an entry has checked the features
 
     def __init__(self, table: CommandTable, value_max_bytes: int, report_failure: Callable[[str, Exception], None]) -> None:
-        self.reply_limits = ReplyLimits(lambda: None)  # none: the free memory of a node must not decide what an entry does
+        # No limits: the free memory of a node must not decide what an entry does.
+        self.reply_limits, self.memory = ReplyLimits(lambda: None), CommandMemory()
         self.admission = self.cluster = self.config = self.local = self.process = self.stats = self
         self.table = table
         self.value_max_bytes = value_max_bytes

@@ -26,6 +26,7 @@ from hypercache.raft_stores.read_barrier import ReadBarrier
 from hypercache.raft_stores.read_sets import log_mark, written_by
 from hypercache.raft_stores.reservations import Reservation, Reservations
 from hypercache.releases import FEATURE_LEVEL, XSETID_CHECK_LEVEL
+from hypercache.resp.state._command_memory import COMMAND_DOES_NOT_FIT, CommandMemory
 from hypercache.values import BLOB
 from hypercache.values.rdb import module_code
 
@@ -105,6 +106,7 @@ class Gateway:
         self._feature_level = feature_level
         self._read_refusal = read_refusal
         self.write_refusal = write_refusal  # returns the error for all writes; empty if writes are accepted
+        self.memory = CommandMemory()  # replaced by that of the clients' commands in a process with a memory budget
         self._clock = clock
         self._decide = decide
         self._queued_at = 0.0  # when the first of the queued writes arrived
@@ -170,6 +172,10 @@ class Gateway:
         self._readers.append(done)
         if self._call is None:
             self._call = self._clock.callLater(0, self._flush)
+
+    def has_memory_for(self, number: int, entry: Command, request: list[bytes]) -> bool:
+        """Return whether this node could apply a write. The other members have the same stores."""
+        return entry.allocates is None or self.memory.admits_proposal(entry.allocates, self._stores.numbered(number), request)
 
     def has_writes(self) -> bool:
         """Return whether writes are waiting for the log, or may wait for a reservation."""
@@ -268,7 +274,7 @@ class _StoreLog:
         self.log_mark = gateway.log_mark
 
     def refuses(self, entry: Command, request: list[bytes]) -> str | None:
-        """Refuse commands that are too large for an entry, and writes that other members may not support."""
+        """Refuse commands that are too large for an entry or for the memory, and writes that other members may not support."""
         writes = "write" in entry.flags
         if writes and (refusal := self._gateway.write_refusal()):
             return refusal
@@ -278,6 +284,8 @@ class _StoreLog:
             if entry.built_in or entry.everywhere or entry.answers_later or entry.steps is not None:
                 return f"ERR '{entry.name}' does not run on a store of level raft: it writes the whole store or defers its reply"
             return None
+        if writes and not self._gateway.has_memory_for(self._number, entry, request):
+            return COMMAND_DOES_NOT_FIT
         return entry.unsupported_error(request, self._gateway.unsupported())
 
     def write(self, resp: int, requests: list[list[bytes]], done: Callable[[Sequence[bytes] | str], None], runs: int = 1) -> None:

@@ -222,6 +222,10 @@ class RaftStores:
         """Return True if an entry with this time, in Unix milliseconds, would expire a key."""
         return any(store.soonest <= now_ms for store in self._by_number.values())
 
+    def numbered(self, number: int) -> Store | None:
+        """Return a store by its number in the log."""
+        return self._by_number.get(number)
+
     def over_bound(self) -> list[tuple[int, Store]]:
         """Return the stores, with their numbers, that exceed their memory limit on this node and allow eviction."""
         return [

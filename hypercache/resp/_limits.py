@@ -78,3 +78,7 @@ IMPORT_RECORD_MAX_BYTES: Final = 64 * KIB
 
 # A pipeline that arrives in parts (`hypercache.limits.PIPELINE_SPLIT_MIN_BYTES`) includes the writes of up to this long before.
 PIPELINE_SPLIT_MAX_MS: Final = 1000
+
+# Between two checks of the memory budget, scripts may allocate 1/N of the free memory, or the minimum. A reply is copied again.
+SCRIPT_ROOM_SHARE: Final = 2
+SCRIPT_ROOM_MIN_BYTES: Final = 8 * MIB

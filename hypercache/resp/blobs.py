@@ -80,6 +80,8 @@ def memory_refusal(session: Session, size: int, size_before: int = 0) -> str:
             in_use = 0 if may_evict and owner.policy.evicts else owner.used_bytes() + drafted - size_before
             if size + in_use > owner.maxmemory:
                 return f"{size} bytes are needed, and {name} leaves {max(0, owner.maxmemory - in_use)}"
+    if size > size_before and not session.server.admission.memory.admits_bytes(size - size_before, store):
+        return f"{size} bytes are needed, and memory.limit leaves less"
     return ""
 
 

@@ -12,10 +12,12 @@ import msgspec
 
 from hypercache.errors import CommandError
 from hypercache.resp._limits import ASYNC_COMMAND_TIMEOUT_SECONDS
+from hypercache.resp.metadata.allocations import LITTLE, Allocates
 from hypercache.resp.metadata.categories import categories_of
 from hypercache.resp.metadata.traits import FOLLOWS_WRITES, IS_SHARE_QUERY, MAY_PUBLISH, SEES_QUEUES, SKIP_COMMIT, Trait
 from hypercache.resp.replies import NIL2, NIL3, Pieces, help_lines, null_array
 from hypercache.resp.session import Session
+from hypercache.resp.state._command_memory import COMMAND_DOES_NOT_FIT
 from hypercache.resp.stats.histogram import Durations
 
 CommandFunction = Callable[[Session, list[bytes]], bytes | None]
@@ -181,6 +183,7 @@ class Command(msgspec.Struct):
             cancelled; 0 for all other commands. A generator function has `ASYNC_COMMAND_TIMEOUT_SECONDS` by default.
         adapt_reply: for a plug-in's asynchronous ``cluster_wide`` command, changes the reply that a proxy has received from a node.
             It gets the client's session, which that node does not have.
+        allocates: the memory that it needs besides its request (`hypercache.resp.metadata.allocations`); None for little.
         calls: the number of calls.
         durations: histogram of the time until the reply was ready, excluding calls that blocked.
         failures: the number of error replies.
@@ -249,6 +252,7 @@ class Command(msgspec.Struct):
     adapt_reply: Callable[[Session, bytes], bytes] | None = None
     may_write: bool = False
     uses_data: bool = False  # whether its reply depends on a store (`hypercache.resp.execution.dependencies`)
+    allocates: Allocates | None = None
 
     def __post_init__(self) -> None:
         # A plug-in may pass malformed keys; the plug-in loader reports that.
@@ -356,6 +360,7 @@ def command(
     traits: Iterable[Trait] = (),
     timeout: float = 0.0,
     adapt_reply: Callable[[Session, bytes], bytes] | None = None,
+    allocates: Allocates | None = None,
 ) -> Callable[[CommandFunction | AsyncFunction], Command]:
     """Declare the decorated function as a command. `hypercache.interfaces.IRESPCommand` has the rules for the function.
 
@@ -372,6 +377,8 @@ def command(
     - ``joiner`` merges the replies of several nodes, so that the keys may span slots (`hypercache.resp.placement`).
     - ``blocks`` makes it a blocking command (`hypercache.resp.blocking.until_changed`).
     - ``cluster_wide`` says that the command uses only replicated cluster state, so that any cache node may answer.
+    - ``allocates`` says how much memory it needs (`hypercache.resp.metadata.allocations`). It gets ``-OOM`` if that is not free.
+      By default, a plug-in's command without the flag ``fast`` needs three times the size of its keys' values.
     - ``timeout`` is the number of seconds after which a generator function is cancelled, by default 30.
     - ``summary``, ``group``, ``since``, ``syntax`` and ``complexity`` appear in COMMAND DOCS.
     """
@@ -381,9 +388,9 @@ def command(
 
 def _declare(given: Mapping[str, Any], function: Any) -> Command:
     """Return the command for a function and the arguments of `command`."""
-    wants = given["wants"]
+    wants, admitted = given["wants"], counted(function, given["allocates"])
     converted = {
-        "function": function if wants is None else _gated(function, wants),
+        "function": admitted if wants is None else _gated(admitted, wants),
         "flags": frozenset(given["flags"].split()),
         "subcommands": {sub.name.rpartition("|")[2].encode(): sub for sub in given["subcommands"]},
         "options": {option.upper(): need for option, need in (given["options"] or {}).items()},
@@ -428,6 +435,21 @@ def help_command(of: str, lines: Iterable[str], *, flags: str = "loading stale",
     reply = help_lines(of.upper(), lines)
     summary = "Returns helpful text about the different subcommands."
     return command(f"{of}|help", 2, flags, summary, complexity="O(1)", **more)(lambda session, args: reply)
+
+
+def counted(function: CommandFunction, allocates: Allocates | None) -> CommandFunction:
+    """Wrap a command function so that it refuses the requests for which the process has too little memory."""
+    if allocates is None or allocates is LITTLE:
+        return function
+
+    @wraps(function)
+    def run(session: Session, args: list[bytes]) -> bytes | None:
+        memory = session.server.admission.memory
+        if memory.is_limited and not memory.admits(allocates, session.store, args):
+            raise CommandError(COMMAND_DOES_NOT_FIT)
+        return function(session, args)
+
+    return run
 
 
 def _gated(function: CommandFunction, wants: Callable[[Sequence[bytes]], str]) -> CommandFunction:

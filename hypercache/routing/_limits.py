@@ -49,3 +49,6 @@ OUTSIDE_BATCH_MAX_COUNT: Final = 1024
 OUTSIDE_QUEUED_MAX_BYTES: Final = 16 * MIB
 # They get "retry later" if the replicas in sync have not acknowledged them by then. It outlasts the failover of a replica.
 OUTSIDE_WAIT_MS: Final = 3000
+
+# A command that needs more memory may have killed its node, so no other node runs it again.
+REPEATED_MEMORY_MAX_BYTES: Final = 32 * MIB

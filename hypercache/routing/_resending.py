@@ -8,7 +8,7 @@ If the failover has kept such writes, they get their original replies instead.
 """
 
 import re
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Final
 
 from hypercache.levels import RAFT
@@ -16,9 +16,11 @@ from hypercache.resp.execution.batch import parse_batch
 from hypercache.resp.execution.failover import must_reroute
 from hypercache.resp.execution.local_run import NOT_YET_REPLY
 from hypercache.resp.execution.run_as import unwrap_request
+from hypercache.resp.metadata.allocations import Allocates, whole
 from hypercache.resp.metadata.traits import ASKS_REMOTE, IS_BATCH
 from hypercache.resp.placement import key_positions
 from hypercache.resp.reply_scanner import NO_ROOM, split_all_replies
+from hypercache.routing._limits import REPEATED_MEMORY_MAX_BYTES
 from hypercache.slots import slot_of
 
 if TYPE_CHECKING:
@@ -72,6 +74,26 @@ def pick_replies(data: bytes, indexes: Sequence[int]) -> list[bytes]:
 def are_repeatable(server: ServerContext, store: StoreLike, requests: Iterable[list[bytes]]) -> bool:
     """Return whether commands affect only the keys of a store that never combines two versions. A proxy cannot know that."""
     return not store.has_vectors and all(_stays_in_store(server, unwrap_request(each)) for each in requests)
+
+
+def may_allocate_much(entry: Command) -> bool:
+    """Return whether a read is worth the test `may_have_killed`. GET and MGET return values that were admitted as requests."""
+    return "fast" not in entry.flags and (entry.allocates is not None or entry.runs_script or IS_BATCH in entry.traits)
+
+
+def may_have_killed(server: ServerContext, store: StoreLike, request: list[bytes]) -> bool:
+    """Return whether a command needs so much memory that it may be the reason why its node has failed.
+
+    A script is judged by the size of its keys.
+    """
+    request = unwrap_request(request)
+    entry = server.table.resolve(request)
+    if entry is None or not entry.accepts(len(request)):
+        return False
+    if IS_BATCH in entry.traits:
+        return any(may_have_killed(server, store, each) for each in parse_batch(request)[1])
+    allocates = Allocates(whole(keys=partial(key_positions, entry)), 1) if entry.runs_script else entry.allocates
+    return allocates is not None and allocates.estimate(store, request) > REPEATED_MEMORY_MAX_BYTES
 
 
 def _stays_in_store(server: ServerContext, request: list[bytes]) -> bool:

@@ -1,6 +1,7 @@
 """Handler for Command messages: client commands that another node forwards to the primary of their keys."""
 
 from functools import partial
+from itertools import takewhile
 from typing import TYPE_CHECKING, Any, Final
 
 from twisted.internet.defer import Deferred, maybeDeferred
@@ -16,17 +17,18 @@ from hypercache.resp.commands.cluster import shard_queries as shares
 from hypercache.resp.commands.cluster.referral import master_names, referral, writer
 from hypercache.resp.execution.dependencies import depend_on_stores
 from hypercache.resp.execution.failover import SLOT_LOST
+from hypercache.resp.replies import bulks
 from hypercache.resp.reply_scanner import fitting
 from hypercache.resp.table import CommandTable
 from hypercache.routing._origins import OriginFinder
-from hypercache.routing._resending import are_repeatable, slots_of
+from hypercache.routing._resending import are_repeatable, may_have_killed, slots_of
 from hypercache.routing.cancellation import CancellableCommands
-from hypercache.routing.forwarding import MAY_HAVE_SURVIVED
+from hypercache.routing.forwarding import MAY_HAVE_KILLED, MAY_HAVE_SURVIVED, NOT_REPEATED
 from hypercache.routing.reply_budget import ReplyBudget
 from hypercache.serving import Request, Serving, StoreKind
 from hypercache.store import store_name
 from hypercache.wire import ErrorCode
-from hypercache.wire._lost_requests import split_lost_request
+from hypercache.wire._lost_requests import LOST_READS, split_lost_request
 from hypercache.wire.codes import CommandFlag
 from hypercache.wire.extension import REPLY_HEAD_BYTES
 from hypercache.wire.messages import GIVEN_UP, Command, CommandReply, GenericError
@@ -68,6 +70,7 @@ _POSITIONED_MAX_BYTES: Final = 1 * MIB
 _LATE: Final = GenericError(ErrorCode.STALE_RING, 0, "the commands have waited too long, and did not run")
 _FAILOVER_FIRST: Final = GenericError(ErrorCode.STALE_RING, 0, "the failover of the previous primary has not ended")
 _MAY_HAVE_SURVIVED: Final = GenericError(ErrorCode.INTERNAL_ERROR, 0, MAY_HAVE_SURVIVED)
+_MAY_HAVE_KILLED: Final = GenericError(ErrorCode.INTERNAL_ERROR, 0, MAY_HAVE_KILLED)
 
 
 @implementer(IMessageHandler)
@@ -144,9 +147,15 @@ class CommandHandler(CommandFastPath):
     def _serve(
         self, context: PeerContext, message: Command, store: StoreLike
     ) -> CommandReply | GenericError | Deferred[CommandReply]:
-        commands, may_run = message.commands, None
-        if message.flags & _RESENT:
-            lost, commands = split_lost_request(commands)
+        lost, commands = split_lost_request(message.commands) if message.flags & _RESENT else (None, message.commands)
+        may_run = None
+        if lost == LOST_READS:
+            # The sender sends the commands again that get no reply.
+            harmless = list(takewhile(lambda each: not may_have_killed(self._server, store, each), RequestParser().take(commands)))
+            if not harmless:
+                return CommandReply(NOT_REPEATED)
+            commands = b"".join(map(bulks, harmless))
+        elif lost is not None:
             may_run = bool if self._router is None else partial(self._router.may_run_again, context.link.node_id, lost)
             if (verdict := may_run()) is None:
                 return _FAILOVER_FIRST
@@ -155,6 +164,8 @@ class CommandHandler(CommandFastPath):
                 return _MAY_HAVE_SURVIVED
             if not verdict:
                 return self._answer_survived(context.link, store, lost, requests, message.resp)
+            if any(may_have_killed(self._server, store, each) for each in requests):
+                return _MAY_HAVE_KILLED
         number = 0
         if self.begun is not None and context.extension is not None and context.extension.exchange is not None:
             number = context.extension.exchange

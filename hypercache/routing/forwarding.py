@@ -45,12 +45,12 @@ from hypercache.routing._limits import (
     REMOTE_COMMAND_SECONDS,
 )
 from hypercache.routing._origins import note_timeout
-from hypercache.routing._resending import is_resendable, is_tracked
+from hypercache.routing._resending import is_resendable, is_tracked, may_allocate_much, may_have_killed
 from hypercache.routing.cancellation import CancellableRequest
 from hypercache.routing.send_queues import QueuedMessage, SendQueues
 from hypercache.wire import ErrorCode, Extension
 from hypercache.wire import messages as wire
-from hypercache.wire._lost_requests import LostRequest
+from hypercache.wire._lost_requests import LOST_READS, LostRequest
 from hypercache.wire.codes import CommandFlag
 from hypercache.wire.extension import TraceLoopError
 from hypercache.wire.positions import split_position
@@ -75,6 +75,8 @@ _NOT_RUN: Final = RETRYABLE_CODES | {ErrorCode.NOT_AUTHORIZED}
 
 _DISCONNECTED: Final = "ERR the client has disconnected"
 MAY_HAVE_SURVIVED: Final = "the next primary cannot rule out its effects"
+MAY_HAVE_KILLED: Final = "the command needs so much memory that it may have caused the failure"
+NOT_REPEATED: Final = error(f"OOM a node has failed, and {MAY_HAVE_KILLED}")
 
 BUSY: Final = "BUSY too many commands are waiting for other nodes; try again later"
 
@@ -108,6 +110,7 @@ class CommandTask(msgspec.Struct, eq=False):
         is_part: whether it is a part of a split command.
         lost: the request in which this write, or this read and a later write, was sent to a primary that has not responded.
             None if it has certainly not run.
+        is_suspect: whether it is a read that can need much memory, and was in flight on a link that was lost.
     """
 
     entry: Command
@@ -118,6 +121,7 @@ class CommandTask(msgspec.Struct, eq=False):
     waits: int = 0
     is_part: bool = False
     lost: LostRequest | None = None
+    is_suspect: bool = False
 
     def reply(self, reply: bytes | Pieces) -> None:
         """Deliver the reply to the sink."""
@@ -269,6 +273,8 @@ class Forwarding:
         outcomes = self.outcomes if writes and cancellable is None and link.peer_keeps_replies else None
         if outcomes is not None:
             flags |= CommandFlag.KEEP_REPLY
+        if lost is None and any(task.is_suspect for task in tasks) and link.peer_keeps_replies:
+            lost = LOST_READS
         if lost is not None:
             flags |= CommandFlag.RESENT
             commands = (lost if link.peer_keeps_replies else lost._replace(indexes=())).encode() + commands
@@ -363,6 +369,9 @@ class Forwarding:
     def handle_response(self, node: int, session: Session, tasks: list[CommandTask], response: Message | RequestError) -> None:
         """Handle a node's response to tasks, and retry those that may be retried."""
         may_resend = is_lost(response) and lost_request_of(tasks) is not None
+        if isinstance(response, LinkLostError):
+            for task in tasks:
+                task.is_suspect = _may_repeat(task) and may_allocate_much(task.entry)
         if isinstance(response, wire.GenericError):
             response = RefusedError(response.error_code, response.message)
         if isinstance(response, wire.CommandReply):
@@ -472,6 +481,19 @@ def run_unless_survived(
         if "readonly" in entry.flags or may_run_again():
             return call(entry, request)
         return error(_unknown_outcome(lost.node_id, MAY_HAVE_SURVIVED))
+
+    return checked
+
+
+def run_unless_large(
+    call: Callable[[Command, list[bytes]], bytes], session: Session, lost: LostRequest | None
+) -> Callable[[Command, list[bytes]], bytes]:
+    """Wrap ``call`` so that it refuses a command that may have killed the node to which it was first sent."""
+
+    def checked(entry: Command, request: list[bytes]) -> bytes:
+        if not may_have_killed(session.server, session.store, request):
+            return call(entry, request)
+        return NOT_REPEATED if lost is None else error(_unknown_outcome(lost.node_id, MAY_HAVE_KILLED))
 
     return checked
 

@@ -48,6 +48,7 @@ from hypercache.routing.forwarding import (
     lost_request_of,
     next_attempt,
     refuse,
+    run_unless_large,
     run_unless_survived,
 )
 from hypercache.routing.paused import extend_if_paused, hold_if_paused
@@ -682,7 +683,7 @@ class Router:
         # The original reply is that of all parts together.
         lost = task.lost if task.lost is None or len(parts) == 1 else task.lost._replace(indexes=())
         for index, (node, part) in enumerate(parts.items(), first):
-            subtask = CommandTask(task.entry, part.request, sink, index, is_part=True, lost=lost)
+            subtask = CommandTask(task.entry, part.request, sink, index, is_part=True, lost=lost, is_suspect=task.is_suspect)
             if node == own:
                 here.append(subtask)
             else:
@@ -702,6 +703,8 @@ class Router:
                     return
                 may_run = partial(self.may_run_again, self._ring.view.own_id, lost)
             call = run_unless_survived(call, lost, may_run)
+        if lost is not None or any(task.is_suspect for task in tasks):
+            call = run_unless_large(call, session, lost)
         session.writes.may_have_written()
 
         def done(replies: list[bytes]) -> None:

@@ -133,6 +133,8 @@ class ScatterGather:
         def on_replies(replies: list[bytes]) -> None:
             try:
                 joined = shares.join(replies)
+            except CommandError as refusal:
+                joined = error(refusal.line)
             except Exception as failure:  # noqa: BLE001 - see above
                 session.server.process.report_failure(task.entry.name, failure)
                 joined = INTERNAL_ERROR

@@ -5,6 +5,7 @@ arm64. So the state keeps LuaJIT's own allocator, and a function in front of it 
 """
 
 import platform
+from array import array
 from ctypes import PyDLL, Structure, addressof, byref, c_int64, c_void_p
 from typing import TYPE_CHECKING, Any, Final
 
@@ -28,18 +29,18 @@ _THREAD_ADDRESS: Final = """
 class Budget(Structure):
     """LuaJIT's allocator with its user data, and the bytes that are used and allowed. The compiled core shares the layout."""
 
-    _fields_ = (("allocate", c_void_p), ("heap", c_void_p), ("used", c_int64), ("limit", c_int64))
+    _fields_ = (("allocate", c_void_p), ("heap", c_void_p), ("used", c_int64), ("limit", c_int64), ("room", c_void_p))
 
 
 class _Limit:
     """Limits a state's memory for as long as this object lives."""
 
-    def __init__(self, lua: Any, library: PyDLL, limit: int) -> None:
-        self._lua, self._install = lua, library.lua_setallocf
+    def __init__(self, lua: Any, library: PyDLL, limit: int, room: array[int]) -> None:
+        self._lua, self._install, self._room = lua, library.lua_setallocf, room
         self._thread = c_void_p(int(lua.execute(_THREAD_ADDRESS), 16))
         heap, library.lua_getallocf.restype = c_void_p(), c_void_p
         allocate = library.lua_getallocf(self._thread, byref(heap))
-        self._budget = Budget(allocate, heap, 0, limit)
+        self._budget = Budget(allocate, heap, 0, limit, room.buffer_info()[0])
         self._install.argtypes, self._install.restype = (c_void_p, c_void_p, c_void_p), None
         self._install(self._thread, lua_allocator(), addressof(self._budget))
 
@@ -52,15 +53,16 @@ class _Limit:
         self._install(self._thread, self._budget.allocate, self._budget.heap)
 
 
-def limited_state(limit: int, **options: Any) -> tuple[Any, Callable[[], int]]:
+def limited_state(limit: int, room: array[int] | None = None, **options: Any) -> tuple[Any, Callable[[], int]]:
     """Return a ``LuaRuntime`` that can allocate ``limit`` bytes, and a function that returns how many it has allocated.
 
+    The state's growth is also subtracted from the number in ``room``, and a large block that exceeds that number is refused.
     The limit holds while that function is referenced. Raises CommandError if this build of lupa cannot be limited.
     """
     library = PyDLL(luajit21.__file__)
     if hasattr(library, "lua_setallocf"):
         lua = luajit21.LuaRuntime(**options)
-        return lua, _Limit(lua, library, limit).used
+        return lua, _Limit(lua, library, limit, room or array("q", [limit])).used
     if not _malloc_suits_luajit():
         raise CommandError(f"ERR this build of lupa {lupa.__version__} cannot limit the memory of scripts; install its wheel")
     lua = luajit21.LuaRuntime(max_memory=limit, **options)

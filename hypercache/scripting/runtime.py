@@ -21,6 +21,7 @@ from hypercache.scripting.numbers import FUNCTIONS
 from hypercache.scripting.translation import translate
 
 if TYPE_CHECKING:
+    from array import array
     from collections.abc import Sequence
 
 _LUA_MODULES: Final = ("cache", "order", "lua51", "format", "recursion", "replies", "registering", "cjson", "cmsgpack", "struct")
@@ -81,13 +82,14 @@ class Runtime:
     """One Lua state, shared by all scripts that run in it.
 
     ``version`` is the Redis version that scripts see. ``seed`` has 48 random bits. ``memory`` is the limit in bytes; a single step
-    may reach twice that.
+    may reach twice that. ``room`` is as for `limited_state`.
     """
 
-    def __init__(self, host: Host, *, version: str, seed: int, memory: int) -> None:
+    def __init__(self, host: Host, *, version: str, seed: int, memory: int, room: array[int] | None = None) -> None:
         self._memory = memory
         lua, self._used = limited_state(
             2 * memory + SCRIPT_MEMORY_SLACK_BYTES,
+            room,
             encoding=None,
             unpack_returned_tuples=True,
             attribute_handlers=(_no_attributes, _no_attributes),

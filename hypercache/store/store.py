@@ -700,6 +700,10 @@ class Store:
         """Return the record's approximate memory use in bytes, or None if the key is not live."""
         return self.table.size_of(key) if self.contains(key) else None
 
+    def frozen_bytes(self) -> int:
+        """Return the size of the large values that are being encoded or sent (`hypercache.store._frozen_record`)."""
+        return sum([each.size for each in self._frozen_records.values()])
+
     def __len__(self) -> int:
         return self.count
 

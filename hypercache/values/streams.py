@@ -428,6 +428,10 @@ class Stream:
                 break
         return found
 
+    def count_about(self, first: Id, last: Id = LAST) -> int:
+        """Estimate the number of entries in a range from the nodes that it touches."""
+        return (self._node_of(last) - self._node_of(first) + 1) * (len(self) // max(1, len(self.nodes)) + 1)
+
     def trim(self, most: int | None, lowest: Id | None, *, whole_nodes: bool, limit: int = 0) -> int:
         """Remove the oldest entries and return how many.
 

@@ -32,6 +32,10 @@ class LostRequest(NamedTuple):
         return b"".join([head, _INDEXES_HEAD.pack(self.link_id, len(self.indexes)), *map(_INDEX.pack, self.indexes)])
 
 
+LOST_READS: Final = LostRequest(0, 0, 0)
+"""Stands for a request whose reads simply run again, unless they need so much memory that they may have killed its receiver."""
+
+
 def split_lost_request(data: bytes) -> tuple[LostRequest, bytes]:
     """Return the lost request and the commands. Raises MalformedMessageError if the data is too short."""
     try:

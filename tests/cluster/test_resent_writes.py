@@ -263,3 +263,25 @@ def test_writes_that_are_sent_while_two_nodes_dial_each_other_run_once() -> None
         cluster.wait(lambda: all(all(each) for each in replies.values()))
     for each in replies.values():
         assert {reply for (reply,) in each} == set(range(1, len(each) + 1))
+
+
+@pytest.mark.parametrize("entry", ["successor", "third", "proxy"])
+@pytest.mark.parametrize("command", ["COPY", "DUMP"])
+def test_command_that_may_have_killed_its_node_does_not_run_at_the_next(
+    command: str, entry: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("hypercache.routing._resending.REPEATED_MEMORY_MAX_BYTES", 10_000, raising=False)
+    scene = Scene()
+    cluster, key = scene.cluster, scene.key
+    client = cluster.client(cluster.add_proxy() if entry == "proxy" else getattr(scene, entry))
+    large, copy = (b"{%b}%b" % (key, each) for each in (b"large", b"copy"))
+    assert cluster.ask(scene.primary, "SET", large, bytes(20_000)) == b"OK"
+    scene.cut_off(*(each for each in cluster.world.machines if each != scene.primary))
+    client.send_all(*([("COPY", large, copy)] if command == "COPY" else [("GET", key), ("DUMP", large), ("DUMP", key)]))
+    cluster.run(0.05)
+    cluster.kill(scene.primary)
+    cluster.heal()
+    replies = scene.replies(client, 1 if command == "COPY" else 3)
+    assert "may have caused the failure" in str(replies.pop(command == "DUMP"))
+    assert all(type(each) is bytes for each in replies)
+    assert cluster.ask(scene.successor, "EXISTS", copy) == 0

@@ -11,6 +11,7 @@ import pytest
 from hypercache.errors import CommandError
 from hypercache.search.aggregation import commands, loading, plan, replies, shard_queries, values, workspace
 from hypercache.store_plugins import StoreView
+from tests.resp.exchange import EngineClient
 from tests.search.nodes import apply, pairs, simulated
 from tests.search.test_aggregation_scan import read_all
 
@@ -300,7 +301,7 @@ def test_concurrent_aggregations_share_a_limit(monkeypatch: pytest.MonkeyPatch) 
     client, line = with_many(300).client(1), "idx * SORTBY 1 @n MAX 300"
     monkeypatch.setattr(workspace, "AGGREGATIONS_MAX_BYTES", 200_000)
     monkeypatch.setattr(workspace, "_POOL", workspace.Pool())
-    other = workspace.Workspace().run(lambda budget: (budget.keep(size) for size in (100_000, 100_000)))
+    other = workspace.Workspace().run(EngineClient().session, lambda budget: (budget.keep(size) for size in (100_000, 100_000)))
     next(other)
     assert "concurrent aggregations can hold at most 200000 bytes" in aggregate(client, line)
     with pytest.raises(CommandError, match="concurrent aggregations"):

@@ -3,6 +3,13 @@
 cdef int DUMP_VERSION_MAX = _DUMP_VERSION_MAX
 cdef int DUMP_VALKEY_VERSION = _DUMP_VALKEY_VERSION
 
+cdef enum:
+    RDB_MODULE_2 = 7
+    RDB_STREAM_LISTPACKS = 15
+    RDB_STREAM_LISTPACKS_2 = 19
+    RDB_STREAM_LISTPACKS_3 = 21
+    RDB_STRING_USUAL_BYTES = 8  # assumed if the strings cannot be counted without decoding
+
 
 cdef bint dump_value(Engine engine, Argument* a, OutputBuffer* out) except -1:
     """Run ``DUMP key`` on a string or a packed collection."""
@@ -64,3 +71,38 @@ cdef bint restore_value(Engine engine, Argument* a, int count, OutputBuffer* out
         set_object(table, &a[1], found.slot, decoder.large, deadline)
     add(out, b"+OK\r\n", 5)
     return True
+
+
+def rdb_extent(bytes dump not None):
+    """Return the bytes in a DUMP payload after decompression, and about how many strings it has that need memory of their own.
+
+    It allocates nothing. A part that it cannot read counts as it is.
+    """
+    if len(dump) <= DUMP_FOOTER_BYTES:
+        return 0, 0
+    cdef const uint8_t* ptr = <const uint8_t*>PyBytes_AS_STRING(dump) + 1
+    cdef const uint8_t* end = ptr + len(dump) - 1 - DUMP_FOOTER_BYTES
+    cdef int kind = dump[0], code = collection_code(kind)
+    cdef bint is_stream = kind in (RDB_STREAM_LISTPACKS, RDB_STREAM_LISTPACKS_2, RDB_STREAM_LISTPACKS_3)
+    cdef size_t count = 1, size = 0, strings = 0, container = 0
+    cdef RdbString string
+    if kind == RDB_MODULE_2:
+        return len(dump), 0
+    if is_stream:
+        read_rdb_length(&ptr, end, &count)
+    elif kind != RDB_STRING and not (code and read_element_count(&ptr, end, kind, &count)):
+        return len(dump), len(dump) // RDB_STRING_USUAL_BYTES
+    count *= 2 if is_stream or kind == RDB_HASH else 1
+    while strings < count and (kind != RDB_LIST_QUICKLIST_2 or read_rdb_length(&ptr, end, &container)):
+        if not locate_rdb_string(&ptr, end, &string):
+            break
+        size += max(string.size, min(string.raw_size, string.size * LZF_MAX_RATIO))
+        strings += 1
+        if kind == RDB_ZSET_2:
+            ptr += min(end - ptr, <Py_ssize_t>sizeof(double))
+    size += end - ptr
+    if kind == RDB_STRING or code == LIST_CODE:
+        return size, 0
+    if kind in (RDB_SET, RDB_HASH, RDB_ZSET_2):
+        return size, strings * (2 if kind == RDB_ZSET_2 else 1)
+    return size, size // RDB_STRING_USUAL_BYTES

@@ -1022,6 +1022,9 @@ cdef class Engine:
         cdef size_t before = out.size + self.large_bytes
         cdef bint is_exact = self.core.slow_ns < TIMED_MAX_NS
         cdef int64_t began = monotonic_ns() if is_exact else 0 if request.op == GET or request.op == SET else coarse_ns()
+        if self.core.reply_max != UNLIMITED and 0 < self.core.allocates_from[request.op] <= request.count:
+            if not has_memory_for(self, request):
+                return False
         if request.op != GET and self.core.reply_max != UNLIMITED and self.core.is_readonly[request.op]:
             if not self.dispatch_limited(request, out):
                 return False

@@ -19,6 +19,14 @@ cdef struct LuaBudget:
     void* (*allocate)(void* heap, void* block, size_t old_size, size_t size) noexcept nogil
     void* heap
     int64_t used, limit
+    int64_t* room  # `hypercache.resp.state._command_memory.CommandMemory.script_room`
+
+cdef enum:
+    # A smaller block may exceed the room, so that a script can still report its error.
+    LUA_LARGE_BLOCK_BYTES = 4096
+
+cdef extern from "Python.h":
+    bint PyGILState_Check() noexcept nogil
 
 
 def lua_allocator():
@@ -30,9 +38,13 @@ cdef void* allocate_in_budget(LuaBudget* budget, void* block, size_t old_size, s
     cdef int64_t growth = <int64_t>size - <int64_t>old_size
     if growth > 0 and budget.used + growth > budget.limit:
         return NULL
+    # lupa holds the GIL while it passes a value to Lua, and a failure there would abort the process.
+    if growth >= LUA_LARGE_BLOCK_BYTES and growth > budget.room[0] and (running_state != NULL or not PyGILState_Check()):
+        return NULL
     block = budget.allocate(budget.heap, block, old_size, size)
     if block != NULL or not size:
         budget.used += growth
+        budget.room[0] -= growth
     return block
 
 

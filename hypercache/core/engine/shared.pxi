@@ -110,6 +110,10 @@ cdef class SharedState:
     cdef list need_options
     # Whether it may access other stores than the selected one.
     cdef bint[COMMANDS_MAX_COUNT] names_database
+    # The number of arguments from which on `has_memory_for` must admit it; 0 for never.
+    cdef int[COMMANDS_MAX_COUNT] allocates_from
+    # The most that the commands which it has admitted without Python may have stored.
+    cdef size_t unmeasured
     # Whether the command declares `Command.wants`.
     cdef bint[COMMANDS_MAX_COUNT] wants_feature
     # For a command with subcommands, their opcodes by name; otherwise None.
@@ -283,6 +287,8 @@ cdef class SharedState:
         self.event_rules[op] = event_rule_of(entry.name) if self.writes[op] else None
         self.needs[op] = entry.needs
         self.need_options[op] = tuple([(word, int(needs)) for word, needs in entry.options.items()])
+        if op < OPS_COUNT and entry.allocates is not None and not entry.allocates.is_limited_in_core:
+            self.allocates_from[op] = max(self.minimum[op], entry.allocates.from_arguments)
         self.wants_feature[op] = entry.wants is not None
         self.names_database[op] = entry.databases is not None and not entry.touches_session
         self.has_slot[op], self.sees_queues[op] = entry.only_key > 0, entry.sees_queues

@@ -146,6 +146,8 @@ class ClientMemory:
         self._room, self._free = room, free
         self.pause_bytes = room if room == UNLIMITED_BYTES else max(room // CLIENT_PAUSE_SHARE, OUTPUT_PIECE_BYTES)
         self.clients_max = max(len(self._factory) + free // CONNECTION_BYTES, CLIENTS_KEPT_COUNT)
+        server = self._factory.server
+        server.admission.memory.checked(server.keyspace, free, self.process.fits)
         self.divide()
 
     def divide(self) -> None:

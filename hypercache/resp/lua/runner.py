@@ -117,7 +117,8 @@ class Scripting:
         from hypercache.scripting.runtime import Runtime
 
         server = self._server
-        runtime = Runtime(self, version=server.redis_version, seed=server.rng.getrandbits(48), memory=SCRIPT_MEMORY_BYTES)
+        seed, room = server.rng.getrandbits(48), server.admission.memory.script_room
+        runtime = Runtime(self, version=server.redis_version, seed=seed, memory=SCRIPT_MEMORY_BYTES, room=room)
         self.on_loaded(runtime.slow_reason)
         if runtime.slow_reason and not self._warned:
             self._warned = True

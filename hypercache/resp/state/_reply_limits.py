@@ -15,7 +15,7 @@ class ReplyLimits:
 
     Attributes:
         replies_share: the bytes of replies after which a client's engine stops, so that they can be sent or the client paused.
-        reply_max: the size of one reply from which on a read command fails instead. It also limits the padding of a string.
+        reply_max: the size of one reply from which on a read command fails instead.
     """
 
     def __init__(self, changed: Callable[[], None]) -> None:

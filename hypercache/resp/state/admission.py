@@ -3,6 +3,7 @@
 from typing import TYPE_CHECKING
 
 from hypercache.resp.lua.busy_primaries import BusyPrimaries
+from hypercache.resp.state._command_memory import CommandMemory
 from hypercache.resp.state._reply_limits import ReplyLimits
 from hypercache.resp.state._write_watch import WriteWatch
 from hypercache.resp.state.read_only import ReadOnlyStores
@@ -35,6 +36,7 @@ class CommandAdmission:
         self.write_watch = WriteWatch(server, clock)
         self.busy_primaries = BusyPrimaries(server)
         self.reply_limits = ReplyLimits(server.choose_engine)
+        self.memory = CommandMemory()
         self.throttle: Throttle | None = None  # None while no write has to wait
         self.throttled_count = 0  # the connections and forwarded messages that wait for it
 

@@ -45,6 +45,7 @@ class NodeMemory:
 
         self.service = MemoryService(context, memory_limit(context), keyspace, clients, sources, self.reclaimer, reserved_bytes)
         parts.cluster.port.peers.parts.fits = self.service.budget.fits
+        parts.cluster.consensus.gateway.memory = clients.server.admission.memory
         self.service.budget.checked_near.subscribe(self._shrink_raft_log)
         tick.subscribe(self.reclaimer.tick, self.service.poll)
         if getattr(context.reactor, "alone", False):

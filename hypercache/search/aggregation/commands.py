@@ -102,7 +102,7 @@ def _gather(
             total, rows = yield from within(plan.request.timeout, combine(plan, parts, budget))
             return (yield from finish(total, rows, parts))
 
-        return (yield from _workspace(session, plan.request.index).run(compute))
+        return (yield from _workspace(session, plan.request.index).run(session, compute))
 
     return Shares(aggregate_part, [msgspec.msgpack.encode(plan), msgspec.msgpack.encode(window)], join)
 

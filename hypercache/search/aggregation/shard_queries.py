@@ -221,4 +221,4 @@ def aggregate_part(session: Session, arguments: list[bytes]) -> Generator[None, 
     def compute(budget: Budget) -> Generator[None, None, Part]:
         return within(plan.request.timeout, _LocalAggregation(indexer, plan, budget).run(owned_slots(session), window))
 
-    return encode_answer((yield from indexer.workspace.run(compute)))
+    return encode_answer((yield from indexer.workspace.run(session, compute)))

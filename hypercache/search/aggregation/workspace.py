@@ -24,6 +24,8 @@ from hypercache.search.postings import clear_in_steps
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator
 
+    from hypercache.resp.session import Session
+
 _T = TypeVar("_T")
 
 # Copying this much costs about as much as one comparison.
@@ -46,7 +48,8 @@ _POOL: Final = Pool()
 class Budget:
     """Counts the memory and the work of one aggregation. Its methods raise CommandError at a limit."""
 
-    def __init__(self, pool: Pool | None = None) -> None:
+    def __init__(self, pool: Pool | None = None, session: Session | None = None) -> None:
+        self._session = session
         self._pool = pool or Pool()
         self.reserved_bytes = 0  # a little more than its peak
         self.containers: list[list[Any] | dict[Any, Any]] = []  # those that may have many rows or groups
@@ -78,6 +81,9 @@ class Budget:
         if self._pool.reserved_bytes + more > AGGREGATIONS_MAX_BYTES:
             limit = f"at most {AGGREGATIONS_MAX_BYTES} bytes on a node or proxy"
             raise CommandError(f"ERR concurrent aggregations can hold {limit}: try again later")
+        if self._session is not None:
+            # Rows are copied when they are encoded.
+            self._session.server.admission.memory.require(needed, self._session.store)
         self._pool.reserved_bytes += more
         self.reserved_bytes += more
 
@@ -180,9 +186,9 @@ class Workspace:
         self._expire()
         return len(self._entries)
 
-    def run(self, compute: Callable[[Budget], Generator[None, None, _T]]) -> Generator[None, None, _T]:
+    def run(self, session: Session, compute: Callable[[Budget], Generator[None, None, _T]]) -> Generator[None, None, _T]:
         """Run an aggregation, and count its memory while it runs. If it fails, free its rows in steps."""
-        budget = Budget(_POOL)
+        budget = Budget(_POOL, session)
         self._budgets.append(budget)
         try:
             return (yield from compute(budget))

@@ -2,6 +2,7 @@
 
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
+from unittest.mock import Mock
 
 import pytest
 from twisted.internet.task import Clock
@@ -188,9 +189,10 @@ def test_a_pipeline_that_has_used_its_share_continues_without_a_delay(command: b
 def test_a_string_is_not_padded_beyond_the_free_memory(command: tuple[bytes, ...], key: bytes) -> None:
     factory = factory_with()
     client, wire = connected(factory)
+    factory.memory.process = Mock(limit=400 * MIB, fits=lambda size: size <= 15 * MIB)
     factory.memory.share(15 * MIB, 15 * MIB)
     client.dataReceived(request(command[0], key, *command[1:]) + request(b"BITFIELD", key, b"SET", b"u8", b"#7000000", b"1"))
-    assert wire.value() == b"-OOM the value would not fit into the free memory (memory.limit)\r\n" * 2
+    assert wire.value() == b"-OOM the command needs more than the free memory (memory.limit)\r\n" * 2
 
 
 def test_a_paused_client_may_send_only_as_much_as_its_share() -> None:

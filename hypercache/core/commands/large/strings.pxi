@@ -13,7 +13,10 @@ cdef bint edit_large_string(Engine engine, Request* request, Argument* a, Record
     string.found = KeyLookup(&a[1], request.slot, request.hashed, record, 0)
     if not view_string(&string) or string.size < DELTA_VALUE_BYTES:
         return False
-    maximum = min(maximum, <size_t>engine.core.server.value_max_bytes, string.size + engine.core.reply_max)
+    maximum = min(maximum, <size_t>engine.core.server.value_max_bytes)
+    if engine.core.reply_max != UNLIMITED:
+        # Python admits more padding.
+        maximum = min(maximum, string.size + a[request.count - 1].size + DELTA_VALUE_BYTES)
     base = record_stamp(table, record)
     outcome = edit_string(engine, request, a, &string, maximum, out)
     if not outcome:

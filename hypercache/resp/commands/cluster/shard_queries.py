@@ -20,6 +20,7 @@ from hypercache.resp.execution.metadata_flush import flush_metadata, flushable_n
 from hypercache.resp.execution.read_only import require_flushable
 from hypercache.resp.execution.tag_invalidation import Invalidation, Progress, invalidate_logged, invalidate_slice
 from hypercache.resp.glob import Glob
+from hypercache.resp.metadata.allocations import computes, whole
 from hypercache.resp.metadata.traits import IS_SHARE_QUERY
 from hypercache.resp.replies import OK, array, bulk, bulk_or_nil, integer, simple
 from hypercache.resp.snapshots import NO_SNAPSHOT, Pages, own_id, snapshots_of
@@ -43,6 +44,7 @@ SHARE: Final = "hypercache.share"
 
 _ALL: Final = 1 << 62
 _STEP_KEYS_COUNT: Final = 128
+_DUMP_SLOT: Final = computes(whole(keys=slice(None)))
 _STAMP_DIGITS: Final = 39
 # A stamp has its clock above the 64-bit origin. The clock has its milliseconds above a 16-bit counter.
 _STAMP_END: Final = (STAMP_MAX_MS + 1) << 80
@@ -89,7 +91,7 @@ def _walk_keys(session: Session, args: list[bytes]) -> Walk:
     first, end = max(0, parse_int(args[3])), min(parse_int(args[4]), SLOTS)
     owned, store = checked_slots(session, args[2], first, end), session.store
     pattern = Glob(args[5])
-    found = ArrayBuilder()
+    found = ArrayBuilder(session)
     keys: list[bytes] = []
     for slot in range(first, end):
         if (owned is None or owned[slot]) and store.count_in_slot(slot):
@@ -115,11 +117,13 @@ def reads_all_keys(request: Sequence[bytes]) -> str:
     return "NOPERM this user has no permissions to read all keys"
 
 
-def dump_slots(store: StoreLike, first: int, end: int, owned: Sequence[int] | None) -> bytes:
+def dump_slots(session: Session, first: int, end: int, owned: Sequence[int] | None) -> bytes:
     """Reply with the next slot, the number of keys and their RDB entries. Stops at the slot that reaches `DUMP_PAGE_BYTES`."""
-    entries, count, size = [], 0, 0
+    store, memory, entries, count, size = session.store, session.server.admission.memory, [], 0, 0
     while first < end and size < DUMP_PAGE_BYTES:
         if (owned is None or owned[first]) and store.count_in_slot(first):
+            if memory.is_limited:
+                memory.require(_DUMP_SLOT.estimate(store, store.keys_in_slot(first, _ALL)), store)
             data, found = store.dump_slot(first)
             entries.append(data)
             count += found
@@ -132,7 +136,7 @@ def dump_slots(store: StoreLike, first: int, end: int, owned: Sequence[int] | No
 def share_dump(session: Session, args: list[bytes]) -> bytes:
     """Dump this node's slots of a range: ``version first end``."""
     first, end = max(0, parse_int(args[3])), min(parse_int(args[4]), SLOTS)
-    reply = dump_slots(session.store, first, end, checked_slots(session, args[2], first, end))
+    reply = dump_slots(session, first, end, checked_slots(session, args[2], first, end))
     checked_slots(session, args[2], first, end)
     return reply
 

@@ -3,11 +3,12 @@
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from hypercache.core.dumps import crc64, dump, restore
+from hypercache.core.dumps import crc64, dump, rdb_extent, restore
 from hypercache.errors import CommandError, MalformedMessageError
 from hypercache.resp.arguments import INT64_MAX, SYNTAX_ERROR, is_integer, parse_int, tags_option
 from hypercache.resp.commands.cluster.shard_queries import dump_slots, reads_all_keys, share_dump
 from hypercache.resp.commands.keys.keys import look_up
+from hypercache.resp.metadata import allocations
 from hypercache.resp.metadata.traits import RESTORES_DUMP
 from hypercache.resp.pubsub.keyspace_events import notify, put_new_key
 from hypercache.resp.replies import OK, array, bulk, integer, nil, text
@@ -34,6 +35,7 @@ _command = partial(command, group="generic", keys=(1, 1, 1), since="2.6.0")
     "Returns a serialized representation of the value stored at a key.",
     syntax="&key",
     tips="nondeterministic_output",
+    allocates=allocations.replies(allocations.whole()),
     complexity="O(N) for N bytes in the values",
 )
 def dump_(session: Session, args: list[bytes]) -> bytes:
@@ -66,6 +68,7 @@ def _restored(session: Session, payload: bytes) -> Any:
     needs=Needs.KEY,
     syntax="&key #ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME:#seconds] [FREQ:#frequency] [TAGS:tags={#numtags tag...}]",
     complexity="O(N) for N bytes in the values",
+    allocates=allocations.Allocates(lambda store, request: allocations.Extent(*rdb_extent(request[3])), 3, 100, is_stored=True),
     traits={RESTORES_DUMP},
 )
 def restore_(session: Session, args: list[bytes]) -> bytes:
@@ -127,6 +130,7 @@ def _key_and_parts(request: Sequence[bytes]) -> Sequence[int]:
     key_specs="OW update @1, RW access delete @4 keynum",
     syntax="&key #ttl head #numkeys &part... [REPLACE] [ABSTTL] [TAGS:tags={#numtags tag...}]",
     complexity="O(N) for N bytes in the values",
+    allocates=allocations.Allocates(allocations.whole(bytes, lambda request: _key_and_parts(request)[1:]), 1, is_stored=True),
     traits={RESTORES_DUMP},
 )
 def restore_parts(session: Session, args: list[bytes]) -> bytes | None:
@@ -192,4 +196,4 @@ def _query_slots(session: Session, first: int, end: int) -> Shares:
 )
 def dumpslots(session: Session, args: list[bytes]) -> bytes:
     """Reply with the store's name, the next slot (0 at the end), and for each node the number of keys and their entries."""
-    return dump_page(session, [dump_slots(session.store, *slot_range(args), None)])
+    return dump_page(session, [dump_slots(session, *slot_range(args), None)])

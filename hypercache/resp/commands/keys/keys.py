@@ -9,6 +9,7 @@ from hypercache.errors import CommandError
 from hypercache.resp.arguments import SYNTAX_ERROR, parse_int32
 from hypercache.resp.execution.dependencies import depend_on_other_stores
 from hypercache.resp.execution.read_only import require_writable
+from hypercache.resp.metadata import allocations
 from hypercache.resp.metadata.traits import IGNORES_VALUE, SEES_QUEUES
 from hypercache.resp.placement import added
 from hypercache.resp.pubsub.keyspace_events import notify, put_new_key
@@ -246,6 +247,7 @@ def _copy_databases(request: Sequence[bytes]) -> list[bytes]:
     access="RO access, OW update",
     syntax="&source &destination [DB:#destination-db] [REPLACE]",
     databases=_copy_databases,
+    allocates=allocations.Allocates(allocations.whole(), 1, is_stored=True),
     complexity="O(N) for N bytes in the values",
 )
 def copy(session: Session, args: list[bytes]) -> bytes:

@@ -68,7 +68,9 @@ def _key_shares(session: Session, args: list[bytes]) -> Shares:
     """Query the keys in slot ranges that are small enough not to stall any node."""
 
     def on_counts(replies: list[bytes]) -> Shares:
-        return _query_keys(args[1], ArrayBuilder(), 0, max(1, SHARE_KEYS_COUNT * len(replies) * SLOTS // max(1, _sum(replies))))
+        return _query_keys(
+            args[1], ArrayBuilder(session), 0, max(1, SHARE_KEYS_COUNT * len(replies) * SLOTS // max(1, _sum(replies)))
+        )
 
     return Shares(share_count, [], on_counts)
 
@@ -87,7 +89,7 @@ def _query_keys(pattern: bytes, found: ArrayBuilder, first: int, width: int) -> 
 def _walk_keys(session: Session, args: list[bytes]) -> Walk:
     """List the matching keys incrementally."""
     store, pattern = session.store, Glob(args[1])
-    found = ArrayBuilder()
+    found = ArrayBuilder(session)
     cursor = 0
     while True:
         cursor, batch = store.scan(cursor, _STEP_KEYS_COUNT, pattern)
@@ -167,7 +169,7 @@ def _walk_scan(session: Session, args: list[bytes]) -> Walk:
     """Scan COUNT keys incrementally."""
     cursor, count, pattern, kind = _parse_scan(args)
     matcher = Glob(pattern)
-    found = ArrayBuilder()
+    found = ArrayBuilder(session)
     while True:
         cursor, batch = session.store.scan(cursor, min(count, _STEP_KEYS_COUNT))
         count -= len(batch)

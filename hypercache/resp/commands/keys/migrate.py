@@ -16,6 +16,7 @@ from hypercache.resp.execution.batch import batch_request, marks_request, run_ba
 from hypercache.resp.execution.dependencies import depend_on_stores
 from hypercache.resp.execution.failover import NOT_COMMITTED
 from hypercache.resp.execution.internal_request import submit
+from hypercache.resp.metadata import allocations
 from hypercache.resp.metadata.traits import AUDITED
 from hypercache.resp.replies import OK, error, null_array, simple
 from hypercache.resp.reply_scanner import elements, text_of
@@ -248,6 +249,7 @@ def _parse(args: list[bytes]) -> _MigrateRequest:
     ),
     tips="nondeterministic_output",
     key_specs="RW access delete @3, RW access delete incomplete @KEYS/-2 all",
+    allocates=allocations.computes(allocations.whole(keys=_key_positions)),
     complexity="O(N) for N bytes in the values",
 )
 def migrate(session: Session, args: list[bytes]) -> bytes | None:

@@ -2,6 +2,7 @@
 
 import re
 from functools import partial
+from itertools import islice, pairwise
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -10,6 +11,7 @@ from hypercache.errors import CommandError
 from hypercache.resp.arguments import SYNTAX_ERROR, parse_int
 from hypercache.resp.commands.types.strings import WRONG_TYPE
 from hypercache.resp.execution.internal_request import runs_locally
+from hypercache.resp.metadata import allocations
 from hypercache.resp.placement import spread_error
 from hypercache.resp.replies import array, bulk_or_nil, integer
 from hypercache.resp.reply_limit import Repeats
@@ -28,6 +30,7 @@ if TYPE_CHECKING:
 
 _GROUP: Final = "generic"
 _NUMBER: Final = re.compile(rb"\s*[+-]?(inf(inity)?|(\d+\.?\d*|\.\d+)(e[+-]?\d+)?)", re.IGNORECASE)
+_SAMPLE_COUNT: Final = 32
 _NOT_NUMBERS: Final = "ERR One or more scores can't be converted into double"
 
 
@@ -171,6 +174,26 @@ def _pattern_acl_error(request: Sequence[bytes]) -> str:
     return ""
 
 
+def _selected(store: Any, request: list[bytes]) -> allocations.Extent:
+    """Select the collection, and what the patterns fetch for its elements, judging by a sample."""
+    extents = [allocations.extent_of(store, request[1], (List, Set, SortedSet))]
+    patterns = [pattern for name, pattern in pairwise(request[2:]) if name.upper() in (b"BY", b"GET")]
+    value = store.stored(request[1]) if patterns else ()
+    sample = list(islice(value, _SAMPLE_COUNT))
+    for pattern in patterns:
+        before, star, after = pattern.partition(b"*")
+        end, _, field = after.partition(b"->")
+        if not star:
+            extents.append(extents[0])
+            continue
+        if field:
+            fetched = [allocations.part_of(store, before + member + end, Hash, lambda _: 1) for member in sample]
+        else:
+            fetched = [allocations.extent_of(store, before + member + after, bytes) for member in sample]
+        extents.append(allocations.Extent(allocations.total(fetched).size * len(value) // len(sample), 2 * len(value)))
+    return allocations.total(extents)
+
+
 _command = partial(command, group=_GROUP, belongs="set sortedset list dangerous")
 
 
@@ -187,6 +210,7 @@ _command = partial(command, group=_GROUP, belongs="set sortedset list dangerous"
         "[STORE:&destination]"
     ),
     key_specs="RO access @1, RO access @?, OW update @?",
+    allocates=allocations.stores(_selected),
     complexity="O(N log N) for N elements",
 )
 def sort(session: Session, args: list[bytes]) -> bytes:
@@ -207,6 +231,7 @@ def sort(session: Session, args: list[bytes]) -> bytes:
     reaches=_pattern_acl_error,
     syntax="&key [BY:~pattern] [LIMIT:offset_count={#offset #count}] [GET:~pattern++] [order=(ASC|DESC)] [sorting=ALPHA]",
     key_specs="RO access @1, RO access @?",
+    allocates=allocations.computes(_selected),
     complexity="O(N log N) for N elements",
 )
 def sort_ro(session: Session, args: list[bytes]) -> bytes:

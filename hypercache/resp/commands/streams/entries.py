@@ -9,6 +9,7 @@ from hypercache.errors import CommandError
 from hypercache.resp.arguments import SYNTAX_ERROR, parse_int
 from hypercache.resp.commands.streams.ids import entries_reply, id_text, parse_id, parse_range
 from hypercache.resp.commands.streams.writes import changed_quietly
+from hypercache.resp.metadata import allocations
 from hypercache.resp.metadata.traits import FOLLOWS_WRITES
 from hypercache.resp.pubsub.keyspace_events import notify
 from hypercache.resp.replies import EMPTY_ARRAY, OK, ZERO, bulk, integer, nil, null_array
@@ -250,12 +251,18 @@ def _range(session: Session, args: list[bytes], first: bytes, last: bytes, *, re
     return null_array(session.resp) if not count else entries_reply(value.range(begin, end, max(count, 0), reverse=reverse))
 
 
+def _range_count(value: Stream, args: list[bytes], *, reverse: bool = False) -> int:
+    first, last = parse_range(args[3], args[2]) if reverse else parse_range(args[2], args[3])
+    return min(value.count_about(first, last), int(args[-1]) if len(args) > 4 else len(value))
+
+
 @stream_command(
     "xrange",
     -4,
     "readonly",
     "Returns the messages from a stream within a range of IDs.",
     syntax="&key start end [COUNT:#count]",
+    allocates=allocations.replies(allocations.part(Stream, _range_count)),
     complexity="O(log N + M) for N entries and M returned ones",
 )
 def xrange(session: Session, args: list[bytes]) -> bytes:
@@ -269,6 +276,7 @@ def xrange(session: Session, args: list[bytes]) -> bytes:
     "readonly",
     "Returns the messages from a stream within a range of IDs in reverse order.",
     syntax="&key end start [COUNT:#count]",
+    allocates=allocations.replies(allocations.part(Stream, partial(_range_count, reverse=True))),
     complexity="O(log N + M) for N entries and M returned ones",
 )
 def xrevrange(session: Session, args: list[bytes]) -> bytes:

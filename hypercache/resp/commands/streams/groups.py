@@ -8,6 +8,7 @@ from hypercache.resp.commands.streams.entries import stream_command
 from hypercache.resp.commands.streams.ids import NEW_CONSUMER, entry_reply, id_text, parse_bound, parse_first, parse_id, parse_range
 from hypercache.resp.commands.streams.writes import changed_quietly
 from hypercache.resp.execution.run_at import read_time, with_fixed_time
+from hypercache.resp.metadata import allocations
 from hypercache.resp.pubsub.keyspace_events import notify
 from hypercache.resp.replies import EMPTY_ARRAY, OK, ONE, ZERO, array, bulk, integer, nil, null_array
 from hypercache.resp.reply_limit import check_repeats
@@ -220,6 +221,12 @@ def xack(session: Session, args: list[bytes]) -> bytes:
     return integer(acked)
 
 
+def _pending_count(value: Stream, args: list[bytes]) -> int:
+    if len(args) == 3:
+        return 0
+    return min(int(args[7 if args[3].upper() == b"IDLE" else 5]), len(value.groups[args[2]].pending))
+
+
 @stream_command(
     "xpending",
     -3,
@@ -227,6 +234,7 @@ def xack(session: Session, args: list[bytes]) -> bytes:
     "Returns the information and entries from a stream consumer group's pending entries list.",
     syntax="&key group [filters={[IDLE:#min-idle-time] start end #count [consumer]}]",
     tips="nondeterministic_output",
+    allocates=allocations.replies(allocations.part(Stream, _pending_count)),
     complexity="O(N) for N pending entries of the group",
 )
 def xpending(session: Session, args: list[bytes]) -> bytes:
@@ -404,6 +412,7 @@ def xclaim(session: Session, args: list[bytes]) -> bytes:
     access="RW delete",
     syntax="&key group consumer min-idle-time start [COUNT:#count] [JUSTID]",
     tips="nondeterministic_output",
+    allocates=allocations.computes(allocations.part(Stream, allocations.count_option(100))),
     complexity="O(M log N) for a COUNT of M and N pending entries",
 )
 def xautoclaim(session: Session, args: list[bytes]) -> bytes:

@@ -7,6 +7,7 @@ from hypercache.errors import CommandError
 from hypercache.resp.arguments import parse_int
 from hypercache.resp.commands.streams.ids import entries_reply, entry_reply, id_text
 from hypercache.resp.execution.run_at import read_time
+from hypercache.resp.metadata import allocations
 from hypercache.resp.replies import array, bulk, described, integer, nil
 from hypercache.resp.table import Command, CommandFunction, command, container
 from hypercache.resp.typed import look_up
@@ -126,6 +127,7 @@ def _full_group(resp: int, value: Stream, name: bytes, group: Group, count: int 
     -3,
     "Returns information about a stream.",
     syntax="&key [FULL:full={[COUNT:#count]}]",
+    allocates=allocations.computes(allocations.part(Stream, allocations.count_option(10), 2)),
     complexity="O(1), or with FULL O(N) for N returned entries and consumers",
 )
 def xinfo_stream(session: Session, args: list[bytes]) -> bytes:

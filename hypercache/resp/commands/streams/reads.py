@@ -13,6 +13,7 @@ from hypercache.resp.commands.streams.groups import claim_delta, note_empty_atte
 from hypercache.resp.commands.streams.ids import NEW_CONSUMER, entries_reply, entry_reply, id_text, parse_id
 from hypercache.resp.commands.streams.writes import changed_quietly
 from hypercache.resp.execution.run_at import with_fixed_time
+from hypercache.resp.metadata import allocations
 from hypercache.resp.replies import array, bulk, bulks, integer, mapping, null_array
 from hypercache.resp.reply_limit import Repeats, check_repeats
 from hypercache.resp.reply_scanner import elements
@@ -115,6 +116,22 @@ def _pairs(args: Sequence[bytes], reading: _ReadOptions) -> list[tuple[bytes, by
     return list(zip(args[reading.first : reading.first + count], args[reading.first + count :], strict=True))
 
 
+def _selected(store: StoreLike, request: list[bytes]) -> allocations.Extent:
+    reading = _parse(request)
+
+    def count_of(given: bytes, value: Stream) -> int:
+        if reading.group is None:
+            count = 1 if given in (b"$", b"+") else value.count_about(parse_id(given))
+        else:
+            group = value.groups[reading.group]
+            count = value.count_about(group.last_id) if given == b">" else 0
+            count += len(group.pending) if given != b">" or reading.idle_ms is not None else 0
+        return min(count, reading.count or count)
+
+    pairs = _pairs(request, reading)
+    return allocations.total([allocations.part_of(store, key, Stream, partial(count_of, given)) for key, given in pairs])
+
+
 def _reply(session: Session, found: list[tuple[bytes, bytes]]) -> bytes:
     if not found:
         return null_array(session.resp)
@@ -180,6 +197,7 @@ def last_ids(session: Session, args: list[bytes]) -> bytes:
     ),
     syntax="[COUNT:#count] [BLOCK:#milliseconds] STREAMS:streams={&key... id...}",
     key_specs="RO access @STREAMS/1 streams",
+    allocates=allocations.replies(_selected),
     complexity="O(log N + M) per stream, for N entries and M returned ones",
 )
 def xread(session: Session, args: list[bytes]) -> bytes:
@@ -271,6 +289,7 @@ def _undo(store: StoreLike, request: list[bytes], reply: bytes) -> Undo:
         "STREAMS:streams={&key... id...}"
     ),
     key_specs="RO access @STREAMS/4 streams",
+    allocates=allocations.computes(_selected),
     complexity="O(M log N) per stream, for N entries and M returned ones",
 )
 def xreadgroup(session: Session, args: list[bytes]) -> bytes:

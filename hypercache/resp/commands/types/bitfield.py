@@ -7,7 +7,8 @@ import msgspec
 
 from hypercache.errors import CommandError
 from hypercache.resp.arguments import SYNTAX_ERROR, parse_int
-from hypercache.resp.commands.types.strings import check_padding, missing_string
+from hypercache.resp.commands.types.strings import missing_string
+from hypercache.resp.metadata import allocations
 from hypercache.resp.metadata.traits import USES_STRING_RANGE
 from hypercache.resp.pubsub.keyspace_events import notify
 from hypercache.resp.replies import array, integer, nil
@@ -133,6 +134,17 @@ def _parse(session: Session, args: list[bytes], *, read_only: bool) -> list[Oper
     return operations
 
 
+def _used_bytes(request: list[bytes]) -> tuple[int, int]:
+    """Return the range of bytes that a request with a write copies."""
+    names = [each.upper() for each in request]
+    offsets = [
+        int(offset.removeprefix(b"#")) * (int(kind[1:]) if offset.startswith(b"#") else 1) >> 3
+        for name, kind, offset in zip(names[2:], names[3:], names[4:], strict=False)
+        if name in (b"GET", b"SET", b"INCRBY")
+    ]
+    return (min(offsets), max(offsets)) if b"SET" in names[2:] or b"INCRBY" in names[2:] else (0, 0)
+
+
 def _run(session: Session, args: list[bytes], *, read_only: bool) -> bytes:
     operations = _parse(session, args, read_only=read_only)
     writes = [operation.field.end_byte for operation in operations if operation.kind != b"GET"]
@@ -141,7 +153,6 @@ def _run(session: Session, args: list[bytes], *, read_only: bool) -> bytes:
         found = missing_string(found)
     if not writes:
         return array([integer(operation.field.read(found)) for operation in operations])
-    check_padding(session, len(found), max(writes))
     # Copy only the affected range of the string.
     first = min(operation.field.offset for operation in operations) >> 3
     end = max(operation.field.end_byte for operation in operations)
@@ -200,6 +211,7 @@ _command = partial(command, group=_GROUP, keys=(1, 1, 1))
         "#offset #increment})})...]"
     ),
     complexity="O(N) for N operations",
+    allocates=allocations.pads(_used_bytes),
     traits={USES_STRING_RANGE},
 )
 def bitfield(session: Session, args: list[bytes]) -> bytes:

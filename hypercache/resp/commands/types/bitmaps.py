@@ -7,8 +7,9 @@ from hypercache.core._compiled import combined, count_ones, first_mismatch
 from hypercache.errors import CommandError
 from hypercache.limits import WORK_AT_ONCE_BYTES
 from hypercache.resp.arguments import SYNTAX_ERROR, parse_int, slice_bounds
-from hypercache.resp.commands.types.strings import check_padding, missing_string
+from hypercache.resp.commands.types.strings import missing_string
 from hypercache.resp.execution.incremental import run_incrementally, run_to_completion
+from hypercache.resp.metadata import allocations
 from hypercache.resp.metadata.traits import USES_STRING_RANGE
 from hypercache.resp.pubsub.keyspace_events import notify
 from hypercache.resp.replies import MINUS_ONE, ONE, ZERO, integer
@@ -47,6 +48,7 @@ _command = partial(command, group=_GROUP, keys=_KEY)
     since="2.2.0",
     syntax="&key #offset #value",
     complexity="O(1); at most the length of the string if it grows or is copied",
+    allocates=allocations.pads(lambda request: (int(request[2]) >> 3,) * 2),
     traits={USES_STRING_RANGE},
 )
 def setbit(session: Session, args: list[bytes]) -> bytes:
@@ -60,7 +62,6 @@ def setbit(session: Session, args: list[bytes]) -> bytes:
     if type(value) is not bytes:
         value = missing_string(value)
     length = len(value)
-    check_padding(session, length, index)
     byte = value[index] if index < length else 0
     changed = byte | mask if args[3] == b"1" else byte & ~mask
     if changed == byte and index < length:
@@ -206,6 +207,7 @@ def _find(value: bytes, bit: int, low: int, high: int, not_found: int) -> Walk:
     since="2.6.0",
     access="OW update, RO access",
     syntax="operation=(AND|OR|XOR|NOT|DIFF|DIFF1|ANDOR|ONE) &destkey &key...",
+    allocates=allocations.stores(allocations.whole(bytes, slice(3, None))),
     complexity="O(N) for N bytes in all source strings",
 )
 def bitop(session: Session, args: list[bytes]) -> bytes | None:

@@ -8,15 +8,16 @@ import msgspec
 from hypercache.errors import CommandError
 from hypercache.resp.arguments import SYNTAX_ERROR, parse_int
 from hypercache.resp.commands.types.geohash import LATITUDE_MAX, LONGITUDE_MAX, Shape, cell_of, decode_location, distance, geohash
-from hypercache.resp.commands.types.scores import parse_double
+from hypercache.resp.commands.types.scores import by_score, parse_double
 from hypercache.resp.commands.types.sorted_sets import zadd
+from hypercache.resp.metadata import allocations
 from hypercache.resp.replies import EMPTY_ARRAY, array, bulk, bulk_or_nil, integer, nil, null_array
 from hypercache.resp.table import Command, command
 from hypercache.resp.typed import look_up, stored
 from hypercache.values.sorted_sets import SortedSet
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Callable, Mapping, Sequence
 
     from hypercache.resp.session import Session
 
@@ -186,11 +187,20 @@ class _Search(msgspec.Struct):
             return i
         return i + 1
 
-    def find(self, value: SortedSet) -> list[tuple[float, float, bytes]]:
-        """Return distance, score and member of each match, in the requested order."""
+    def _shape(self) -> Shape:
         assert self.center is not None, "the center was parsed"
         width, height = self.box or (None, None)
-        shape = Shape(self.center, self.radius or 0.0, width, height)
+        return Shape(self.center, self.radius or 0.0, width, height)
+
+    def count_max(self, value: SortedSet) -> int:
+        """Return the most matches that `find` collects."""
+        ranges = [by_score(b"%d" % cell.scores[0], b"(%d" % cell.scores[1], value) for cell in self._shape().cells()]
+        count = sum([each.end - each.begin for each in ranges])
+        return min(count, self.count) if self.any else count
+
+    def find(self, value: SortedSet) -> list[tuple[float, float, bytes]]:
+        """Return distance, score and member of each match, in the requested order."""
+        shape = self._shape()
         limit = self.count if self.any else 0
         found: list[tuple[float, float, bytes]] = []
         for cell in shape.cells():
@@ -237,8 +247,17 @@ def _member_location(value: SortedSet, member: bytes) -> tuple[float, float]:
 
 def _geosearch(session: Session, args: list[bytes], first: int, *, stores: bool) -> bytes:
     """Run GEOSEARCH or GEOSEARCHSTORE. ``first`` is the index of the source key, which the options follow."""
-    name = args[0].decode(errors="replace")
     value = look_up(session, args[first], SortedSet)
+    return _parse_geosearch(value, args, first, stores=stores).answer(session, value, "geosearchstore")
+
+
+def _allocates(parse: Callable[[SortedSet, list[bytes]], _Search], key: int, *, stores: bool) -> allocations.Allocates:
+    selects = allocations.part(SortedSet, lambda value, args: parse(value, args).count_max(value), key)
+    return allocations.stores(selects) if stores else allocations.computes(selects)
+
+
+def _parse_geosearch(value: SortedSet | None, args: list[bytes], first: int, *, stores: bool) -> _Search:
+    name = args[0].decode(errors="replace")
     search = _Search(target=args[1] if stores else None)
     located = False
     i = first + 1
@@ -275,7 +294,7 @@ def _geosearch(session: Session, args: list[bytes], first: int, *, stores: bool)
         raise CommandError(f"ERR exactly one of BYRADIUS and BYBOX can be specified for {name}")
     if search.any and not search.count:
         raise CommandError("ERR the ANY argument requires COUNT argument")
-    return search.answer(session, value, "geosearchstore")
+    return search
 
 
 @_command(
@@ -289,6 +308,7 @@ def _geosearch(session: Session, args: list[bytes], first: int, *, stores: bool)
         "unit=(M|KM|FT|MI)}|box={BYBOX:%width %height unit=(M|KM|FT|MI)}) [order=(ASC|DESC)] [count={COUNT:#count [ANY]}]"
         " [WITHCOORD] [WITHDIST] [WITHHASH]"
     ),
+    allocates=_allocates(partial(_parse_geosearch, first=1, stores=False), 1, stores=False),
     complexity="O(log N + C + M log M) for N members, C in the cells that cover the area, and M matches",
 )
 def geosearch(session: Session, args: list[bytes]) -> bytes:
@@ -308,15 +328,15 @@ def geosearch(session: Session, args: list[bytes]) -> bytes:
         "by=(circle={BYRADIUS:%radius unit=(M|KM|FT|MI)}|box={BYBOX:%width %height unit=(M|KM|FT|MI)}) [order=(ASC|DESC)]"
         " [count={COUNT:#count [ANY]}] [STOREDIST]"
     ),
+    allocates=_allocates(partial(_parse_geosearch, first=2, stores=True), 2, stores=True),
     complexity="O(log N + C + M log M) for N members, C in the cells that cover the area, and M matches",
 )
 def geosearchstore(session: Session, args: list[bytes]) -> bytes:
     return _geosearch(session, args, 2, stores=True)
 
 
-def _within_radius(session: Session, args: list[bytes], *, by_member: bool, stores: bool) -> bytes:
-    """Run a GEORADIUS variant: a circle around a location or a member."""
-    value = look_up(session, args[1], SortedSet)
+def _parse_radius(value: SortedSet | None, args: list[bytes], *, by_member: bool, stores: bool) -> _Search:
+    """Parse a GEORADIUS variant: a circle around a location or a member."""
     search = _Search()
     i = 5 if by_member else 6
     if not by_member:
@@ -337,7 +357,7 @@ def _within_radius(session: Session, args: list[bytes], *, by_member: bool, stor
         raise CommandError("ERR STORE option in GEORADIUS is not compatible with WITHDIST, WITHHASH and WITHCOORD options")
     if search.any and not search.count:
         raise CommandError("ERR the ANY argument requires COUNT argument")
-    return search.answer(session, value, "georadiusstore")
+    return search
 
 
 def _radius(name: str, since: str, summary: str, *, by_member: bool, stores: bool, **more: Any) -> Command:
@@ -347,8 +367,11 @@ def _radius(name: str, since: str, summary: str, *, by_member: bool, stores: boo
         targets = [i + 1 for i in range(first, len(request) - 1) if stores and request[i].upper() in (b"STORE", b"STOREDIST")]
         return [1, *targets[-1:]]
 
+    parse = partial(_parse_radius, by_member=by_member, stores=stores)
+
     def handler(session: Session, args: list[bytes]) -> bytes:
-        return _within_radius(session, args, by_member=by_member, stores=stores)
+        value = look_up(session, args[1], SortedSet)
+        return parse(value, args).answer(session, value, "georadiusstore")
 
     return command(
         name,
@@ -359,6 +382,7 @@ def _radius(name: str, since: str, summary: str, *, by_member: bool, stores: boo
         group="geo",
         since=since,
         access="RO access, OW update" if stores else "",
+        allocates=_allocates(parse, 1, stores=stores),
         **more,
     )(handler)
 

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Final
 from hypercache.errors import CommandError
 from hypercache.resp.arguments import INT64_MAX, INT64_MIN, SYNTAX_ERROR, add_floats, parse_float, parse_int
 from hypercache.resp.commands.types.scan import scan
+from hypercache.resp.metadata import allocations
 from hypercache.resp.replies import EMPTY_ARRAY, OK, ONE, ZERO, array, bulk, bulk_or_nil, bulks, integer, mapping, nil
 from hypercache.resp.reply_limit import check_repeats, random_reply
 from hypercache.resp.table import command
@@ -116,6 +117,7 @@ def hmget(session: Session, args: list[bytes]) -> bytes:
     "Returns all fields and values in a hash.",
     syntax="&key",
     tips="nondeterministic_output_order",
+    allocates=allocations.replies(allocations.whole(Hash)),
     complexity="O(N) for N fields in the hash",
 )
 def hgetall(session: Session, args: list[bytes]) -> bytes:
@@ -130,6 +132,7 @@ def hgetall(session: Session, args: list[bytes]) -> bytes:
     "Returns all fields in a hash.",
     syntax="&key",
     tips="nondeterministic_output_order",
+    allocates=allocations.replies(allocations.whole(Hash)),
     complexity="O(N) for N fields in the hash",
 )
 def hkeys(session: Session, args: list[bytes]) -> bytes:
@@ -143,6 +146,7 @@ def hkeys(session: Session, args: list[bytes]) -> bytes:
     "Returns all values in a hash.",
     syntax="&key",
     tips="nondeterministic_output_order",
+    allocates=allocations.replies(allocations.whole(Hash)),
     complexity="O(N) for N fields in the hash",
 )
 def hvals(session: Session, args: list[bytes]) -> bytes:
@@ -256,6 +260,7 @@ def hincrbyfloat(session: Session, args: list[bytes]) -> bytes:
     since="2.8.0",
     syntax="&key #cursor [MATCH:~pattern] [COUNT:#count] [NOVALUES]",
     tips="nondeterministic_output",
+    allocates=allocations.replies(allocations.part(Hash, allocations.count_option(10))),
     complexity="O(N) for a COUNT of N; small collections are returned in one call",
 )
 def hscan(session: Session, args: list[bytes]) -> bytes:
@@ -273,6 +278,7 @@ def hscan(session: Session, args: list[bytes]) -> bytes:
     since="6.2.0",
     syntax="&key [options={#count [WITHVALUES]}]",
     tips="nondeterministic_output",
+    allocates=allocations.replies(allocations.part(Hash, allocations.count_argument)),
     complexity="O(N) for N returned fields",
 )
 def hrandfield(session: Session, args: list[bytes]) -> bytes:

@@ -3,10 +3,12 @@
 Rows correspond to prefixes of the shorter string, so there are few rows and the work happens in big-integer operations.
 """
 
-from typing import TYPE_CHECKING, Final
+from math import isqrt
+from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.errors import CommandError
 from hypercache.resp.arguments import SYNTAX_ERROR, parse_int
+from hypercache.resp.metadata import allocations
 from hypercache.resp.replies import array, bulk, described, integer
 from hypercache.resp.table import command
 
@@ -119,6 +121,12 @@ def ranges_of(pairs: list[tuple[int, int]]) -> list[Match]:
     return ranges
 
 
+def _table_of(store: Any, request: list[bytes]) -> allocations.Extent:
+    """Select a bit for each cell. Each byte of the shorter string may have a row, a mask and a match."""
+    shorter, longer = sorted(allocations.extent_of(store, key, bytes).size for key in request[1:3])
+    return allocations.Extent(min(shorter * longer, _CELLS_MAX_COUNT) // 8 + longer, min(shorter, isqrt(_CELLS_MAX_COUNT)))
+
+
 @command(
     "lcs",
     -3,
@@ -128,6 +136,7 @@ def ranges_of(pairs: list[tuple[int, int]]) -> list[Match]:
     group="string",
     since="7.0.0",
     syntax="&key1 &key2 [LEN] [IDX] [MINMATCHLEN:#len] [WITHMATCHLEN]",
+    allocates=allocations.Allocates(_table_of, 3, 1000, is_limited_in_core=True),
     complexity="O(N * M) for strings of N and M bytes",
 )
 def lcs(session: Session, args: list[bytes]) -> bytes:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 from hypercache.errors import CommandError
 from hypercache.resp.arguments import INT64_MAX, SYNTAX_ERROR, parse_float, parse_int
 from hypercache.resp.commands._undo import undo_list_move, undo_list_pop
+from hypercache.resp.metadata import allocations
 from hypercache.resp.metadata.traits import FOLLOWS_WRITES
 from hypercache.resp.pubsub.keyspace_events import notify
 from hypercache.resp.replies import EMPTY_ARRAY, MINUS_ONE, OK, ZERO, array, bulk, bulks, integer, nil, null_array
@@ -189,6 +190,7 @@ def positive(argument: bytes, refusal: str = _NOT_POSITIVE) -> int:
     "Returns the first elements in a list after removing it.",
     access="RW access delete",
     syntax="&key [#count]",
+    allocates=allocations.computes(allocations.part(List, allocations.count_argument), from_arguments=3),
     complexity="O(N) for N returned elements",
 )
 def lpop(session: Session, args: list[bytes]) -> bytes:
@@ -202,6 +204,7 @@ def lpop(session: Session, args: list[bytes]) -> bytes:
     "Returns and removes the last elements of a list.",
     access="RW access delete",
     syntax="&key [#count]",
+    allocates=allocations.computes(allocations.part(List, allocations.count_argument), from_arguments=3),
     complexity="O(N) for N returned elements",
 )
 def rpop(session: Session, args: list[bytes]) -> bytes:
@@ -236,6 +239,7 @@ def lindex(session: Session, args: list[bytes]) -> bytes:
     "readonly",
     "Returns a range of elements from a list.",
     syntax="&key #start #stop",
+    allocates=allocations.replies(allocations.part(List, allocations.index_range)),
     complexity="O(D + N) for N returned elements at a distance D from the nearer end",
 )
 def lrange(session: Session, args: list[bytes]) -> bytes:
@@ -307,6 +311,10 @@ def lrem(session: Session, args: list[bytes]) -> bytes:
     return integer(removed)
 
 
+def _trimmed_count(value: List, args: list[bytes]) -> int:
+    return len(value) - max(0, allocations.index_range(value, args))
+
+
 @_command(
     "ltrim",
     4,
@@ -314,6 +322,7 @@ def lrem(session: Session, args: list[bytes]) -> bytes:
     "Removes elements from both ends a list.",
     access="RW delete",
     syntax="&key #start #stop",
+    allocates=allocations.Allocates(allocations.part(List, _trimmed_count), 1, 100, is_limited_in_core=True),
     complexity="O(N) for N removed elements",
 )
 def ltrim(session: Session, args: list[bytes]) -> bytes:
@@ -334,6 +343,7 @@ def ltrim(session: Session, args: list[bytes]) -> bytes:
     "Returns the index of matching elements in a list.",
     since="6.0.6",
     syntax="&key element [RANK:#rank] [COUNT:#num-matches] [MAXLEN:#len]",
+    allocates=allocations.Allocates(allocations.part(List, allocations.count_option(1)), 1, 200, is_limited_in_core=True),
     complexity="O(N) for N elements in the list",
 )
 def lpos(session: Session, args: list[bytes]) -> bytes:
@@ -568,6 +578,7 @@ def _mpop(session: Session, args: list[bytes], index: int) -> bytes:
     access="RW access delete",
     syntax="#numkeys &key... where=(LEFT|RIGHT) [COUNT:#count]",
     key_specs="RW access delete @1 keynum",
+    allocates=allocations.computes(allocations.part(List, allocations.count_option(1), counted_keys(1))),
     complexity="O(K + N) for K keys and N returned elements",
 )
 def lmpop(session: Session, args: list[bytes]) -> bytes:
@@ -590,6 +601,7 @@ def _undo_blmpop(_store: StoreLike, request: list[bytes], reply: bytes) -> Undo:
     blocks=waits("list", 1, undo=_undo_blmpop),
     syntax="%timeout #numkeys &key... where=(LEFT|RIGHT) [COUNT:#count]",
     key_specs="RW access delete @2 keynum",
+    allocates=allocations.computes(allocations.part(List, allocations.count_option(1), counted_keys(2))),
     complexity="O(K + N) for K keys and N returned elements",
 )
 def blmpop(session: Session, args: list[bytes]) -> bytes:

@@ -7,6 +7,7 @@ from hypercache.errors import CommandError
 from hypercache.resp.arguments import SYNTAX_ERROR, parse_int
 from hypercache.resp.commands.types.lists import counted_keys, positive
 from hypercache.resp.commands.types.scan import scan
+from hypercache.resp.metadata import allocations
 from hypercache.resp.replies import EMPTY_ARRAY, ONE, ZERO, array, bulk, bulks, integer, nil, set_of
 from hypercache.resp.reply_limit import random_reply
 from hypercache.resp.table import Command, command
@@ -104,6 +105,7 @@ def smismember(session: Session, args: list[bytes]) -> bytes:
     "Returns all members of a set.",
     syntax="&key",
     tips="nondeterministic_output_order",
+    allocates=allocations.replies(allocations.whole(Set)),
     complexity="O(N) for N members in the set",
 )
 def smembers(session: Session, args: list[bytes]) -> bytes:
@@ -123,6 +125,7 @@ def _set_reply(session: Session, members: Sequence[bytes]) -> bytes:
     since="2.8.0",
     syntax="&key #cursor [MATCH:~pattern] [COUNT:#count]",
     tips="nondeterministic_output",
+    allocates=allocations.replies(allocations.part(Set, allocations.count_option(10))),
     complexity="O(N) for a COUNT of N; small collections are returned in one call",
 )
 def sscan(session: Session, args: list[bytes]) -> bytes:
@@ -136,6 +139,7 @@ def sscan(session: Session, args: list[bytes]) -> bytes:
     "Returns one or more random members from a set.",
     syntax="&key [#count]",
     tips="nondeterministic_output",
+    allocates=allocations.replies(allocations.part(Set, allocations.count_argument)),
     complexity="O(N) for N returned members",
 )
 def srandmember(session: Session, args: list[bytes]) -> bytes:
@@ -164,6 +168,7 @@ def srandmember(session: Session, args: list[bytes]) -> bytes:
     access="RW access delete",
     syntax="&key [#count]",
     tips="nondeterministic_output",
+    allocates=allocations.computes(allocations.part(Set, allocations.count_argument), from_arguments=3),
     complexity="O(N) for N returned members",
 )
 def spop(session: Session, args: list[bytes]) -> bytes:
@@ -268,6 +273,7 @@ sinter = _combine_command(
     _intersection,
     syntax="&key...",
     tips="nondeterministic_output_order",
+    allocates=allocations.computes(allocations.smallest(Set, slice(1, None))),
     complexity="O(N * K) for K sets, of which the smallest has N members",
 )
 sunion = _combine_command(
@@ -276,6 +282,7 @@ sunion = _combine_command(
     _union,
     syntax="&key...",
     tips="nondeterministic_output_order",
+    allocates=allocations.computes(allocations.whole(Set, slice(1, None))),
     complexity="O(N) for N members in all sets",
 )
 sdiff = _combine_command(
@@ -284,6 +291,7 @@ sdiff = _combine_command(
     _difference,
     syntax="&key...",
     tips="nondeterministic_output_order",
+    allocates=allocations.computes(allocations.whole(Set)),
     complexity="O(N * K) for K sets, of which the first has N members",
 )
 sinterstore = _store_command(
@@ -291,6 +299,7 @@ sinterstore = _store_command(
     "Stores the intersect of multiple sets in a key.",
     _intersection,
     syntax="&destination &key...",
+    allocates=allocations.stores(allocations.smallest(Set, slice(2, None))),
     complexity="O(N * K) for K sets, of which the smallest has N members",
 )
 sunionstore = _store_command(
@@ -298,6 +307,7 @@ sunionstore = _store_command(
     "Stores the union of multiple sets in a key.",
     _union,
     syntax="&destination &key...",
+    allocates=allocations.stores(allocations.whole(Set, slice(2, None))),
     complexity="O(N) for N members in all sets",
 )
 sdiffstore = _store_command(
@@ -305,6 +315,7 @@ sdiffstore = _store_command(
     "Stores the difference of multiple sets in a key.",
     _difference,
     syntax="&destination &key...",
+    allocates=allocations.stores(allocations.whole(Set, 2)),
     complexity="O(N * K) for K sets, of which the first has N members",
 )
 
@@ -332,6 +343,7 @@ def counted(args: list[bytes], index: int, refusal: str = "numkeys should be gre
     find_keys=counted_keys(1),
     syntax="#numkeys &key... [LIMIT:#limit]",
     key_specs="RO access @1 keynum",
+    allocates=allocations.Allocates(allocations.smallest(Set, counted_keys(1)), 1, 100, is_limited_in_core=True),
     complexity="O(N * K) for K sets, of which the smallest has N members",
 )
 def sintercard(session: Session, args: list[bytes]) -> bytes:

@@ -11,6 +11,7 @@ from hypercache.resp.commands._undo import undo_sorted_set_pop
 from hypercache.resp.commands.types.lists import counted_keys, parse_mpop_args, parse_timeout, positive, waits
 from hypercache.resp.commands.types.scan import scan
 from hypercache.resp.commands.types.scores import Range, by_lex, by_rank, by_score, pairs_reply, parse_double
+from hypercache.resp.metadata import allocations
 from hypercache.resp.metadata.traits import FOLLOWS_WRITES
 from hypercache.resp.replies import EMPTY_ARRAY, ZERO, array, bulk, double, integer, nil, null_array
 from hypercache.resp.reply_limit import random_reply
@@ -214,6 +215,7 @@ def zrevrank(session: Session, args: list[bytes]) -> bytes:
     since="2.8.0",
     syntax="&key #cursor [MATCH:~pattern] [COUNT:#count] [NOSCORES]",
     tips="nondeterministic_output",
+    allocates=allocations.replies(allocations.part(SortedSet, allocations.count_option(10))),
     complexity="O(N) for a COUNT of N; small collections are returned in one call",
 )
 def zscan(session: Session, args: list[bytes]) -> bytes:
@@ -236,6 +238,7 @@ def zscan(session: Session, args: list[bytes]) -> bytes:
     since="6.2.0",
     syntax="&key [options={#count [WITHSCORES]}]",
     tips="nondeterministic_output",
+    allocates=allocations.replies(allocations.part(SortedSet, allocations.count_argument)),
     complexity="O(N) for N returned members",
 )
 def zrandmember(session: Session, args: list[bytes]) -> bytes:
@@ -322,12 +325,26 @@ def _range_pairs(session: Session, key: bytes, first: bytes, last: bytes, query:
     return type(found)(count - found.end, count - found.begin).of(value, reverse=True)
 
 
+def _range_count(value: SortedSet, first: bytes, last: bytes, query: _RangeQuery) -> int:
+    found = query.find(last, first, value) if query.reverse and query.find is not by_rank else query.find(first, last, value)
+    count = found.end - found.begin - query.skipped
+    return count if query.count < 0 else min(count, query.count)
+
+
+def _stored_count(value: SortedSet, args: list[bytes]) -> int:
+    return _range_count(value, args[3], args[4], _parse_range_query(args, 5, None, reverse=None, stores=True))
+
+
 def _range_command(name: str, since: str, summary: str, find: FindRange | None, *, reverse: bool | None, **more: Any) -> Command:
     def handler(session: Session, args: list[bytes]) -> bytes:
         query = _parse_range_query(args, 4, find, reverse=reverse)
         return pairs_reply(session.resp, _range_pairs(session, args[1], args[2], args[3], query), with_scores=query.with_scores)
 
-    return _command(name, -4, "readonly", summary, since=since, **more)(handler)
+    def count_of(value: SortedSet, args: list[bytes]) -> int:
+        return _range_count(value, args[2], args[3], _parse_range_query(args, 4, find, reverse=reverse))
+
+    allocates = allocations.replies(allocations.part(SortedSet, count_of))
+    return _command(name, -4, "readonly", summary, since=since, allocates=allocates, **more)(handler)
 
 
 zrange = _range_command(
@@ -395,6 +412,7 @@ zrevrangebylex = _range_command(
     since="6.2.0",
     access="OW update, RO access",
     syntax="&dst &src min max [sortby=(BYSCORE|BYLEX)] [REV] [LIMIT:offset_count={#offset #count}]",
+    allocates=allocations.stores(allocations.part(SortedSet, _stored_count, 2)),
     complexity="O(B + M log N) for M members in the range, and N members in B index blocks",
 )
 def zrangestore(session: Session, args: list[bytes]) -> bytes:
@@ -444,7 +462,11 @@ def _remove_command(name: str, since: str, summary: str, find: FindRange, **more
             changed(session, args[1], value, "z", name, args)
         return integer(len(removed))
 
-    return _command(name, 4, "write", summary, since=since, access="RW delete", **more)(handler)
+    def count_of(value: SortedSet, args: list[bytes]) -> int:
+        return _range_count(value, args[2], args[3], _RangeQuery(find, reverse=False))
+
+    allocates = allocations.Allocates(allocations.part(SortedSet, count_of), 1, 100, is_limited_in_core=True)
+    return _command(name, 4, "write", summary, since=since, access="RW delete", allocates=allocates, **more)(handler)
 
 
 zremrangebyrank = _remove_command(
@@ -503,6 +525,7 @@ def _pop(session: Session, args: list[bytes], *, highest: bool) -> bytes:
     since="5.0.0",
     access="RW access delete",
     syntax="&key [#count]",
+    allocates=allocations.computes(allocations.part(SortedSet, allocations.count_argument), from_arguments=3),
     complexity="O(M log N) for M returned members and N in the set",
 )
 def zpopmin(session: Session, args: list[bytes]) -> bytes:
@@ -517,6 +540,7 @@ def zpopmin(session: Session, args: list[bytes]) -> bytes:
     since="5.0.0",
     access="RW access delete",
     syntax="&key [#count]",
+    allocates=allocations.computes(allocations.part(SortedSet, allocations.count_argument), from_arguments=3),
     complexity="O(M log N) for M returned members and N in the set",
 )
 def zpopmax(session: Session, args: list[bytes]) -> bytes:
@@ -590,6 +614,7 @@ def _mpop(session: Session, args: list[bytes], index: int) -> bytes:
     access="RW access delete",
     syntax="#numkeys &key... where=(MIN|MAX) [COUNT:#count]",
     key_specs="RW access delete @1 keynum",
+    allocates=allocations.computes(allocations.part(SortedSet, allocations.count_option(1), counted_keys(1))),
     complexity="O(K + M log N) for K keys, M returned members and N in the set",
 )
 def zmpop(session: Session, args: list[bytes]) -> bytes:
@@ -609,6 +634,7 @@ def zmpop(session: Session, args: list[bytes]) -> bytes:
     blocks=waits("zset", 1, undo=undo_sorted_set_pop),
     syntax="%timeout #numkeys &key... where=(MIN|MAX) [COUNT:#count]",
     key_specs="RW access delete @2 keynum",
+    allocates=allocations.computes(allocations.part(SortedSet, allocations.count_option(1), counted_keys(2))),
     complexity="O(K + M log N) for K keys, M returned members and N in the set",
 )
 def bzmpop(session: Session, args: list[bytes]) -> bytes:

@@ -27,6 +27,7 @@ from hypercache.resp.arguments import (
 )
 from hypercache.resp.execution.fill_lease_issuer import issuer_for
 from hypercache.resp.execution.incremental import run_incrementally
+from hypercache.resp.metadata import allocations
 from hypercache.resp.metadata.traits import USES_STRING_RANGE
 from hypercache.resp.placement import all_ok, in_their_places
 from hypercache.resp.pubsub.keyspace_events import notify
@@ -86,16 +87,23 @@ def check_length(session: Session, length: int) -> None:
         raise CommandError(_TOO_LONG)
 
 
-def check_padding(session: Session, length: int, end: int) -> None:
-    """Raise CommandError if there is no memory to pad a string with zeros up to ``end``."""
-    if end - length > session.server.admission.reply_limits.reply_max:
-        raise CommandError("OOM the value would not fit into the free memory (memory.limit)")
+def _written_bytes(request: list[bytes]) -> tuple[int, int]:
+    offset = int(request[2]) if request[3] else 0
+    return offset, offset + len(request[3])
 
 
 _command = partial(command, group=_GROUP, keys=_KEY)
 
 
-@_command("get", 2, "readonly fast", "Returns the string value of a key.", syntax="&key", complexity="O(1)")
+@_command(
+    "get",
+    2,
+    "readonly fast",
+    "Returns the string value of a key.",
+    syntax="&key",
+    allocates=allocations.replies(allocations.whole(bytes)),
+    complexity="O(1)",
+)
 def get(session: Session, args: list[bytes]) -> bytes:
     return bulk_or_nil(session.resp, read(session, args[1]))
 
@@ -277,6 +285,7 @@ def delifeq(session: Session, args: list[bytes]) -> bytes:
     "Returns the string value of a key after setting its expiration time.",
     since="6.2.0",
     syntax="&key [expiration=(EX:#seconds|PX:#milliseconds|EXAT:@unix-time-seconds|PXAT:@unix-time-milliseconds|PERSIST)]",
+    allocates=allocations.Allocates(allocations.whole(bytes), 1, is_limited_in_core=True),
     complexity="O(1)",
 )
 def getex(session: Session, args: list[bytes]) -> bytes:
@@ -303,6 +312,7 @@ def getex(session: Session, args: list[bytes]) -> bytes:
     since="6.2.0",
     access="RW access delete",
     syntax="&key",
+    allocates=allocations.Allocates(allocations.whole(bytes), 1, is_limited_in_core=True),
     complexity="O(1)",
 )
 def getdel(session: Session, args: list[bytes]) -> bytes:
@@ -320,6 +330,7 @@ def getdel(session: Session, args: list[bytes]) -> bytes:
     "write denyoom fast",
     "Returns the previous string value of a key after setting it to a new value.",
     syntax="&key value",
+    allocates=allocations.Allocates(allocations.whole(bytes), 1, is_limited_in_core=True),
     complexity="O(1)",
 )
 def getset(session: Session, args: list[bytes]) -> bytes:
@@ -397,6 +408,7 @@ def psetex(session: Session, args: list[bytes]) -> bytes:
     joiner=in_their_places,
     syntax="&key...",
     tips="request_policy:multi_shard",
+    allocates=allocations.replies(allocations.whole(bytes, slice(1, None))),
     complexity="O(N) for N keys",
 )
 def mget(session: Session, args: list[bytes]) -> bytes:
@@ -660,6 +672,7 @@ def _large_substring(value: bytes, low: int, high: int) -> Walk:
     since="2.4.0",
     syntax="&key #start #end",
     complexity="O(N) for N bytes in the range",
+    allocates=allocations.replies(allocations.part(bytes, allocations.index_range)),
     traits={USES_STRING_RANGE},
 )
 def getrange(session: Session, args: list[bytes]) -> bytes | None:
@@ -674,6 +687,7 @@ def getrange(session: Session, args: list[bytes]) -> bytes | None:
     "Returns a substring from a string value.",
     syntax="&key #start #end",
     complexity="O(N) for N bytes in the range",
+    allocates=allocations.replies(allocations.part(bytes, allocations.index_range)),
     traits={USES_STRING_RANGE},
 )
 def substr(session: Session, args: list[bytes]) -> bytes | None:
@@ -690,6 +704,7 @@ def substr(session: Session, args: list[bytes]) -> bytes | None:
     access="RW update",
     syntax="&key #offset value",
     complexity="O(N) for N written bytes; at most the length of the string if it is copied",
+    allocates=allocations.pads(_written_bytes),
     traits={USES_STRING_RANGE},
 )
 def setrange(session: Session, args: list[bytes]) -> bytes:
@@ -702,7 +717,6 @@ def setrange(session: Session, args: list[bytes]) -> bytes:
     if not patch:
         return integer(length)
     check_length(session, offset + len(patch))
-    check_padding(session, length, offset)
     length = session.store.patch(args[1], offset, patch, args)
     notify(session, "$", "setrange", args[1])
     return integer(length)

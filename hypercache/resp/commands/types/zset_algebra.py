@@ -10,6 +10,7 @@ from hypercache.resp.arguments import SYNTAX_ERROR, parse_int
 from hypercache.resp.commands.types.lists import counted_keys, positive
 from hypercache.resp.commands.types.scores import pairs_reply, parse_double
 from hypercache.resp.commands.types.strings import WRONG_TYPE
+from hypercache.resp.metadata import allocations
 from hypercache.resp.replies import integer
 from hypercache.resp.table import Command, command
 from hypercache.resp.typed import stored
@@ -124,6 +125,20 @@ def _difference(sources: _Sources) -> Scores:
     return {member: score for member, score in first.items() if not any(member in scores for scores in others)}
 
 
+def _inputs(combine: Callable[[_Sources], Scores], index: int) -> allocations.Selector:
+    """Select what an operation copies, given the index of ``numkeys``. `_weighted` copies each set and each weighted input."""
+
+    def select(store: Any, request: list[bytes]) -> allocations.Extent:
+        keys = allocations.keys_in(request, counted_keys(index))
+        extents = [allocations.extent_of(store, key, (Set, SortedSet)) for key in keys]
+        if combine is _union or b"WEIGHTS" in map(bytes.upper, request[index + 1 + len(keys) :]):
+            return allocations.total(extents)
+        sets = [allocations.extent_of(store, key, Set) for key in keys]
+        return allocations.total([extents[0] if combine is _difference else min(extents), *sets])
+
+    return select
+
+
 def _combine_command(name: str, summary: str, combine: Callable[[_Sources], Scores], **more: Any) -> Command:
     def handler(session: Session, args: list[bytes]) -> bytes:
         sources = _sources(session, args, 1, name, weighs=combine is not _difference, stores=False, counts=False)
@@ -163,6 +178,7 @@ zunion = _combine_command(
     _union,
     syntax="#numkeys &key... [WEIGHTS:#weight...] [AGGREGATE:aggregate=(SUM|MIN|MAX)] [WITHSCORES]",
     key_specs="RO access @1 keynum",
+    allocates=allocations.computes(_inputs(_union, 1)),
     complexity="O(N + M log M) for N members in all sets and M in the result",
 )
 zinter = _combine_command(
@@ -171,6 +187,7 @@ zinter = _combine_command(
     _intersection,
     syntax="#numkeys &key... [WEIGHTS:#weight...] [AGGREGATE:aggregate=(SUM|MIN|MAX)] [WITHSCORES]",
     key_specs="RO access @1 keynum",
+    allocates=allocations.computes(_inputs(_intersection, 1)),
     complexity="O(N * K + M log M) for K sets, N members in the smallest and M in the result",
 )
 zdiff = _combine_command(
@@ -179,6 +196,7 @@ zdiff = _combine_command(
     _difference,
     syntax="#numkeys &key... [WITHSCORES]",
     key_specs="RO access @1 keynum",
+    allocates=allocations.computes(_inputs(_difference, 1)),
     complexity="O(N * K + M log M) for K sets, N members in the first and M in the result",
 )
 zunionstore = _store_command(
@@ -188,6 +206,7 @@ zunionstore = _store_command(
     _union,
     syntax="&destination #numkeys &key... [WEIGHTS:#weight...] [AGGREGATE:aggregate=(SUM|MIN|MAX)]",
     key_specs="OW update @1, RO access @2 keynum",
+    allocates=allocations.stores(_inputs(_union, 2)),
     complexity="O(N + M log M) for N members in all sets and M in the result",
 )
 zinterstore = _store_command(
@@ -197,6 +216,7 @@ zinterstore = _store_command(
     _intersection,
     syntax="&destination #numkeys &key... [WEIGHTS:#weight...] [AGGREGATE:aggregate=(SUM|MIN|MAX)]",
     key_specs="OW update @1, RO access @2 keynum",
+    allocates=allocations.stores(_inputs(_intersection, 2)),
     complexity="O(N * K + M log M) for K sets, N members in the smallest and M in the result",
 )
 zdiffstore = _store_command(
@@ -206,6 +226,7 @@ zdiffstore = _store_command(
     _difference,
     syntax="&destination #numkeys &key...",
     key_specs="OW update @1, RO access @2 keynum",
+    allocates=allocations.stores(_inputs(_difference, 2)),
     complexity="O(N * K + M log M) for K sets, N members in the first and M in the result",
 )
 
@@ -220,6 +241,7 @@ zdiffstore = _store_command(
     since="7.0.0",
     syntax="#numkeys &key... [LIMIT:#limit]",
     key_specs="RO access @1 keynum",
+    allocates=allocations.computes(_inputs(_intersection, 1)),
     complexity="O(N * K) for K sets, of which the smallest has N members",
 )
 def zintercard(session: Session, args: list[bytes]) -> bytes:

@@ -1,0 +1,46 @@
+"""The memory that a JSON command needs: mostly that of the Python objects for the values that it decodes."""
+
+from typing import TYPE_CHECKING, Any, Final
+
+from hypercache.resp.blobs import Blob
+from hypercache.resp.metadata.allocations import SMALL_VALUE_BYTES, Allocates, Extent, keys_in, total
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+_COPIES_COUNT: Final = 5
+_VALUE_BYTES: Final = 200
+_SEARCH_FACTOR: Final = 3
+"""A path that can match many values also needs an object for each match."""
+
+_SAMPLES_COUNT: Final = 16
+_SAMPLE_BYTES: Final = SMALL_VALUE_BYTES // _SAMPLES_COUNT
+_ROOTS: Final = (b"$", b".")
+
+
+def declaration(name: str, keys: tuple[int, int, int], *, is_stored: bool) -> Allocates:
+    """Return the declaration of a command with some key positions."""
+    positions = slice(keys[0], keys[1] + 1 or None, keys[2])
+
+    def select(store: Any, request: list[bytes]) -> Extent:
+        extents = [_extent(len(each), lambda at, size, text=each: text[at : at + size]) for each in request[2:]]  # type: ignore[misc]
+        is_root = all(each in _ROOTS for each in request[2 : 3 if name == "json.set" else None])
+        if is_root and name in ("json.del", "json.forget"):
+            return Extent()
+        is_search = any(b"*" in each or b".." in each or b"?" in each or b":" in each for each in request[2:] if each[:1] in _ROOTS)
+        for key in keys_in(request, positions):
+            if type(blob := store.stored(key)) is Blob:
+                size, count = _extent(len(blob), blob.read)
+                is_decoded = not is_root or name not in ("json.get", "json.set")
+                extents.append(Extent(size, is_decoded * count * (_SEARCH_FACTOR if is_search else 1)))
+        return total(extents)
+
+    return Allocates(select, _COPIES_COUNT + is_stored, _VALUE_BYTES, is_stored=is_stored)
+
+
+def _extent(size: int, read: Callable[[int, int], bytes]) -> Extent:
+    """Estimate the number of values in a text from the punctuation in some samples."""
+    if size <= SMALL_VALUE_BYTES:
+        return Extent(size, size // 16)
+    sample = b"".join([read(index * (size // _SAMPLES_COUNT), _SAMPLE_BYTES) for index in range(_SAMPLES_COUNT)])
+    return Extent(size, (len(sample) - len(sample.translate(None, b",[{"))) * size // len(sample))
