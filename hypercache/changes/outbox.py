@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from hypercache.changes._limits import REPLICATION_OUTBOX_DISCOUNT_COUNT
+from hypercache.changes._limits import OUTBOX_ENTRY_BYTES, OUTBOX_SAMPLE_COUNT, REPLICATION_OUTBOX_DISCOUNT_COUNT
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, KeysView, Mapping
@@ -82,6 +82,7 @@ class Outbox[Group]:
         self.count = 0
         # The number of keys that do not count towards the limit.
         self._exempt = 0
+        self._last_count = 0  # the limit that `stop_growing` has set, until the outbox is empty; 0 for none
 
     def __len__(self) -> int:
         return self.count
@@ -90,6 +91,20 @@ class Outbox[Group]:
     def is_backlogged(self) -> bool:
         """Whether it is more than half full."""
         return 2 * self.count > self.limit
+
+    def estimated_bytes(self) -> int:
+        """Return the approximate memory of the queued keys."""
+        samples = [key for keys in self._pending.values() for key in islice(reversed(keys), OUTBOX_SAMPLE_COUNT)]
+        return self.count * (OUTBOX_ENTRY_BYTES + sum(map(len, samples)) // max(1, len(samples)))
+
+    @property
+    def may_grow(self) -> bool:
+        """Whether `stop_growing` is not in effect."""
+        return not self._last_count
+
+    def stop_growing(self) -> None:
+        """Overflow if there are ever more keys than now, before the outbox is next empty. The process lacks memory."""
+        self._last_count = self.count
 
     def add(
         self,
@@ -115,11 +130,11 @@ class Outbox[Group]:
                 keys[key] = change if queued is None else merged(queued, change)
         added = len(keys) - before
         if not self.count:
-            self._exempt = 0
+            self._exempt = self._last_count = 0
         if discount and added > 1:
             self._exempt += added - max(1, min(added, self.limit) // REPLICATION_OUTBOX_DISCOUNT_COUNT)
         self.count += added
-        if self.count - self._exempt > self.limit * self.limit_factor:
+        if self.count - self._exempt > self.limit * self.limit_factor or 0 < self._last_count < self.count:
             self.clear()
             self.overflows += 1
             return False

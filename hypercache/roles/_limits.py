@@ -21,6 +21,8 @@ MAINTENANCE_PAUSE_SECONDS: Final = 0.003
 # Storage tier
 
 STORAGE_COLLECT_COUNT: Final = 1000
+# An idle storage node checks its memory at this interval.
+STORAGE_MEMORY_POLL_SECONDS: Final = 1.0
 STORAGE_MEMBERS_SECONDS: Final = 0.5
 # Timeout for background requests to a storage node. Retrying sooner would only add load to a busy one.
 STORAGE_SLOW_REQUEST_SECONDS: Final = 60.0

@@ -4,8 +4,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from hypercache.errors import ConfigurationError
-from hypercache.roles._memory.consumers import of_links
-from hypercache.roles._memory.service import MemoryService, memory_limit
+from hypercache.roles._memory.service import MemoryService
 from hypercache.roles.base import RoleContext
 from hypercache.roles.proxy_assembly import assemble_proxy
 from hypercache.roles.role import PORT_SECTIONS, Role
@@ -41,9 +40,7 @@ class ProxyService(Role):
         self.observer = observer = parts.observer
         self.cluster_port = cluster_port = parts.cluster_port
         self.clients = self.client_factory = parts.clients
-        sources = [partial(of_links, cluster_port.peers)]
-        self._memory = MemoryService(context, memory_limit(context), self.keyspace, self.clients, sources)
-        cluster_port.peers.parts.fits = self._memory.budget.fits
+        self._memory = MemoryService(context, self.keyspace, cluster_port.peers, self.clients)
         self.admin_port = AdminWiring(
             context,
             cluster_port,

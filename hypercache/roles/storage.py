@@ -14,7 +14,8 @@ from hypercache.errors import BackendError
 from hypercache.limits import DRAIN_SECONDS, STORAGE_COLLECT_SECONDS, STORAGE_RETRY_SECONDS
 from hypercache.net.outage_log import Outage
 from hypercache.net.reactor.periodic import PeriodicTask
-from hypercache.roles._limits import STORAGE_COLLECT_COUNT
+from hypercache.roles._limits import STORAGE_COLLECT_COUNT, STORAGE_MEMORY_POLL_SECONDS
+from hypercache.roles._memory.service import MemoryService
 from hypercache.roles.base import RoleContext
 from hypercache.roles.ordered_services import Step
 from hypercache.roles.process.tuning import log_shutdown_timeout
@@ -24,6 +25,7 @@ from hypercache.roles.wiring.compiled_paths import CompiledPaths
 from hypercache.roles.wiring.login_guard import LoginGuard
 from hypercache.roles.wiring.stats import identity_stats, peer_link_stats
 from hypercache.storage_tier.backends.registry import backend_named, built_in_backends
+from hypercache.storage_tier.backends.threaded import ThreadedBackend
 from hypercache.storage_tier.server.reads import ReadHandler
 from hypercache.storage_tier.server.type_probe import require_typed_values
 from hypercache.storage_tier.server.units import UnitHandler
@@ -69,8 +71,9 @@ class StorageService(Role):
 
         # The cluster port.
         self.observer = ClusterObserver(self.identity, self._request_stop)
+        keyspace = Keyspace(origin=self.identity.node_id, rng=context.rng)
         self.cluster_port = context.cluster_port(
-            Keyspace(origin=self.identity.node_id, rng=context.rng),
+            keyspace,
             control=self.observer,
             after_read=self.writes.schedule_flush,
             node_type=NodeType.STORAGE,
@@ -80,11 +83,23 @@ class StorageService(Role):
         self._units = UnitHandler(self.writes)
         self.cluster_port.add_handler(self._units, self.reads)
 
+        # The memory budget.
+        self._memory = MemoryService(context, keyspace, self.cluster_port.peers, None)
+        self._memory_task = PeriodicTask(self._memory.poll, reactor)
+        self.writes.memory = self._memory.budget
+        if isinstance(self.backend, ThreadedBackend):
+            self.backend.limit_memory(self._memory.budget)
+
         # The admin port.
         self.paths = CompiledPaths(self.ports, self.cluster_port.peers)
         status = partial(context.status, self.observer, self.cluster_port)
         admin_port = AdminWiring(
-            context, self.cluster_port, stats=self._stats, status=status, not_ready_reason=self._not_ready_reason
+            context,
+            self.cluster_port,
+            stats=self._stats,
+            status=status,
+            not_ready_reason=self._not_ready_reason,
+            memory=self._memory.stats,
         )
         self.admin = admin_port.resource
 
@@ -97,6 +112,10 @@ class StorageService(Role):
     def _services(self) -> Iterator[Service]:
         ports, port = self.ports, self.cluster_port
         yield Step("tracer", stop=self._context.tracer.stop)
+        yield self._memory
+        yield Step(
+            "memory checks", partial(self._memory_task.start, STORAGE_MEMORY_POLL_SECONDS, now=False), self._memory_task.stop
+        )
         yield Step("backend", self._open_backend, lambda: self._within_drain_time(self.backend.close()))
         yield Step("plug-ins", port.plugin_host.start, port.plugin_host.stop)
         yield Step("cluster port", partial(ports.listen, "cluster", port.port_factory), partial(ports.close, "cluster"))

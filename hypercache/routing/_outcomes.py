@@ -74,7 +74,8 @@ class OutcomeHandler:
             del lost[next(iter(lost))]
         if table.size:
             self._factory.clock.callLater(LOST_LINK_SECONDS, lost.pop, nonce, None)
-            while len(lost) > 1 and sum(each.size for each in lost.values()) - table.size > LOST_LINKS_MAX_BYTES:
+            max_bytes = min(LOST_LINKS_MAX_BYTES, self._factory.memory.buffer_bytes)
+            while len(lost) > 1 and sum(each.size for each in lost.values()) - table.size > max_bytes:
                 del lost[next(iter(lost))]
 
 

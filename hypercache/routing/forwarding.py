@@ -27,14 +27,16 @@ from hypercache.limits import (
     FORWARD_TIMEOUT_SECONDS,
     FORWARDS_MAX_COUNT,
     KEPT_VALUE_MIN_BYTES,
+    REQUEST_UNCHECKED_BYTES,
 )
 from hypercache.net.peers.retry import RETRYABLE_CODES
-from hypercache.net.streams.fragments import NO_MEMORY_FOR_REPLY
+from hypercache.net.streams.fragments import NO_MEMORY_FOR_COMMAND, NO_MEMORY_FOR_REPLY
 from hypercache.resp.execution.call import INTERNAL_ERROR
 from hypercache.resp.execution.failover import must_reroute
 from hypercache.resp.execution.local_run import NOT_YET_REPLY
 from hypercache.resp.execution.run_as import as_user
 from hypercache.resp.metadata.traits import ASKS_REMOTE
+from hypercache.resp.parser import DOES_NOT_FIT
 from hypercache.resp.replies import Pieces, error, request_parts
 from hypercache.resp.reply_scanner import NO_ROOM, split_all_replies, split_replies
 from hypercache.resp.table import Command
@@ -227,15 +229,15 @@ class Forwarding:
             requests[0] = cancellable.request
         lost = lost_request_of(tasks)
         parts = [part for request in requests for part in request_parts(request)]
-        commands = b"".join(parts)
-        count, size = len(tasks), len(commands)
+        count, size = len(tasks), sum(map(len, parts))
         if repeats is None and self.is_full(count, size):
             self._hold_until_room(QueuedMessage(node, session, tasks, flags, size))
             return
         link = self._link_to(node)
-        if link is None:
-            self.schedule_retry(session, tasks)
+        if link is None or (size > FORWARD_BATCH_BYTES + REQUEST_UNCHECKED_BYTES and not _may_copy(link, size)):
+            self._wait_for(link, session, tasks, size)
             return
+        commands = b"".join(parts)
         try:
             extension = self._extension(session)
         except TraceLoopError as loop:
@@ -308,6 +310,13 @@ class Forwarding:
             if repeats is not None:
                 repeats.repeat_sent(node, store)
 
+    def _wait_for(self, link: PeerLink | None, session: Session, tasks: list[CommandTask], size: int) -> None:
+        """Retry tasks that lack a link, or the memory for their copy. Refuse them if the keys have taken that memory."""
+        if link is None or lost_request_of(tasks) is not None or link.factory.memory.may_fit(2 * size):
+            self.schedule_retry(session, tasks)
+        else:
+            refuse(tasks, f"OOM {DOES_NOT_FIT}")
+
     def _hold_until_room(self, message: QueuedMessage) -> None:
         if self._queues is None:
             refuse(message.tasks, BUSY)
@@ -379,6 +388,9 @@ class Forwarding:
         elif isinstance(response, BusyError) or (isinstance(response, RefusedError) and response.code in _NOT_RUN):
             did_not_run(node, session, tasks)
             self.schedule_retry(session, tasks)
+        elif isinstance(response, RefusedError) and NO_MEMORY_FOR_COMMAND in str(response) and lost_request_of(tasks) is None:
+            did_not_run(node, session, tasks)
+            refuse(tasks, f"OOM {NO_MEMORY_FOR_COMMAND}")
         elif may_resend:
             # They run at the next primary, or the client learns that their outcome is unknown. WAIT need not doubt them.
             did_not_run(node, session, tasks)
@@ -447,6 +459,11 @@ class Forwarding:
         """Route tasks again after a delay."""
         self.retried += len(tasks)
         self._retry(session, tasks)
+
+
+def _may_copy(link: PeerLink, size: int) -> bool:
+    """Return whether a large message fits, beside those that are arriving from other members."""
+    return bool(link.factory.memory.fits(size + link.factory.parts.held))
 
 
 def is_lost(response: Message | RequestError) -> bool:

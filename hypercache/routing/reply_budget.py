@@ -50,7 +50,7 @@ class ReplyBudget:
         self._poll(0)
 
     def _has_capacity(self, link: PeerLink) -> bool:
-        if link.held_bytes > HELD_RESPONSES_MAX_BYTES:
+        if link.held_bytes and link.held_bytes > min(HELD_RESPONSES_MAX_BYTES, link.buffer_bytes):
             return False
         return link.outgoing.writable and self._iteration_bytes + link.departures.waiting_bytes <= PEER_OUTPUT_PAUSE_BYTES
 

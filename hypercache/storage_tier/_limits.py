@@ -2,11 +2,17 @@
 
 from typing import Final
 
-from hypercache.limits import MIB
+from hypercache.limits import KIB, MIB
 
 # Storage tier
 
 STORAGE_BATCH_MAX_BYTES: Final = 8 * MIB
+# The memory of a record that is being written, besides its key and value. LMDB copies a page for it.
+STORAGE_RECORD_BYTES: Final = 5 * KIB
+# A storage node measures its memory whenever the pending writes grow by this much.
+STORAGE_UNCHECKED_BYTES: Final = 1 * MIB
+# A unit that does not fit is written in parts if it takes 1/N of the storage node's memory. A smaller one is retried.
+STORAGE_UNIT_SHARE: Final = 16
 STORAGE_MAP_FIRST_BYTES: Final = 1024 * MIB
 STORAGE_MAP_MAX_BYTES: Final = 16 * 1024 * 1024 * MIB
 STORAGE_FETCH_MAX_COUNT: Final = 4096

@@ -177,6 +177,7 @@ def test_a_gap_between_keys_counts_as_expiry(periods, end):
     ("membership", "files", "limit"),
     [
         ("0::/a/b", {"a/b/memory.max": "max", "a/memory.max": "4096", "memory.max": "8192"}, 4096),
+        ("0::/a", {"a/memory.max": "8192", "a/memory.high": "4096", "memory.high": "max"}, 4096),
         ("5:cpu:/x\n4:memory:/host/path", {"memory/memory.limit_in_bytes": "2048"}, 2048),
         ("4:memory:/", {"memory/memory.limit_in_bytes": "9223372036854771712"}, 0),
     ],

@@ -120,6 +120,21 @@ def test_subscribers_of_events_are_disconnected_while_too_many_are_held(monkeypa
     assert trio.are_disconnected() == [True, True]
 
 
+def test_the_free_memory_limits_the_messages_before_the_events() -> None:
+    trio = Audience("SUBSCRIBE", EVENT)
+    client, memory = trio.cluster.client(trio.primary), trio.cluster.node(trio.primary).server.channels.held.memory
+    memory.buffer_bytes = 1
+    client.send_all(SET, PUBLISH, ("INCR", "k"))
+    assert trio.messages() == []
+    assert trio.are_disconnected() == [False, False]
+    memory.is_exhausted = True
+    trio.cluster.client(trio.primary).send("DEL", "k")
+    assert trio.messages() == []
+    assert trio.are_disconnected() == [True, True]
+    trio.after_acks()
+    assert str(client.replies[1]).startswith("OOM ")
+
+
 FROM_OTHER_STORES = {
     "selects": [("EVAL", f"redis.call('SELECT', 0) redis.call('SET', 'k', 1) redis.call('SELECT', 'b') {ANNOUNCE}", 0)],
     "copies": [("EVAL", f"redis.call('SET', 'k', 1) redis.call('COPY', 'k', 'k', 'DB', 0) {ANNOUNCE}", 0)],

@@ -261,11 +261,13 @@ def test_the_dashboard_waits_for_the_commit() -> None:
 
 
 @pytest.mark.parametrize("size", [100, 100_000], ids=["compiled", "Python"])
-def test_forwarded_commands_wait_while_their_link_holds_too_many_responses(size: int) -> None:
+@pytest.mark.parametrize("buffer_bytes", [2 * HELD_RESPONSES_MAX_BYTES, 200_000], ids=["much memory", "little memory"])
+def test_forwarded_commands_wait_while_their_link_holds_too_many_responses(size: int, buffer_bytes: int) -> None:
     trio = Trio()
     cluster, primary = trio.cluster, trio.cluster.node(trio.primary)
     assert cluster.ask(trio.other, "SET", "k", bytes(size)) == b"OK"
-    link, others_bytes = primary.sharding.links.link_to(trio.other), HELD_RESPONSES_MAX_BYTES - size
+    link, others_bytes = primary.sharding.links.link_to(trio.other), min(HELD_RESPONSES_MAX_BYTES, buffer_bytes) - size
+    link.factory.memory.buffer_bytes = buffer_bytes
     link.held_bytes += others_bytes
     trio.withhold_acks()
     first = cluster.send(trio.other, "GETDEL", "k")

@@ -11,6 +11,7 @@ from zope.interface.verify import verifyObject
 from hypercache.changes.message_builder import FLUSH_COMMAND
 from hypercache.errors import BackendRefusedError, BackendUnavailableError
 from hypercache.interfaces import IMessageHandler
+from hypercache.limits import MIB
 from hypercache.storage_tier.server.units import UnitHandler
 from hypercache.wire import Extension, More, Operation, Status
 from hypercache.wire.messages import ReplicateData
@@ -121,3 +122,13 @@ def test_backend_errors_are_reported_to_the_sender(storage: StorageNode, fault: 
     assert tell(storage, Operation.APPLY, b"", FLUSH_COMMAND) == [status]
     assert storage.intake.records == 0
     assert storage.intake.put_off == 1
+
+
+def test_a_change_that_does_not_fit_is_retried(storage: StorageNode) -> None:
+    storage.intake.memory.fits = (5 * MIB).__ge__
+    storage.backend.held = []
+    first = tell(storage, Operation.SET, b"a", bytes(2 * MIB))
+    storage.intake.schedule_flush()
+    assert tell(storage, Operation.SET, b"b", bytes(2 * MIB)) == [Status.RETRY_LATER]
+    storage.backend.release()
+    assert (first, storage.intake.held_bytes) == ([Status.SUCCESS], 0)

@@ -434,7 +434,8 @@ cdef class CommandExecutor:
             return False
         if self.engine.core.keyspace.stores.get(self.engine.store.name) is not self.engine.store:
             return False
-        if conn.peer.held_bytes > HELD_RESPONSES_MAX_BYTES:
+        held_bytes = conn.peer.held_bytes
+        if held_bytes and (held_bytes > HELD_RESPONSES_MAX_BYTES or held_bytes > conn.peer.buffer_bytes):
             return False
         return not (self.reply_budget.is_in_use or self.departures.waiting_bytes) and conn.outgoing.writable
 

@@ -30,6 +30,11 @@ class KeptReplies:
         self._running: dict[int, list[Callable[[Outcome], None]]] = {}  # with the callbacks of `find`
         self._is_complete = True  # False once a request has been left out
 
+    @property
+    def reply_bytes(self) -> int:
+        """The part of `size` that `discard_replies` frees."""
+        return self.size - _ENTRY_BYTES * len(self._outcomes)
+
     def begin(self, number: int) -> None:
         """Record a request whose response is not ready."""
         self._running.setdefault(number, [])

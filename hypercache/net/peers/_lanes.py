@@ -44,6 +44,7 @@ class Lane:
         "frame_bytes",
         "is_paused",
         "large_bytes",
+        "link",
         "paused_type",
         "pending_count",
         "queue",
@@ -52,6 +53,7 @@ class Lane:
     )
 
     def __init__(self, link: SendingLink) -> None:
+        self.link = link
         self.queue: deque[tuple[int, Payload]] = deque()
         self.fragmenter = Fragmenter(link)
         self.frame_bytes = self.large_bytes = self.paused_type = 0
@@ -71,7 +73,8 @@ class Lane:
     @property
     def load(self) -> float:
         """The share of its limit that the unfinished handlers use."""
-        return max(self.running_count / REQUESTS_MAX_COUNT, self.running_bytes / LANE_RUNNING_MAX_BYTES)
+        max_bytes: int = min(LANE_RUNNING_MAX_BYTES, self.link.factory.memory.buffer_bytes)
+        return max(self.running_count / REQUESTS_MAX_COUNT, self.running_bytes / max_bytes)
 
 
 class Lanes:
@@ -112,6 +115,12 @@ class Lanes:
     def has_large(self) -> bool:
         """Whether a fragmented message is queued or not yet confirmed."""
         return bool(self.large_responses.open_streams) or any(lane.has_large for lane in self._by_owner.values())
+
+    @property
+    def unsent_bytes(self) -> int:
+        """The size of all messages that are not completely sent."""
+        fragmenting = sum([lane.fragmenter.waiting_bytes for lane in self._by_owner.values()])
+        return self.queued_bytes + self.large_responses.waiting_bytes + fragmenting
 
     def count_pending(self, lane: Lane) -> None:
         """Count a request that is sent."""

@@ -19,6 +19,8 @@ PEER_OUTPUT_MAX_BYTES: Final = 256 * MIB
 LANE_FRAMES_MAX_BYTES: Final = 256 * MIB
 LANE_LARGE_MAX_BYTES: Final = 1024 * MIB
 LANE_RUNNING_MAX_BYTES: Final = 1024 * MIB
+# A plug-in's response up to this size is sent whatever the free memory is.
+RESPONSE_UNCHECKED_BYTES: Final = KIB
 # How long the primary may refer to a value that a replica has forwarded and kept, and how much a replica keeps per link.
 KEPT_COMMANDS_SECONDS: Final = 0.05
 KEPT_COMMANDS_MAX_BYTES: Final = 16 * MIB

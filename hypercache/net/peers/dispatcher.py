@@ -460,7 +460,7 @@ class Dispatcher:
             self._refuse_undecodable(complete)
         elif event.type in CUSTOM_TYPES or not self._prepared.delays(complete):
             if is_item:
-                link.streams.withhold_credit(extension.stream)
+                link.streams.withhold_credit(extension.stream, part.total)
             self._dispatch_extended([complete], 0)
 
     def _reassemble(self, event: events.PartArrived) -> events.Extended | events.Undecodable | None:

@@ -21,6 +21,7 @@ from hypercache.limits import (
     STREAMS_MAX_COUNT,
 )
 from hypercache.listeners import Listeners
+from hypercache.memory_share import MemoryShare
 from hypercache.net.auth.gate import Access
 from hypercache.net.log_limiter import LogLimiter
 from hypercache.net.peers.context import PeerContext
@@ -84,6 +85,7 @@ class PeerFactory(Factory):
         accepting: whether incoming connections are accepted. A node accepts them once its handshake policy is set.
         tracer: handles traced requests; None disables tracing.
         numbers: allocates request numbers for all links.
+        memory: the limits that the free memory of the process sets for the buffers of the links.
         parts: the reassembly budget for fragmented messages, shared by all links.
         non_member_message_bytes: the largest fragmented message that a non-member may send; 0 if it may not fragment.
         reports: rate-limited log for errors that any peer can trigger.
@@ -127,6 +129,7 @@ class PeerFactory(Factory):
         self.accepting = True
         self.tracer = tracer
         self.numbers = RequestNumbers()
+        self.memory = MemoryShare()
         self.parts = ReassemblyBudget()
         self.non_member_message_bytes = 0
         self.reports = LogLimiter(_log, clock, "peer errors")

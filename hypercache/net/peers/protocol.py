@@ -38,7 +38,7 @@ from hypercache.net.tls.errors import CLOSED_IN_HANDSHAKE
 from hypercache.net.tls.port import explain, looks_like_http, looks_like_tls, peer_certificate
 from hypercache.wire import Capability, ErrorCode
 from hypercache.wire.header import BASE_VERSION, EXTENDED_VERSION, length_limits
-from hypercache.wire.messages import KeepAlive
+from hypercache.wire.messages import Command, KeepAlive, ReplicateData
 from hypercache.wire.seals import Sealer, Unsealer
 
 if TYPE_CHECKING:
@@ -261,8 +261,9 @@ class PeerLink(SendingLink):
         max_payload = max_frame - SIGNATURE_BYTES if keys is not None else max_frame
         if capabilities & Capability.MULTIPLEXING:
             # Larger messages are fragmented to avoid head-of-line blocking.
-            max_payload = min(max_payload, TRANSFER_MIN_BYTES)
-        self.longest = length_limits(max_payload)
+            self.longest = _fragment_thresholds(min(max_payload, TRANSFER_MIN_BYTES), self.factory.memory.frame_bytes)
+        else:
+            self.longest = length_limits(max_payload)
         self.outgoing.lanes, self.outgoing.streams = self.lanes, self.streams
         self.outgoing.encode = encode_frames
         self.layering.build(EXTENDED_VERSION, keys, max_frame)
@@ -492,6 +493,17 @@ class PeerLink(SendingLink):
         if self.shutdown.begun:
             self.shutdown.check()
 
+    @property
+    def partial_bytes(self) -> int:
+        """The size of the frame that is partly received."""
+        return self._partial_frame.held
+
+    @property
+    def buffer_bytes(self) -> int:
+        """What the free memory allows one buffer of the link to hold."""
+        size: int = self.factory.memory.buffer_bytes
+        return size
+
     def note_unfinished(self, buffered: int, awaited: int, *, progress: bool) -> None:
         """Charge the buffered partial frame to the receive budget, and close the link if the budget is exceeded."""
         if self.unsealer is not None and self.unsealer.held:
@@ -647,6 +659,13 @@ class PeerLink(SendingLink):
             self.become_base()
         elif self.negotiation is not None:
             self.negotiation.expired()
+
+
+def _fragment_thresholds(frame_bytes: int, write_bytes: int) -> tuple[int, ...]:
+    """Return the largest payload of each type that is not fragmented. Writes have a limit of their own."""
+    longest = list(length_limits(frame_bytes))
+    longest[Command.TYPE] = longest[ReplicateData.TYPE] = min(frame_bytes, write_bytes)
+    return tuple(longest)
 
 
 def _format_address(address: Any) -> str:

@@ -13,6 +13,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from hypercache.errors import BusyError, MessageTooLargeError, RequestError
+from hypercache.net.peers._limits import RESPONSE_UNCHECKED_BYTES
 from hypercache.net.peers.response_order import ResponseOrder, ResponseSlot
 from hypercache.wire import ErrorCode, Extension, Message, More
 from hypercache.wire.extension import PLAIN_HEAD, REPLY_HEAD_BYTES, encode_extension, reply_head
@@ -38,10 +39,11 @@ class Responder:
     Attributes:
         turns: responses to a base peer that are queued after one that is not ready.
         later: the number of deferred responses to an extended peer, without those that a lane counts.
+        later_bytes: the size of their requests.
         last_payload_of, last_payload: the built-in response most recently encoded for an extended peer, and its payload.
     """
 
-    __slots__ = ("_factory", "_link", "last_payload", "last_payload_of", "later", "turns")
+    __slots__ = ("_factory", "_link", "last_payload", "last_payload_of", "later", "later_bytes", "turns")
 
     def __init__(self, link: PeerLink) -> None:
         self.turns = ResponseOrder(link.put)
@@ -49,7 +51,7 @@ class Responder:
         self._factory = link.factory
         self.last_payload_of: Message = KeepAlive()
         self.last_payload = b""
-        self.later = 0
+        self.later = self.later_bytes = 0
 
     @property
     def pending(self) -> int:
@@ -106,6 +108,8 @@ class Responder:
         except Exception:  # noqa: BLE001 - a handler bug must not close the link; the peer gets an error
             answer = self.internal_error(message_type, extension=extension)
             payload = answer.encode_payload()
+        if is_custom and len(payload) > RESPONSE_UNCHECKED_BYTES and not self._has_memory_for(len(payload), answer.TYPE):
+            answer, payload = _NO_ROOM, _NO_ROOM.encode_payload()
         head = PLAIN_HEAD if exchange is None else reply_head(exchange)
         if len(payload) + REPLY_HEAD_BYTES > link.longest[answer.TYPE]:
             try:
@@ -134,6 +138,12 @@ class Responder:
                 answer = _NO_ROOM
                 link.put_frame(answer.TYPE, head + answer.encode_payload())
         link.meters.meter(answer.TYPE).sent += 1
+
+    def _has_memory_for(self, size: int, message_type: int) -> bool:
+        """Return whether a plug-in's response may be sent. Fragments need no copy, so a single such response always may."""
+        if self._factory.memory.allows_another(size):
+            return True
+        return size > self._link.longest[message_type] and not any(link.lanes.unsent_bytes for link in self._factory.links)
 
     def _no_response(self, result: object, message_type: int) -> GenericError:
         """Log that a custom handler has returned no message, and return the same text for the caller."""
@@ -170,6 +180,7 @@ class Responder:
             lanes.count_running(message_type, 1, size)
         else:
             self.later += 1
+            self.later_bytes += size
         started = time.perf_counter()
 
         def ready(result: Any) -> None:
@@ -177,6 +188,7 @@ class Responder:
                 lanes.count_running(message_type, -1, size)
             else:
                 self.later -= 1
+                self.later_bytes -= size
             self._link.meters.meter(message_type).took(time.perf_counter() - started)
             if done is not None:
                 done()

@@ -22,6 +22,8 @@ from hypercache.net.log_limiter import LogLimiter
 from hypercache.net.resp_server._large_requests import LargeRequests
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from hypercache.net.resp_server.factory import ClientFactory
     from hypercache.net.resp_server.protocol import ClientProtocol
     from hypercache.resp import Session
@@ -69,6 +71,7 @@ class ClientMemory:
 
     Attributes:
         process: that budget.
+        arriving_bytes: returns the size of the large messages that are arriving from other members.
         requests: the large requests in progress.
         pause_bytes: the unsent replies above which a client's commands wait, if that is less than ``resp.output_pause``.
         clients_max: the number of connections from which on there is no memory for another.
@@ -81,7 +84,8 @@ class ClientMemory:
         self._log = LogLimiter(_log, factory.clock, "evicted clients")
         self._room = self._free = UNLIMITED_BYTES
         self.process: ProcessMemory = _Unlimited()
-        self.requests = LargeRequests(factory.clock, lambda size: self.process.fits(size), lambda size: self.process.may_fit(size))
+        self.arriving_bytes: Callable[[], int] = int
+        self.requests = LargeRequests(factory.clock, self._fits_request, lambda size: self.process.may_fit(size))
         self.pause_bytes = self.clients_max = UNLIMITED_BYTES
         self.sharers_count = 1
         self.evicted = 0
@@ -128,6 +132,9 @@ class ClientMemory:
     def admits(self, client: ClientProtocol, size: int, received: int) -> bool:
         """Return whether a client may send a request of ``size`` bytes, of which ``received`` have arrived. It may have to wait."""
         return self._is_within_limit(client, size) and (not self.process.limit or self.requests.admit(client, size, received))
+
+    def _fits_request(self, size: int) -> bool:
+        return self.process.fits(size + (CLIENT_COPIES_COUNT - 1) * self.arriving_bytes())
 
     def check_collected(self, client: ClientProtocol, size: int) -> None:
         """Evict a client if ``size`` bytes of its replies from other nodes are too many to be joined and sent."""

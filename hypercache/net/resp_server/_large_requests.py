@@ -65,6 +65,14 @@ class LargeRequests:
         """Return the size of the requests that have begun and have no reply. One that is slow to arrive counts once it has."""
         return self._sizes()[0]
 
+    def promised_bytes(self) -> int:
+        """Return what the requests that are arriving still need: their rest, and one copy. A stalled one must not block others."""
+        oldest, size = self._clock.seconds() - LARGE_REQUEST_TURN_SECONDS, 0
+        for client, request in self._running.items():
+            if request.since > oldest and client.input_bytes and not client.has_request(or_input=False):
+                size += max(0, 2 * request.size - client.input_bytes)
+        return size
+
     def _sizes(self) -> tuple[int, int]:
         """Return `running_bytes`, and what has arrived of the slow requests, whose copies are still to come."""
         oldest, running, slow = self._clock.seconds() - LARGE_REQUEST_TURN_SECONDS, 0, 0
@@ -82,6 +90,12 @@ class LargeRequests:
         needed = CLIENT_COPIES_COUNT * (LARGE_REQUESTS_SHARE * (size + running) if running else size)
         return self._fits(needed + (CLIENT_COPIES_COUNT - 1) * slow)
 
+    def _may_wait(self, client: ClientProtocol, request: _Request, now: float) -> bool:
+        """Return whether a request can still get its turn. The keys may have grown since it began to wait."""
+        if not self._may_fit(CLIENT_COPIES_COUNT * request.size - client.input_bytes):
+            return False
+        return bool(self.running_bytes()) or now < max(request.since, self._moved_at) + LARGE_REQUEST_WAIT_SECONDS
+
     def _poll_later(self) -> None:
         if self._waiting and self._timer is None:
             self._timer = self._clock.callLater(LARGE_REQUEST_POLL_SECONDS, self._poll)
@@ -91,7 +105,7 @@ class LargeRequests:
         for client, request in list(self._waiting.items()):
             if self._has_turn(request.size):
                 self._running[client], self._moved_at = _Request(request.size, now), now
-            elif self.running_bytes() or now < max(request.since, self._moved_at) + LARGE_REQUEST_WAIT_SECONDS:
+            elif self._may_wait(client, request, now):
                 break
             else:
                 client.close_with(f"ERR {DOES_NOT_FIT}")

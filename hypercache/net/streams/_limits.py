@@ -15,6 +15,8 @@ CUSTOM_OUTBOX_MAX_BYTES: Final = 64 * KIB
 # Each may have this much under way and unread, and more only while all of a link together have less than the second limit.
 CUSTOM_WINDOW_MIN_BYTES: Final = 128 * KIB
 CUSTOM_WINDOWS_SHARED_BYTES: Final = 32 * MIB
+# A lack of memory aborts none of them while all together hold less.
+CUSTOM_STREAMS_KEPT_BYTES: Final = 4 * MIB
 STREAM_SHARE_BYTES: Final = 16 * KIB
 STREAMS_HELD_MAX_BYTES: Final = 256 * MIB
 # Fragmentation: concurrent transfers per link, and the memory of all incoming transfers.

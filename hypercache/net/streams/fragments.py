@@ -18,18 +18,18 @@ from zope.interface import implementer
 
 from hypercache.errors import BusyError, MalformedMessageError, MessageTooLargeError
 from hypercache.limits import MIB, TRANSFER_PART_BYTES
-from hypercache.net._limits import FRAME_TIMEOUT_SECONDS_PER_MIB
+from hypercache.net._limits import CLIENT_COPIES_COUNT, FRAME_TIMEOUT_SECONDS_PER_MIB
 from hypercache.net.streams._limits import CUSTOM_TRANSFERS_QUEUED_MAX_BYTES, TRANSFERS_HELD_MAX_BYTES, TRANSFERS_MAX_COUNT
 from hypercache.net.streams.stream import FINISHED, LOST
 from hypercache.wire import ErrorCode
 from hypercache.wire.decoder import decoded
 from hypercache.wire.extension import exchange_of, reply_exchange_of, reply_head
 from hypercache.wire.header import CUSTOM_TYPES, LONG_TYPES
-from hypercache.wire.messages import CommandReply, GenericError
+from hypercache.wire.messages import Command, CommandReply, GenericError, ReplicateData
 from hypercache.wire.parts import PART_HEAD_MAX_BYTES, Assembly, Payload, Pieces, cut
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Iterator
 
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.net.peers.sender import SendingLink
@@ -38,6 +38,7 @@ if TYPE_CHECKING:
 
 _log = Logger()
 NO_MEMORY_FOR_REPLY: Final = "the reply does not fit into the free memory (memory.limit)"
+NO_MEMORY_FOR_COMMAND: Final = "the command does not fit into the free memory of its primary (memory.limit)"
 
 
 def transfer_seconds(size: int) -> float:
@@ -152,19 +153,17 @@ class ReassemblyBudget:
     """Memory budget for the reassembly of fragmented messages, shared by all links.
 
     Args:
-        limit: the budget in bytes. A single message is always accepted if no other is being reassembled.
+        limit: the budget in bytes. A single message may exceed it.
 
     Attributes:
         held: the reserved bytes, counting each message at its full size.
-        fits: returns whether the process may allocate some bytes. Otherwise a second message is refused, and any reply to a client.
     """
 
-    __slots__ = ("fits", "held", "limit")
+    __slots__ = ("held", "limit")
 
     def __init__(self, limit: int = TRANSFERS_HELD_MAX_BYTES) -> None:
         self.limit = limit
         self.held = 0
-        self.fits: Callable[[int], bool] = lambda size: True
 
 
 class Reassembler:
@@ -205,7 +204,7 @@ class Reassembler:
             limit = self._link.factory.non_member_message_bytes
             raise MessageTooLargeError(f"a message of {assembly.total} bytes exceeds the limit of {limit} bytes of its receiver")
         if refused and self._lacks_memory(assembly):
-            raise MessageTooLargeError(NO_MEMORY_FOR_REPLY)
+            raise MessageTooLargeError(NO_MEMORY_FOR_COMMAND if event.type == Command.TYPE else NO_MEMORY_FOR_REPLY)
         if refused:
             raise BusyError("too many fragmented messages are in progress")
         if body is None or not assembly.wanted:
@@ -245,12 +244,15 @@ class Reassembler:
         return assembly.wanted
 
     def _lacks_memory(self, assembly: Assembly) -> bool:
-        """Return whether the replies to forwarded commands do not fit. They are copied once when they are complete."""
-        return assembly.message_type == CommandReply.TYPE and not self._link.factory.parts.fits(2 * assembly.total)
+        """Return whether forwarded commands or their replies must fail. The rule for commands is that for a client's own."""
+        memory = self._link.factory.memory
+        if assembly.message_type == Command.TYPE:
+            return not memory.may_fit(CLIENT_COPIES_COUNT * assembly.total)
+        return assembly.message_type == CommandReply.TYPE and not memory.fits(2 * assembly.total)
 
     def _has_room(self, assembly: Assembly) -> bool:
         """Return whether a new message is within the limits. Plug-ins leave the count and half of the budget to the cluster."""
-        budget = self._link.factory.parts
+        budget, memory = self._link.factory.parts, self._link.factory.memory
         limit = budget.limit
         if assembly.message_type not in CUSTOM_TYPES:
             if sum(each.message_type not in CUSTOM_TYPES for each, _ in self._assemblies.values()) > TRANSFERS_MAX_COUNT:
@@ -258,7 +260,12 @@ class Reassembler:
         elif self._link.member:
             limit //= 2
         needed = budget.held + assembly.total
-        return not budget.held or (needed <= limit and budget.fits(2 * needed))
+        if budget.held and needed > limit:
+            return False
+        # A replica stores a string without a copy, and must be able to take any that its primary holds.
+        copies = 1 if assembly.message_type == ReplicateData.TYPE and not budget.held else 2
+        promised = 0 if assembly.extension.reply else memory.promised_bytes()
+        return bool(memory.fits(copies * needed + promised))
 
     def _is_too_large(self, assembly: Assembly) -> bool:
         return not self._link.member and assembly.total > self._link.factory.non_member_message_bytes

@@ -12,7 +12,9 @@ from zope.interface import implementer
 
 from hypercache.errors import LinkLostError, RequestError, StreamError
 from hypercache.net.peers.handler_errors import exception_for
-from hypercache.net.streams.stream import CANCELLED, FINISHED, LOST
+from hypercache.net.streams._limits import CUSTOM_STREAMS_KEPT_BYTES
+from hypercache.net.streams._stalled import abort_stalled, custom_streams
+from hypercache.net.streams.stream import CANCELLED, FINISHED, LOST, OVERLOADED
 from hypercache.wire.messages import GenericError
 
 if TYPE_CHECKING:
@@ -60,6 +62,7 @@ class MessageStream:
 
         The reader may be behind by about 130 messages or 4 MiB, or by 128 KiB if the link's streams are behind by 32 MiB together.
         Each stream can always send one more message. If such unread messages reach 256 MiB, the stream with the most is aborted.
+        A node near its ``memory.limit`` aborts the streams that hold much and have not been read for longest.
 
         Raises:
             RequestError: the stream has ended or is aborted; for an exception of the handler, as for a request.
@@ -69,8 +72,17 @@ class MessageStream:
             await _wait_in(self._senders)
         if self._error is not None or self._stream.finished:
             raise self._error or StreamError(f"{self._name} has ended")
+        before = self._stream.queued_bytes
         self.link.send_on(self._stream, message)
         self._has_sent_last = True
+        self._make_room(self._stream.queued_bytes - before)
+
+    def _make_room(self, size: int) -> None:
+        """Abort other streams if memory is short. One read can start hundreds of handlers before the next periodic check."""
+        factory = self.link.factory
+        if not factory.memory.allows_another(size):
+            others = [each for each in custom_streams(factory) if each is not self._stream]
+            abort_stalled(others, min(2 * size, sum([each.used_bytes for each in others]) - CUSTOM_STREAMS_KEPT_BYTES))
 
     def finish(self) -> None:
         """Send nothing more, so that the handler's ``async for`` ends. In a handler, which finishes by returning, do nothing."""
@@ -156,6 +168,10 @@ class MessageStream:
         error: Exception = StreamError(f"{self._name} was aborted: {self._stream.reason}")
         if code == LOST:
             error = LinkLostError(f"{self._name} has lost its link to {self.link.address}: {self.link.ending}")
+        elif code == OVERLOADED and self._stream.ended != OVERLOADED:
+            # This side needs the memory.
+            self._unread.clear()
+            self._is_complete = False
         self._error = self._error or error
         self._on_abort()
         self._fail(error)

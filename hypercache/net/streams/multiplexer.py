@@ -23,7 +23,7 @@ from hypercache.wire.extension import PLAIN_HEAD
 from hypercache.wire.messages import StreamReset, WindowUpdate
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
     from hypercache.net.metrics import MessageMetrics
     from hypercache.wire import Message
@@ -90,6 +90,9 @@ class Streams:
 
     def __len__(self) -> int:
         return len(self._open)
+
+    def __iter__(self) -> Iterator[Stream]:
+        return iter(self._open.values())
 
     @property
     def ready(self) -> bool:
@@ -172,11 +175,11 @@ class Streams:
         if not is_reported:
             self._abort(stream, REFUSED, reason)
 
-    def withhold_credit(self, stream_id: int) -> None:
+    def withhold_credit(self, stream_id: int, size: int) -> None:
         """Call `Stream.withhold_credit`, if the stream is open."""
         stream = self._open.get(stream_id)
         if stream is not None:
-            stream.withhold_credit()
+            stream.withhold_credit(size)
 
     def credited(self, update: WindowUpdate) -> None:
         """Handle a WindowUpdate. One for a stream that has ended is ignored."""

@@ -10,6 +10,7 @@ credit after half of the smallest such part.
 
 from collections import deque
 from functools import partial
+from itertools import count
 from typing import TYPE_CHECKING, Any, Final
 
 from twisted.logger import Logger
@@ -44,12 +45,13 @@ OVERRUN: Final = 3
 LOST: Final = 4
 """The link is lost. This code is never sent."""
 OVERLOADED: Final = 5
-"""StreamReset code: the streams together buffer too much, and this one buffers the most."""
+"""StreamReset code: the streams together buffer too much, and this one buffers much."""
 
 _CREDIT_MAX: Final = 1 << 31
 _U32_MAX: Final = (1 << 32) - 1
 
 _log = Logger()
+_reads: Final = count(1)
 
 
 class Stream:
@@ -71,6 +73,7 @@ class Stream:
         on_message: if set, ``on_message(message, consumed)`` receives the messages instead of the handlers of their types. It must
             call ``consumed`` once, when the message is handled.
         queued: the stream is scheduled to send.
+        read_at: orders all streams by the last time that one of their messages was read; 0 if none has been.
         served: the bytes sent, in the virtual time of the fair scheduler.
     """
 
@@ -78,7 +81,7 @@ class Stream:
         "_bytes_credit",
         "_count_credit",
         "_in_flight_bytes",
-        "_is_withholding",
+        "_opening_bytes",
         "_outbox",
         "_outbox_bytes",
         "_producer",
@@ -88,6 +91,7 @@ class Stream:
         "_unhandled_count",
         "_unreturned_bytes",
         "_unreturned_count",
+        "_withheld_bytes",
         "closed",
         "ended",
         "finished",
@@ -98,6 +102,7 @@ class Stream:
         "on_message",
         "opened_here",
         "queued",
+        "read_at",
         "reason",
         "served",
         "stream_id",
@@ -115,7 +120,7 @@ class Stream:
         self.on_end: Callable[[int], None] | None = None
         self.on_message: Callable[[Message, Callable[[], None]], None] | None = None
         self.queued = False
-        self.served = 0
+        self.served = self.read_at = 0
         self._streams = streams
         self._outbox: deque[tuple[int, bytes | FragmentedItem]] = deque()
         self._outbox_bytes = 0
@@ -127,7 +132,8 @@ class Stream:
         self._unreturned_count = 0
         self._unreturned_bytes = 0
         self._in_flight_bytes = 0  # this stream's part of `Streams.custom_bytes`
-        self._is_withholding = False
+        self._withheld_bytes = 0  # the size of a reassembled message, until it is handled
+        self._opening_bytes = 0  # the size of the peer's first message, which its handler keeps
         self._producer: Any = None
         self._producer_paused = False
 
@@ -196,6 +202,23 @@ class Stream:
         self._abort()
         self._streams.give_up(self, code, reason)
 
+    @property
+    def queued_bytes(self) -> int:
+        """The size of the messages in the send queue."""
+        return self._outbox_bytes
+
+    @property
+    def used_bytes(self) -> int:
+        """The estimated memory of a plug-in's stream. A sender that waits for a full queue holds a further message."""
+        return self._outbox_bytes * (2 if self.full else 1) + self._unhandled_bytes + self._withheld_bytes + self._opening_bytes
+
+    def abort_for_memory(self) -> None:
+        """Abort both halves, and tell this side's user too."""
+        if not self.given_up:
+            self._streams.metrics.refused_stream_messages += 1
+            self.reset(OVERLOADED, "it is not read, and a node is near its memory.limit")
+            self.notify_end(OVERLOADED)
+
     def lost(self) -> None:
         """Abort the stream, because the link is lost."""
         notify = not self.given_up
@@ -255,6 +278,7 @@ class Stream:
         self._count_credit = min(self._count_credit + update.messages, _CREDIT_MAX)
         self._bytes_credit = min(self._bytes_credit + update.bytes, _CREDIT_MAX)
         self._count_in_flight(-min(update.bytes, self._in_flight_bytes))
+        self.read_at = next(_reads)
         self._streams.wake(self)
 
     def _count_in_flight(self, change: int) -> None:
@@ -275,6 +299,8 @@ class Stream:
         if self._window_exhausted:
             return False
         self.known = True
+        if not (self.opened_here or self._opening_bytes):
+            self._opening_bytes = size
         self._unhandled_count += 1
         self._unhandled_bytes += size
         self._streams.held_bytes += size
@@ -282,9 +308,11 @@ class Stream:
             self._return_credit()
         return True
 
-    def withhold_credit(self) -> None:
+    def withhold_credit(self, size: int) -> None:
         """Return no credit until all messages are handled, because a reassembled one is far larger than the credit it holds."""
-        self._is_withholding = True
+        self._withheld_bytes += size
+        if not self.is_custom:
+            self._opening_bytes = size
 
     def received(self, message: Message, size: int) -> bool:
         """Pass a delivered message to `on_message`. Return False if that is unset, so that the type's handler must get it."""
@@ -311,7 +339,7 @@ class Stream:
         self._unreturned_count += 1
         self._unreturned_bytes += size
         if not self._unhandled_count:
-            self._is_withholding = False
+            self._withheld_bytes = 0
         window_bytes = CUSTOM_WINDOW_MIN_BYTES if self.is_custom else STREAM_WINDOW_BYTES
         half = self._unreturned_count * 2 >= STREAM_WINDOW_COUNT or self._unreturned_bytes * 2 >= window_bytes
         if half or is_fragment or self._window_exhausted:
@@ -348,9 +376,11 @@ class Stream:
         )
 
     def _return_credit(self) -> None:
-        if self._is_withholding:
+        if self._withheld_bytes:
             return
-        count, self._unreturned_count = self._unreturned_count, 0
+        if self.is_custom:
+            self.read_at = next(_reads)
+        messages, self._unreturned_count = self._unreturned_count, 0
         size, self._unreturned_bytes = self._unreturned_bytes, 0
         if self.ended is not None or self.given_up:
             return
@@ -358,7 +388,7 @@ class Stream:
         while size > _U32_MAX:
             self._streams.send_urgent(WindowUpdate(self.stream_id, 0, _U32_MAX))
             size -= _U32_MAX
-        self._streams.send_urgent(WindowUpdate(self.stream_id, count, size))
+        self._streams.send_urgent(WindowUpdate(self.stream_id, messages, size))
 
     def _auto_finish(self) -> None:
         if not self.opened_here and self.on_end is None and not self._unhandled_count:

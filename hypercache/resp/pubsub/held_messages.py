@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from hypercache.listeners import Listeners
+from hypercache.memory_share import MemoryShare
 from hypercache.resp._limits import HELD_EVENTS_MAX_BYTES, HELD_MESSAGES_MAX_BYTES
 
 if TYPE_CHECKING:
@@ -39,9 +40,14 @@ class _Batch(msgspec.Struct, eq=False):
 
 
 class HeldMessages:
-    """Publishes messages at a commit, in the order in which they were added."""
+    """Publishes messages at a commit, in the order in which they were added.
+
+    Attributes:
+        memory: lowers the limits if the process has little free memory.
+    """
 
     def __init__(self, channels: Channels) -> None:
+        self.memory = MemoryShare()
         self._channels = channels
         self._batches: list[_Batch] = []
         self._size = 0
@@ -51,15 +57,20 @@ class HeldMessages:
     @property
     def is_full(self) -> bool:
         """Whether commands must add no further messages. Keyspace events have a higher limit."""
-        return self._size >= HELD_MESSAGES_MAX_BYTES
+        return self._size >= min(HELD_MESSAGES_MAX_BYTES, self.memory.buffer_bytes)
+
+    @property
+    def used_bytes(self) -> int:
+        """The memory of the messages."""
+        return self._size
 
     def must_hold(self, commits: Commits, position: int) -> bool:
         """Return whether a message after a position must wait. It must not overtake those that are about to be released."""
         return position > commits.committed or any(each.position <= commits.committed for each in self._batches)
 
     def add(self, commits: Commits, position: int, kind: int, channel: bytes, message: bytes) -> None:
-        """Publish a message on all nodes once a position is committed. At `HELD_EVENTS_MAX_BYTES`, drop it."""
-        if self._size >= HELD_EVENTS_MAX_BYTES:
+        """Publish a message on all nodes once a position is committed. Drop it at `HELD_EVENTS_MAX_BYTES`, or without memory."""
+        if self._size >= HELD_EVENTS_MAX_BYTES or (self.memory.is_exhausted and self._size >= 2 * self.memory.buffer_bytes):
             self.events_dropped(True)
             return
         batches, channels = self._batches, self._channels

@@ -5,11 +5,26 @@ from typing import Final
 from hypercache.limits import KIB, MIB
 
 LIMIT_MIN_BYTES: Final = 32 * MIB
+# The limit of the cgroup is read again at the first check after this time.
+LIMIT_READ_SECONDS: Final = 0.2
 
 # The margin is 1/N of the space above the empty process. It is raised to the minimum, as far as the larger share allows.
 MARGIN_SHARE: Final = 32
 MARGIN_MIN_BYTES: Final = 24 * MIB
 MARGIN_MAX_SHARE: Final = 6
+
+# A buffer may hold 1/N of the room, but at least 1/N of a margin.
+BUFFER_ROOM_SHARE: Final = 2
+BUFFER_MARGIN_SHARE: Final = 8
+BUFFER_MIN_BYTES: Final = MIB
+# Forwarded commands and changes above 1/N of a margin are fragmented.
+FRAME_MARGIN_SHARE: Final = 12
+FRAME_MIN_BYTES: Final = 2 * MIB
+# Messages of plug-ins that are encoded between two measurements, and how many copies of the next one must fit below the ceiling.
+MESSAGES_UNCHECKED_BYTES: Final = MIB
+MESSAGE_COPIES_COUNT: Final = 4
+# Ending the streams of plug-ins aborts 1/N of them by size, and the next check continues.
+STREAMS_ENDED_SHARE: Final = 4
 
 # The next check is due when a process that grows at this rate could reach the next limit, but within these bounds.
 GROWTH_BYTES_PER_SECOND: Final = 2048 * MIB

@@ -1,19 +1,27 @@
 """Compares the resident memory of a process with its limit, and acts on the result."""
 
 from collections import Counter
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Protocol, override
 
 from hypercache.limits import UNLIMITED_BYTES
 from hypercache.listeners import Listeners
+from hypercache.memory_share import MemoryShare
 from hypercache.roles._memory._limits import (
+    BUFFER_MARGIN_SHARE,
+    BUFFER_MIN_BYTES,
+    BUFFER_ROOM_SHARE,
     CHECK_MAX_SECONDS,
     CHECK_MIN_SECONDS,
     DEFRAG_CRITICAL_SECONDS,
     DEFRAG_URGENT_SECONDS,
+    FRAME_MARGIN_SHARE,
+    FRAME_MIN_BYTES,
     GROWTH_BYTES_PER_SECOND,
     KEY_LIMIT_MIN_BYTES,
     MEASURING_GROWTH_MIN_BYTES,
     MEASURING_TIME_SHARE,
+    MESSAGE_COPIES_COUNT,
+    MESSAGES_UNCHECKED_BYTES,
     URGENT_TIME_SHARE,
 )
 from hypercache.roles._memory.consumers import of_clients
@@ -44,7 +52,7 @@ class Allocators(Protocol):
         """Return all free memory to the system."""
 
 
-class MemoryBudget:
+class MemoryBudget(MemoryShare):
     """The budget of one process (`hypercache.net.resp_server._client_memory.ProcessMemory`).
 
     Args:
@@ -71,9 +79,8 @@ class MemoryBudget:
         timer: Callable[[], float],
         reserved_bytes: Callable[[], int] = int,
     ) -> None:
-        self.limit = limit
+        super().__init__()
         self.empty_bytes = allocators.resident_bytes()
-        self.levels = levels_for(limit or UNLIMITED_BYTES, self.empty_bytes)
         self.held: Counter[str] = Counter()
         self.interval = CHECK_MAX_SECONDS
         self.checked_near: Listeners[[]] = Listeners()
@@ -83,13 +90,34 @@ class MemoryBudget:
         self._allocators = allocators
         self._timer = timer
         self._reserved_bytes = reserved_bytes
-        self._key_limit = KeyLimit(self.levels)
+        self._unchecked_bytes = 0  # of `allows_another`
         self._clients_room = 0  # how much more ``maxmemory-clients`` allowed at the last measurement
         self._measured = 0  # the resident memory besides the keys at that time
         self._measured_at = self._measuring_seconds = 0.0
         self._next_purge_at = 0.0
         self._purged = 0  # the resident memory after the last purge
         self._has_ended = False  # whether the last check has ended a consumer
+        self._set_limit(limit)
+
+    def resize(self, limit: int) -> None:
+        """Change the limit. If the process is above the new one, the keys get their proportional part of it at once."""
+        self._set_limit(limit)
+        if self._allocators.resident_bytes() > self.levels.target:
+            self._purge(is_forced=True)
+            self.measure()
+            self._key_limit.shrink(self._lasting(self._allocators.resident_bytes()), self._keyspace.used_bytes(), self.empty_bytes)
+        if not limit:
+            self._keyspace.limit_by_budget(0)
+            if self._clients is not None:
+                self._clients.share(UNLIMITED_BYTES, UNLIMITED_BYTES)
+        self.check()
+
+    def _set_limit(self, limit: int) -> None:
+        self.limit = limit
+        self.levels = levels = levels_for(limit or UNLIMITED_BYTES, self.empty_bytes)
+        self._key_limit = KeyLimit(levels)
+        self.space_bytes = levels.paused - self.empty_bytes
+        self.frame_bytes = max(levels.margin // FRAME_MARGIN_SHARE, FRAME_MIN_BYTES)
 
     def check(self) -> None:
         """Measure the process, and bring it back within its limits."""
@@ -115,6 +143,23 @@ class MemoryBudget:
         self._share(resident)
         room = min(levels.top - resident, self._clients_room if has_client_limit else UNLIMITED_BYTES)
         self.interval = min(max(room / 2 / GROWTH_BYTES_PER_SECOND, CHECK_MIN_SECONDS), CHECK_MAX_SECONDS)
+
+    @override
+    def room(self) -> int:
+        return self.levels.paused - self._allocators.resident_bytes() if self.limit else UNLIMITED_BYTES
+
+    @override
+    def allows_another(self, size: int) -> bool:
+        self._unchecked_bytes += size
+        if self._unchecked_bytes >= MESSAGES_UNCHECKED_BYTES:
+            if not self.fits(MESSAGE_COPIES_COUNT * size + self.levels.margin // 2):
+                return False
+            self._unchecked_bytes = 0
+        return True
+
+    @override
+    def promised_bytes(self) -> int:
+        return 0 if self._clients is None else self._clients.requests.promised_bytes()
 
     def fits(self, size: int) -> bool:
         """Return whether the process may allocate ``size`` more bytes."""
@@ -167,6 +212,7 @@ class MemoryBudget:
         began = self._timer()
         if began < self._next_purge_at and not is_forced:
             return False
+        self.purging()
         self._allocators.purge()
         self._purged = self._allocators.resident_bytes()
         self._next_purge_at = began + URGENT_TIME_SHARE * (self._timer() - began)
@@ -195,9 +241,12 @@ class MemoryBudget:
         return resident - self._allocators.fragmented_bytes() - self.held.total()
 
     def _share(self, resident: int) -> None:
+        room = self.levels.paused - resident
+        self.buffer_bytes = max(room // BUFFER_ROOM_SHARE, self.levels.margin // BUFFER_MARGIN_SHARE, BUFFER_MIN_BYTES)
+        self.is_exhausted = room <= 0
         if self._clients is None:
             return
         if self.limit:
-            self._clients.share(max(0, self.levels.paused - resident), max(0, self.levels.top - resident))
+            self._clients.share(max(0, room), max(0, self.levels.top - resident))
         else:
             self._clients.divide()

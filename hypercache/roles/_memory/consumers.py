@@ -7,6 +7,8 @@ from twisted.logger import Logger
 
 from hypercache.limits import PEER_OUTPUT_PAUSE_BYTES
 from hypercache.net._limits import CLIENT_COPIES_COUNT
+from hypercache.net.streams._stalled import abort_stalled, custom_streams
+from hypercache.roles._memory._limits import STREAMS_ENDED_SHARE
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -16,7 +18,9 @@ if TYPE_CHECKING:
     from hypercache.net.resp_server._client_memory import ClientMemory
     from hypercache.net.resp_server.protocol import ClientProtocol
     from hypercache.replication.outbound.feed import OutboundFeed
+    from hypercache.replication.stream.replicator import RingReplicator
     from hypercache.resp import ServerContext
+    from hypercache.resp.pubsub.held_messages import HeldMessages
     from hypercache.resp.snapshots import Snapshots
     from hypercache.roles.wiring.persistence import LocalPersistence
 
@@ -49,11 +53,36 @@ def of_clients(memory: ClientMemory, sizes: Mapping[ClientProtocol, int]) -> Ite
 
 
 def of_links(peers: PeerFactory) -> Iterator[Consumer]:
-    """Yield the write queues of the links, and the messages that are arriving, each of which is copied once."""
-    yield Consumer(REPLICATION, 2 * (peers.budget.held + peers.parts.held), None)
+    """Yield the buffers of the links. A message that is arriving is copied once."""
+    yield Consumer(REPLICATION, 2 * peers.parts.held, None)
     for link in peers.links:
-        if size := link.outgoing.waiting_bytes:
+        if size := link.outgoing.waiting_bytes + link.lanes.unsent_bytes:
             yield Consumer(REPLICATION, size, link.outgoing.cut if size > PEER_OUTPUT_PAUSE_BYTES else None)
+        if link.member:
+            yield Consumer(REPLICATION, 2 * link.partial_bytes + link.held_bytes, None)
+        elif size := link.partial_bytes + link.responder.later_bytes:
+            yield Consumer(CLIENTS, size, partial(link.cut, _REASON), link.partial_bytes)
+        if size := (table := link.reply_keeper.table).size:
+            yield Consumer(REPLICATION, size, table.discard_replies if table.reply_bytes else None)
+
+
+def of_streams(peers: PeerFactory) -> Iterator[Consumer]:
+    """Yield the streams of plug-ins as one consumer, so that many small ones end before a client does."""
+    streams = custom_streams(peers)
+    if size := sum([each.used_bytes for each in streams]):
+        yield Consumer(CLIENTS, size, partial(abort_stalled, streams, size // STREAMS_ENDED_SHARE))
+
+
+def of_outboxes(replicator: RingReplicator) -> Iterator[Consumer]:
+    """Yield the keys that are queued for each member. After an overflow, a sync repairs the member."""
+    for feed in replicator.feeds.values():
+        outbox, size = feed.outbox, feed.outbox.estimated_bytes()
+        yield Consumer(REPLICATION, size, outbox.stop_growing if size > PEER_OUTPUT_PAUSE_BYTES and outbox.may_grow else None)
+
+
+def of_held_messages(held: HeldMessages) -> Iterator[Consumer]:
+    """Yield the messages and events that wait for a commit, so that they do not lower the limit on keys."""
+    yield Consumer(REPLICATION, held.used_bytes, None)
 
 
 def of_backups(snapshots: Snapshots) -> Iterator[Consumer]:

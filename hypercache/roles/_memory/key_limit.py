@@ -39,12 +39,19 @@ class KeyLimit:
         self._peak_used = 0  # the most that the stores have used under this limit
         self._recent = (0, 0)  # the highest resident memory in the previous and the current window
         self._window_ends_at = -inf
+        self._is_shrinking = False  # whether the stores have yet to reach the limit that `shrink` has set
+
+    def shrink(self, lasting: int, used: int, empty: int) -> None:
+        """Set the first limit of a process whose budget has been lowered below its memory. ``empty`` is its size without keys."""
+        if lasting > max(self._levels.target, empty):
+            self.bytes = max(KEY_LIMIT_MIN_BYTES, used * (self._levels.target - empty) // (lasting - empty))
+            self._is_shrinking = True
 
     def would_fall(self, now: float, lasting: int) -> bool:
         """Return whether `lower` is due. The caller first returns free memory to the system, and measures again."""
         if not self.bytes:
             return lasting > self._levels.near
-        if lasting <= max(self._levels.high, self._peak + KEY_LIMIT_STEP_BYTES):
+        if self._is_shrinking or lasting <= max(self._levels.high, self._peak + KEY_LIMIT_STEP_BYTES):
             self._above_since = inf
             return False
         if self._above_since == inf:
@@ -73,6 +80,8 @@ class KeyLimit:
         self._recent = self._recent[0], max(self._recent[1], resident)
         levels, recent = self._levels, max(self._recent)
         self._peak_used = max(self._peak_used, used)
+        if resident <= levels.high or used <= self.bytes + KEY_LIMIT_STEP_BYTES:
+            self._is_shrinking = False
         if resident <= levels.high:
             self._above_since = inf
         if resident < levels.near - levels.margin:

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, cast
 
 from hypercache.roles._memory import consumers
 from hypercache.roles._memory.loading import LoadLimiter
-from hypercache.roles._memory.service import MemoryService, memory_limit
+from hypercache.roles._memory.service import MemoryService
 from hypercache.roles.process._gc_pacer import GcPacer
 from hypercache.roles.process.memory_reclaimer import MemoryReclaimer
 
@@ -32,7 +32,8 @@ class NodeMemory:
             clients_count=lambda: len(clients),
         )
         sources = (
-            partial(consumers.of_links, parts.cluster.port.peers),
+            partial(consumers.of_outboxes, parts.data.sharding.replication.replicator),
+            partial(consumers.of_held_messages, clients.server.channels.held),
             partial(consumers.of_backups, snapshots),
             partial(consumers.of_feeds, parts.feeds),
             consumers.RunningScript(clients.server),
@@ -43,9 +44,9 @@ class NodeMemory:
         def reserved_bytes() -> int:
             return 0 if persistence.saver is None else persistence.saver.lacked_bytes
 
-        self.service = MemoryService(context, memory_limit(context), keyspace, clients, sources, self.reclaimer, reserved_bytes)
-        parts.cluster.port.peers.parts.fits = self.service.budget.fits
         parts.cluster.consensus.gateway.memory = clients.server.admission.memory
+        self.service = MemoryService(context, keyspace, parts.cluster.port.peers, clients, sources, self.reclaimer, reserved_bytes)
+        clients.server.channels.held.memory = self.service.budget
         self.service.budget.checked_near.subscribe(self._shrink_raft_log)
         tick.subscribe(self.reclaimer.tick, self.service.poll)
         if getattr(context.reactor, "alone", False):

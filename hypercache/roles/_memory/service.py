@@ -1,5 +1,6 @@
 """The service that runs the checks of a process's `MemoryBudget`, and reports where the memory is."""
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 from twisted.application.service import Service
@@ -8,11 +9,12 @@ from twisted.logger import Logger
 from hypercache.admin._memory import maxmemory_for, sizing_advice
 from hypercache.errors import ConfigurationError
 from hypercache.limits import MIB
+from hypercache.listeners import Listeners
 from hypercache.net.reactor.epoll import EpollReactor
 from hypercache.resp.commands.server.info import human
-from hypercache.roles._memory._limits import LIMIT_MIN_BYTES
+from hypercache.roles._memory._limits import LIMIT_MIN_BYTES, LIMIT_READ_SECONDS
 from hypercache.roles._memory.budget import MemoryBudget
-from hypercache.roles._memory.consumers import CLIENTS, REPLICATION, SNAPSHOTS
+from hypercache.roles._memory.consumers import CLIENTS, REPLICATION, SNAPSHOTS, of_links, of_streams
 from hypercache.roles.process.resources import cgroup_memory_limit, resident_bytes
 from hypercache.store.defragmenter import slab_usage
 
@@ -20,6 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
     from hypercache.config import MemorySettings
+    from hypercache.net.peers.factory import PeerFactory
     from hypercache.net.resp_server.factory import ClientFactory
     from hypercache.roles._memory.consumers import Consumer
     from hypercache.roles.base import RoleContext
@@ -27,15 +30,6 @@ if TYPE_CHECKING:
     from hypercache.store import Keyspace
 
 _log = Logger()
-
-
-def memory_limit(context: RoleContext) -> int:
-    """Return the budget of a process in bytes; 0 for none. The cgroup of an embedding program is that program's concern."""
-    limit = context.settings.memory.limit
-    if limit == -1:
-        return cgroup_memory_limit() if getattr(context.reactor, "alone", False) else 0
-    check_limit(context.settings.memory)
-    return limit
 
 
 def check_limit(settings: MemorySettings) -> None:
@@ -72,31 +66,46 @@ class _Allocators:
 
 
 class MemoryService(Service):
-    """Checks the budget between the iterations of a busy event loop, and periodically. The arguments are as in `MemoryBudget`."""
+    """Checks the budget between the iterations of a busy event loop, and periodically. The arguments are as in `MemoryBudget`.
+
+    The budget is the lower of ``memory.limit`` and the current limit of the cgroup.
+
+    Attributes:
+        configured_limit: ``memory.limit``. A proxy's supervisor changes that of its workers.
+        resized: called after the budget has changed.
+    """
 
     name = "memory budget"
 
     def __init__(
         self,
         context: RoleContext,
-        limit: int,
         keyspace: Keyspace,
+        peers: PeerFactory,
         clients: ClientFactory | None,
-        sources: Sequence[Callable[[], Iterable[Consumer]]],
+        sources: Sequence[Callable[[], Iterable[Consumer]]] = (),
         reclaimer: MemoryReclaimer | None = None,
         reserved_bytes: Callable[[], int] = int,
     ) -> None:
+        check_limit(context.settings.memory)
+        self.configured_limit = context.settings.memory.limit
+        self.resized: Listeners[[]] = Listeners()
         self._reactor = context.reactor
         self._keyspace = keyspace
+        self._has_clients = clients is not None
+        self._cgroup_limit = 0
+        sources = (*sources, partial(of_links, peers), partial(of_streams, peers))
         memory = None if clients is None else clients.memory
         allocators = _Allocators(keyspace, clients, reclaimer)
         self.budget = MemoryBudget(
-            limit, keyspace, memory, sources, allocators=allocators, timer=context.timer, reserved_bytes=reserved_bytes
+            self._read_limit(), keyspace, memory, sources, allocators=allocators, timer=context.timer, reserved_bytes=reserved_bytes
         )
-        self._due_at = 0.0
+        peers.memory = self.budget
+        self._due_at = self._read_at = 0.0
         self._has_warned = False
         if clients is not None:
             clients.memory.process = self.budget
+            clients.memory.arriving_bytes = lambda: peers.parts.held
             sections, other_fields = clients.server.stats.sections, clients.server.stats.sections["memory"]
             sections["memory"] = lambda: {**other_fields(), **self._info()}
 
@@ -104,10 +113,29 @@ class MemoryService(Service):
         """Make the first check."""
         super().startService()
         if self.budget.limit:
+            self._log_limit()
+        self._check()
+
+    def _read_limit(self) -> int:
+        """Return the budget in bytes; 0 for none. The cgroup of an embedding program is that program's concern."""
+        if self.configured_limit and getattr(self._reactor, "alone", False):
+            self._cgroup_limit = cgroup_memory_limit(last=self._cgroup_limit)
+        return min([each for each in (self.configured_limit, self._cgroup_limit) if each > 0], default=0)
+
+    def _follow_limit(self) -> None:
+        self._read_at = self._reactor.seconds() + LIMIT_READ_SECONDS
+        if (limit := self._read_limit()) != self.budget.limit:
+            self.budget.resize(limit)
+            self._log_limit()
+            self.resized()
+
+    def _log_limit(self) -> None:
+        if self.budget.limit:
             _log.info("the memory limit of the process is {size:,} MiB", size=self.budget.limit // MIB)
+        else:
+            _log.info("the process has no memory limit any more")
         for warning in sizing_warnings(self.budget.limit, self._keyspace.configured_maxmemory):
             _log.warn("{warning}", warning=warning)
-        self._check()
 
     def poll(self) -> None:
         """Check the budget if that is due. The role's periodic task calls this, and so does long work within an iteration."""
@@ -117,6 +145,8 @@ class MemoryService(Service):
     def _check(self) -> None:
         if not self.running:
             return
+        if self._reactor.seconds() >= self._read_at:
+            self._follow_limit()
         self.budget.check()
         self._due_at = self._reactor.seconds() + self.budget.interval
         if isinstance(self._reactor, EpollReactor):
@@ -130,7 +160,9 @@ class MemoryService(Service):
     def is_limiting(self) -> bool:
         """Whether the stores have about reached the limit that the budget sets, and ``maxmemory`` would allow more."""
         limit = self._keyspace.maxmemory
-        return limit != self._keyspace.configured_maxmemory and self._keyspace.used_bytes() > limit - self.budget.levels.margin // 8
+        if limit == self._keyspace.configured_maxmemory or not self._has_clients:
+            return False
+        return self._keyspace.used_bytes() > limit - self.budget.levels.margin // 8
 
     def stats(self) -> dict[str, int]:
         """Return the budget's part of the memory section of /stats."""

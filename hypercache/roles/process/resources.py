@@ -3,8 +3,11 @@
 import os
 import resource
 import shutil
-from contextlib import suppress
-from pathlib import Path, PurePosixPath
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
 
 
 def system_memory() -> int:
@@ -12,21 +15,39 @@ def system_memory() -> int:
     return os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
 
 
-def cgroup_memory_limit(root: Path = Path("/")) -> int:
-    """Return the lowest memory limit of this process's cgroup and its ancestors, in bytes; 0 if none is below the machine's."""
-    limits = []
-    with suppress(OSError):
-        for line in (root / "proc/self/cgroup").read_text().splitlines():
-            _, controllers, path = line.split(":", 2)
-            if controllers and "memory" not in controllers.split(","):
-                continue
-            # Only version 1 names its controllers.
-            name = "memory.limit_in_bytes" if controllers else "memory.max"
-            group = PurePosixPath(path.lstrip("/"))
-            for each in (group, *group.parents):
-                with suppress(OSError, ValueError):
-                    limits.append(int((root / "sys/fs/cgroup" / controllers / each / name).read_text()))
-    return min((limit for limit in limits if limit < system_memory()), default=0)
+def cgroup_memory_limit(root: Path = Path("/"), *, last: int = 0) -> int:
+    """Return the lowest memory limit of this process's cgroup and its ancestors, in bytes; 0 if none is below the machine's.
+
+    ``memory.high`` counts too, because the kernel stalls a process above it. The result is ``last`` if the files cannot be read
+    now, as for lack of descriptors.
+    """
+    try:
+        texts = [_text_of(file) for file in _limit_files(root)]
+    except OSError:
+        return last
+    return min([int(text) for text in texts if text.isdecimal() and int(text) < system_memory()], default=0)
+
+
+def _limit_files(root: Path) -> Iterator[str]:
+    for line in _text_of(f"{root}/proc/self/cgroup").splitlines():
+        _, controllers, group = line.split(":", 2)
+        if controllers and "memory" not in controllers.split(","):
+            continue
+        # Only version 1 names its controllers.
+        names = ("memory.limit_in_bytes",) if controllers else ("memory.max", "memory.high")
+        folder = f"{root}/sys/fs/cgroup/{controllers}"
+        for part in group.rstrip("/").split("/"):
+            folder += f"/{part}"
+            yield from (f"{folder}/{name}" for name in names)
+
+
+def _text_of(file: str) -> str:
+    """Return the content of a file; empty if this process has no such file."""
+    try:
+        with open(file, "rb", buffering=0) as opened:  # noqa: PTH123 - a node reads these files several times per second
+            return os.fsdecode(opened.readall()).strip()
+    except FileNotFoundError, NotADirectoryError, PermissionError:
+        return ""
 
 
 def resident_bytes() -> int:

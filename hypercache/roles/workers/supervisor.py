@@ -47,6 +47,7 @@ class SupervisorService(ProxyService):
         self.former_workers.count = count = settings.proxy.workers
         self._worker_settings = self.settings  # what a new worker gets
         self._worker_limit = _worker_limit(self._memory.budget.limit, count)
+        self._memory.resized.subscribe(self._divide_limit)
         self._dispatcher: Dispatcher | None = None
         self._workers_started: Deferred[None] = Deferred()
         self._was_ready = False
@@ -67,6 +68,12 @@ class SupervisorService(ProxyService):
     def _services(self) -> Iterator[Service]:
         yield from super()._services()
         yield Step("workers", self._start_workers, self._stop_workers)
+
+    def _divide_limit(self) -> None:
+        self._worker_limit = _worker_limit(self._memory.budget.limit, len(self.workers))
+        for worker in self.workers:
+            if worker.channel is not None:
+                worker.channel.notify("limit", size=self._worker_limit)
 
     def _start_dispatcher(self) -> None:
         port = self.ports.listening("resp")

@@ -45,6 +45,7 @@ class WorkerService(ProxyService):
         topics: dict[str, Any] = {
             "report": self.report,
             "run": self._run,
+            "limit": self._set_limit,
             "configure": lambda arguments: self._configure(parameter_pairs(arguments)),
             "reload": lambda before, after: self.reload(from_text(before, Settings), from_text(after, Settings)),
         }
@@ -104,6 +105,9 @@ class WorkerService(ProxyService):
             return entry.function(session, request)
         except CommandError as refusal:
             return error(refusal.line)
+
+    def _set_limit(self, size: int) -> None:
+        self._memory.configured_limit = size
 
     def _configure(self, pairs: list[tuple[str, str]]) -> None:
         try:

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Protocol
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from hypercache.memory_share import MemoryShare
     from hypercache.storage_tier.records import StoredRecord
 
 
@@ -16,6 +17,9 @@ class StorageEngine(Protocol):
     """
 
     name: str
+
+    def limit_memory(self, memory: MemoryShare) -> None:
+        """Keep the reads within the free memory (`hypercache.storage_tier.backends._read_budget`). It is called before `open`."""
 
     def open(self) -> None:
         """Connect, and create missing files or tables."""

@@ -31,6 +31,12 @@ def split_chunks(value: bytes) -> Iterator[bytes]:
         yield bytes(view[offset : offset + STORAGE_PART_BYTES])
 
 
+def chunked_length(first: bytes) -> int:
+    """Return the length of a value, given its first chunk."""
+    length: int = _HEAD.unpack_from(first)[1]
+    return length
+
+
 def join_chunks(chunks: Sequence[bytes]) -> bytes | None:
     """Reassemble a value, or return None if chunks are missing."""
     if not chunks:

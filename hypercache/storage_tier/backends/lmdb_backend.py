@@ -18,8 +18,11 @@ from zope.interface import implementer
 from hypercache.core.checksum import crc32
 from hypercache.errors import BackendRefusedError, BackendUnavailableError
 from hypercache.interfaces import IStorageBackendFactory
+from hypercache.memory_share import MemoryShare
 from hypercache.slots import slot_of
 from hypercache.storage_tier._limits import STORAGE_MAP_FIRST_BYTES, STORAGE_MAP_MAX_BYTES
+from hypercache.storage_tier.backends._mapped_pages import MappedPages
+from hypercache.storage_tier.backends._read_budget import ReadBudget
 from hypercache.storage_tier.backends.checksums import decode_record, due_ms_of, encode_record, is_valid
 from hypercache.storage_tier.backends.lmdb_file import open_environment
 from hypercache.storage_tier.backends.threaded import ThreadedBackend
@@ -89,9 +92,19 @@ class LMDBEngine:
         self._damaged: set[bytes] = set()
         self._data = path / "data.mdb"
         self._remedy = f"stop this node, then restore a backup or remove the folder {path} to have it backfilled from other nodes"
+        self.limit_memory(MemoryShare())
+
+    def limit_memory(self, memory: MemoryShare) -> None:
+        """Keep the reads and the mapped pages within the free memory."""
+        self._memory = memory
+        self._pages = MappedPages(self._data, memory)
 
     def open(self) -> None:
         """Open or create the environment."""
+        with self._pages.unmapping():
+            self._open()
+
+    def _open(self) -> None:
         self._env = env = open_environment(
             self._path,
             check_all,
@@ -131,7 +144,12 @@ class LMDBEngine:
 
     def close(self) -> None:
         """Close the environment."""
-        self._env.close()
+        with self._pages.unmapping():
+            self._env.close()
+
+    def _resize_map(self, size: int) -> None:
+        with self._pages.unmapping():
+            self._env.set_mapsize(size)
 
     # Writing
 
@@ -167,14 +185,14 @@ class LMDBEngine:
             except lmdb.MapResizedError:
                 # Another process has grown the map.
                 with self._map_lock:
-                    self._env.set_mapsize(0)
+                    self._resize_map(0)
 
     def _grow(self) -> None:
         size = self._env.info()["map_size"]
         if size >= self._map_max_bytes:
             raise BackendUnavailableError(f"{self._path} has reached its limit of {size} bytes")
         with self._map_lock:
-            self._env.set_mapsize(min(size * _GROWTH, self._map_max_bytes))
+            self._resize_map(min(size * _GROWTH, self._map_max_bytes))
 
     def _put_all(self, transaction: Any, records: list[StoredRecord]) -> None:
         infos: dict[str, _StoreInfo] = {}
@@ -190,6 +208,7 @@ class LMDBEngine:
         prefix = _PREFIX.pack(number, slot_of(record.key))
         index_key = prefix + name
         existing = transaction.get(index_key, db=self._records)
+        self._pages.visited()
         # A corrupt record is overwritten by any new write of its key.
         if existing is not None and index_key not in self._damaged and is_valid(prefix, name, existing):
             if bytes(existing[:STAMP_BYTES]) >= stamp_bytes(record.stamp):
@@ -214,6 +233,7 @@ class LMDBEngine:
             if _TIME.unpack_from(key)[0] >= before_ms:
                 break
             transaction.delete(key[_TIME.size :], db=self._records)
+            self._pages.visited()
             # After the last entry the cursor has an empty key.
             present = due.delete() and bool(due.key())
             done += 1
@@ -247,6 +267,7 @@ class LMDBEngine:
             else:
                 present = cursor.next()
             self._swept[info.number] = index_key
+            self._pages.visited()
             done += 1
         return done
 
@@ -258,12 +279,15 @@ class LMDBEngine:
             info = self._place(transaction, store)
             if not info.number:
                 return [None] * len(keys)
-            return [self._find(transaction, store, info, key) for key in keys]
+            budget = ReadBudget(self._memory)
+            return [self._find(transaction, store, info, key, budget) for key in keys]
 
-    def _find(self, transaction: Any, store: str, info: _StoreInfo, key: bytes) -> StoredRecord | None:
+    def _find(self, transaction: Any, store: str, info: _StoreInfo, key: bytes, budget: ReadBudget) -> StoredRecord | None:
         slot, name = _PREFIX.pack(info.number, slot_of(key)), short_name(key, _NAME_MAX_BYTES)
         data = transaction.get(slot + name, db=self._records)
+        self._pages.visited(0 if data is None else len(data))
         if data is not None:
+            budget.add(len(data))
             try:
                 record = decode_record(store, slot, name, data)
             except BackendRefusedError as error:
@@ -294,22 +318,27 @@ class LMDBEngine:
             info = self._place(transaction, store)
             if not info.number:
                 return [(b"", []) for _ in places]
-            records = transaction.cursor(db=self._records)
-            return [self._scan_slot(records, store, info, slot, cursor, count) for slot, cursor in places]
+            records, budget = transaction.cursor(db=self._records), ReadBudget(self._memory)
+            return [self._scan_slot(records, store, info, place, count, budget) for place in places]
 
     def _scan_slot(
-        self, records: Any, store: str, info: _StoreInfo, slot: int, cursor: bytes, count: int
+        self, records: Any, store: str, info: _StoreInfo, place: tuple[int, bytes], count: int, budget: ReadBudget
     ) -> tuple[bytes, list[StoredRecord]]:
         """Return a page of one slot, using the LMDB cursor ``records``. Corrupt records are skipped."""
         found: list[StoredRecord] = []
+        slot, cursor = place
         prefix = _PREFIX.pack(info.number, slot)
         present = records.set_range(prefix + cursor)
         while present and (index_key := bytes(records.key())).startswith(prefix):
             name = index_key[_PREFIX.size :]
             if len(found) >= count:
                 return name, found
+            data = records.value()
+            self._pages.visited(len(data))
+            if bytes(data[:STAMP_BYTES]) > info.floor:
+                budget.add(len(data))
             try:
-                record = decode_record(store, prefix, name, records.value())
+                record = decode_record(store, prefix, name, data)
             except BackendRefusedError as error:
                 self._record_corruption(index_key, error)
             else:
@@ -338,7 +367,7 @@ class LMDBEngine:
             try:
                 transaction = self._env.begin(buffers=True)
             except lmdb.MapResizedError:
-                self._env.set_mapsize(0)
+                self._resize_map(0)
                 transaction = self._env.begin(buffers=True)
             with transaction:
                 yield transaction

@@ -9,10 +9,12 @@ from zope.interface import implementer
 
 from hypercache.errors import BackendError, BackendRefusedError, BackendUnavailableError, ConfigurationError
 from hypercache.interfaces import IStorageBackendFactory
+from hypercache.memory_share import MemoryShare
 from hypercache.slots import slot_of
 from hypercache.storage_tier.backends import postgres_statements as sql
 from hypercache.storage_tier.backends._limits import STORAGE_PART_BYTES, STORAGE_STATEMENT_BYTES, STORAGE_STATEMENT_COUNT
-from hypercache.storage_tier.backends.chunks import CHUNKED, join_chunks, needs_chunking, split_chunks
+from hypercache.storage_tier.backends._read_budget import ReadBudget
+from hypercache.storage_tier.backends.chunks import CHUNKED, chunked_length, join_chunks, needs_chunking, split_chunks
 from hypercache.storage_tier.backends.postgres_session import Session
 from hypercache.storage_tier.backends.threaded import ThreadedBackend
 from hypercache.storage_tier.backends.urls import server_url
@@ -35,6 +37,9 @@ _SCHEMA_LOCK: Final = 0x68_79_70_65_72
 _PARTS: Final = "hypercache_parts"
 _BEFORE_ALL: Final = (-1, b"")
 _READ_AT_ONCE_COUNT: Final = STORAGE_STATEMENT_BYTES // STORAGE_PART_BYTES
+_LISTED_VALUE_BYTES: Final = 4096
+"""The statements READ and SCAN return values up to this size."""
+
 _primary_key: Final = itemgetter(0, 1, 2)
 
 _Row = tuple[Any, ...]
@@ -68,6 +73,11 @@ class PostgresEngine:
         # Position of the current sweep: store, floor, and the last (slot, name).
         self._swept: tuple[str, bytes, tuple[int, bytes]] | None = None
         self._has_chunk_table = True
+        self._memory = MemoryShare()
+
+    def limit_memory(self, memory: MemoryShare) -> None:
+        """Keep the reads within the free memory."""
+        self._memory = memory
 
     def open(self) -> None:
         """Connect, and create missing tables."""
@@ -194,6 +204,7 @@ class PostgresEngine:
 
     def _scan(self, store: str, places: Sequence[tuple[int, bytes]], count: int) -> list[tuple[bytes, list[StoredRecord]]]:
         slots, cursors = (list(column) for column in zip(*places, strict=True))
+        count = max(1, min(count, ReadBudget(self._memory).max_bytes // (_LISTED_VALUE_BYTES * len(places))))
         listed: list[list[tuple[bytes, _Row]]] = [[] for _ in places]
         for place, name, key, *rest in self._reading.execute(sql.SCAN, slots, cursors, store, store, count).fetchall():
             listed[place - 1].append((name, (key if key is not None else name[1:], *rest)))
@@ -206,8 +217,10 @@ class PostgresEngine:
         """Build records by key from rows (key, value if small, length, deadline, stamp), fetching the large values."""
         found: dict[bytes, StoredRecord] = {}
         longer: list[bytes] = []
-        size = 0
+        size, budget = 0, ReadBudget(self._memory)
         for key, value, length, deadline, stamp in rows:
+            if length:
+                budget.add(length)
             if length is None or value is not None:
                 found[key] = _record(store, key, value, deadline, stamp)
                 continue
@@ -220,7 +233,7 @@ class PostgresEngine:
             found |= self._read_longer(store, longer)
         for key, record in found.items():
             if type(record.value) is Encoded and record.value == CHUNKED:
-                found[key] = self._read_chunked(record)
+                found[key] = self._read_chunked(record, budget)
         return found
 
     def _read_longer(self, store: str, keys: list[bytes]) -> dict[bytes, StoredRecord]:
@@ -228,12 +241,14 @@ class PostgresEngine:
         rows = self._reading.execute(sql.READ_LONGER, list(map(slot_of, keys)), list(key_by_name), store).fetchall()
         return {(key := key_by_name[name]): _record(store, key, *rest) for name, *rest in rows}
 
-    def _read_chunked(self, record: StoredRecord) -> StoredRecord:
+    def _read_chunked(self, record: StoredRecord, budget: ReadBudget) -> StoredRecord:
         """Return the record with its chunked value reassembled."""
         name = short_name(record.key, _NAME_MAX_BYTES)
         place = record.store, slot_of(record.key), name, stamp_bytes(record.stamp)
         chunks: list[bytes] = []
         while found := self._reading.execute(sql.READ_PARTS, *place, len(chunks), _READ_AT_ONCE_COUNT).fetchall():
+            if not chunks:
+                budget.add(chunked_length(found[0][0]))
             chunks += [chunk for (chunk,) in found]
         value = join_chunks(chunks)
         if value is None:

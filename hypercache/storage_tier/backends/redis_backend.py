@@ -14,6 +14,7 @@ from zope.interface import implementer
 
 from hypercache.errors import BackendRefusedError, BackendUnavailableError, ConfigurationError
 from hypercache.interfaces import IStorageBackendFactory
+from hypercache.memory_share import MemoryShare
 from hypercache.slots import SLOTS, slot_of
 from hypercache.storage_tier.backends import redis_scripts as lua
 from hypercache.storage_tier.backends._limits import (
@@ -22,7 +23,8 @@ from hypercache.storage_tier.backends._limits import (
     STORAGE_SCRIPT_MAX_BYTES,
     STORAGE_STATEMENT_BYTES,
 )
-from hypercache.storage_tier.backends.chunks import CHUNKED, join_chunks, needs_chunking, split_chunks
+from hypercache.storage_tier.backends._read_budget import ReadBudget
+from hypercache.storage_tier.backends.chunks import CHUNKED, chunked_length, join_chunks, needs_chunking, split_chunks
 from hypercache.storage_tier.backends.threaded import ThreadedBackend
 from hypercache.storage_tier.backends.urls import server_url
 from hypercache.storage_tier.records import STAMP_BYTES, StoredRecord, pack, stamp_bytes, unpack
@@ -88,6 +90,11 @@ class RedisEngine:
         # Remaining work of this collection cycle: the stores, each with its floor to sweep, and the next slot.
         self._round: list[tuple[str, bytes]] = []
         self._next_slot = 0
+        self._memory = MemoryShare()
+
+    def limit_memory(self, memory: MemoryShare) -> None:
+        """Keep the reads within the free memory."""
+        self._memory = memory
 
     def open(self) -> None:
         """Connect."""
@@ -233,15 +240,25 @@ class RedisEngine:
 
     def read(self, store: str, keys: Sequence[bytes]) -> list[StoredRecord | None]:
         """Return the record or tombstone of each key, or None."""
-        if not keys:
-            return []
-        gets = [("GET", _record_name(store, slot_of(key), key)) for key in keys]
-        floor, *found = self._pipelined([("HGET", _FLOORS, store.encode()), *gets])
-        return [self._with_full_value(_above(floor, store, key, data)) for key, data in zip(keys, found, strict=True)]
+        budget = ReadBudget(self._memory)
+        records: list[StoredRecord | None] = []
+        # Each value can be as large as a chunk.
+        count = max(_PARTS_AT_ONCE_COUNT, budget.max_bytes // STORAGE_PART_BYTES)
+        for first in range(0, len(keys), count):
+            some = keys[first : first + count]
+            gets = [("GET", _record_name(store, slot_of(key), key)) for key in some]
+            floor, *found = self._pipelined([("HGET", _FLOORS, store.encode()), *gets])
+            records += [
+                self._with_full_value(_above(floor, store, key, data), budget) for key, data in zip(some, found, strict=True)
+            ]
+        return records
 
-    def _with_full_value(self, record: StoredRecord | None) -> StoredRecord | None:
+    def _with_full_value(self, record: StoredRecord | None, budget: ReadBudget) -> StoredRecord | None:
         """Return the record, with its value reassembled if it is chunked."""
-        if record is None or type(record.value) is not Encoded or record.value != CHUNKED:
+        if record is None or record.value is None:
+            return record
+        if type(record.value) is not Encoded or record.value != CHUNKED:
+            budget.add(len(record.value))
             return record
         name = _chunks_name(record.store, slot_of(record.key), record.key)
         parts: list[bytes] = []
@@ -253,6 +270,8 @@ class RedisEngine:
                 raise BackendUnavailableError(
                     f"redis: the value of {record.key[:64]!r} in {record.store} was replaced as it was read"
                 )
+            if not parts:
+                budget.add(chunked_length(found[0]))
             parts += [chunk for chunk in found if chunk is not None]
         return replace(record, value=value)
 

@@ -17,11 +17,13 @@ from hypercache.interfaces import IStorageBackend
 from hypercache.persistence.io_worker import JournalThread
 from hypercache.storage_tier._limits import STORAGE_FETCH_MAX_COUNT, STORAGE_FETCHES_MAX_COUNT
 from hypercache.storage_tier.backends._limits import STORAGE_WRITES_MAX_BYTES, STORAGE_WRITES_MAX_COUNT
+from hypercache.storage_tier.backends._read_budget import ReadTooLargeError
 from hypercache.storage_tier.records import HEAD_BYTES, StoredRecord, latest
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
+    from hypercache.memory_share import MemoryShare
     from hypercache.net.reactor.interfaces import IReactor
     from hypercache.storage_tier.backends.blocking_api import StorageEngine
 
@@ -50,6 +52,10 @@ class ThreadedBackend:
         # `STORAGE_WRITES_MAX_BYTES` bytes.
         self.waiting_count = 0
         self.commits = 0  # batches committed
+
+    def limit_memory(self, memory: MemoryShare) -> None:
+        """Keep the engine within the free memory of the process."""
+        self._engine.limit_memory(memory)
 
     def open(self) -> Deferred[None]:
         """Start the threads and open the engine."""
@@ -223,6 +229,9 @@ class ThreadedBackend:
 def _fire(done: Deferred[Any], result: Any, error: BaseException | None) -> None:
     if error is None:
         done.callback(result)
+    elif isinstance(error, ReadTooLargeError):
+        # Its traceback holds the values that were loaded.
+        done.errback(Failure(error.with_traceback(None)))
     else:
         done.errback(Failure(error))
 

@@ -26,6 +26,7 @@ from hypercache.resp.parser import RequestParser
 from hypercache.resp.replies import OK, array, bulk, error, nil
 from hypercache.slots import SLOTS
 from hypercache.storage_tier._limits import STORAGE_FETCH_MAX_COUNT
+from hypercache.storage_tier.backends._read_budget import ReadTooLargeError
 from hypercache.storage_tier.records import HEAD_BYTES, MS_SHIFT, StoredRecord, head_of, stamp_bytes
 from hypercache.storage_tier.server.batch_bisect import METADATA_STORE
 from hypercache.wire import ErrorCode
@@ -115,6 +116,8 @@ class ReadHandler:
 
     def _on_failure(self, failure: Any) -> bytes:
         cause = failure.value
+        if isinstance(cause, ReadTooLargeError):
+            return error(TOO_LARGE)
         if not isinstance(cause, BackendError):
             _log.failure("cannot process the backend's result", failure)
         elif cause.retryable:
@@ -151,26 +154,26 @@ class ReadHandler:
 
     def _stamps(self, store: str, keys: list[bytes]) -> Deferred[bytes]:
         _check_count(keys)
-        reading: Deferred[list[StoredRecord | None]] = ensureDeferred(self._read_skipping_corrupt(store, keys))
+        reading: Deferred[list[int | None]] = ensureDeferred(self._read_stamps(store, keys))
         return reading.addCallback(
-            lambda records: array([nil(_RESP) if record is None else bulk(stamp_bytes(record.stamp)) for record in records])
+            lambda stamps: array([nil(_RESP) if each is None else bulk(stamp_bytes(each)) for each in stamps])
         )
 
-    async def _read_skipping_corrupt(self, store: str, keys: list[bytes]) -> list[StoredRecord | None]:
-        """Look up keys. If only some are unreadable, report those as missing so that backfill rewrites them."""
+    async def _read_stamps(self, store: str, keys: list[bytes]) -> list[int | None]:
+        """Look up keys, in parts if their values are large. If only some are unreadable, report those as missing for backfill."""
         try:
             found: list[StoredRecord | None] = await self._backend.read(store, keys)
         except BackendError as error:
             if error.retryable or len(keys) == 1:
                 raise
         else:
-            return found
+            return [None if record is None else record.stamp for record in found]
         half = len(keys) // 2
-        parts: list[list[StoredRecord | None]] = []
+        parts: list[list[int | None]] = []
         refused: BackendError | None = None
         for some in (keys[:half], keys[half:]):
             try:
-                parts.append(await self._read_skipping_corrupt(store, some))
+                parts.append(await self._read_stamps(store, some))
             except BackendError as error:
                 if error.retryable or refused is not None:
                     raise

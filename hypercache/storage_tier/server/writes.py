@@ -10,8 +10,9 @@ from hypercache.changes.message_builder import FLUSH_COMMAND
 from hypercache.changes.record_codec import SETS, value_set
 from hypercache.changes.stamps import deadline_of, is_valid_stamp
 from hypercache.errors import BackendError
+from hypercache.memory_share import MemoryShare
 from hypercache.net.outage_log import Outage
-from hypercache.storage_tier._limits import STORAGE_BATCH_MAX_BYTES
+from hypercache.storage_tier._limits import STORAGE_BATCH_MAX_BYTES, STORAGE_RECORD_BYTES, STORAGE_UNCHECKED_BYTES
 from hypercache.storage_tier.records import StoredRecord
 from hypercache.storage_tier.server.batch_bisect import BatchBisector
 from hypercache.wire import ErrorCode, Extension, Operation, Status
@@ -40,16 +41,23 @@ class WriteHandler:
     """Writes received changes to the backend, and acknowledges each once it is stored.
 
     For the links it takes the role of `hypercache.changes.apply.Applier`.
+
+    Attributes:
+        memory: changes that do not fit are answered with "retry later".
+        held_bytes: the `memory_of` the changes that are accepted and not yet written.
     """
 
     def __init__(self, backend: Any, *, node_id: int, batch: int, wall: Callable[[], float], clock: IReactorTime) -> None:
         self._backend = BatchBisector(backend, node_id=node_id, wall=wall)
+        self.memory = MemoryShare()
+        self.held_bytes = 0
         self._batch = batch  # record count that triggers a write before the socket read ends
         self._buffered: list[tuple[StoredRecord, Answer]] = []
         self._pending_bytes = 0
         self._in_flight: set[Deferred[Any]] = set()
         self._outage = Outage(_log, clock, "the backend is not accepting writes", "the backend is accepting writes again")
         self._rejections = Outage(_log, clock, "the backend rejected a record", "the backend no longer rejects records")
+        self._shortage = Outage(_log, clock, "writes are waiting for memory", "writes are no longer waiting for memory")
         # Counters. `put_off`: changes answered with "retry later"; `refused`: changes that the backend rejected individually.
         self.records = self.put_off = self.refused = 0
 
@@ -62,12 +70,12 @@ class WriteHandler:
         operation = message.operation
         store = message.store or _DEFAULT_STORE
         if operation in SETS:
-            return self._enqueue(_record_of(message, stamp))
+            return self._enqueue(message, stamp)
         if operation == _DELETE:
             if extension.more is not None and extension.more.follows:
                 # Evictions only apply to in-memory replicas.
                 return DONE
-            return self._enqueue(_record_of(message, stamp))
+            return self._enqueue(message, stamp)
         if operation == _EXPIRE:
             # The value is in the backend, so make the sender resend the full record (consistency.md, rule 8).
             return RETRY_LATER
@@ -88,8 +96,23 @@ class WriteHandler:
             else:
                 return REJECTED_SINGLE
         ack: Answer = Deferred()
+        size = sum([memory_of(message) for message, _ in parts])
+        self.held_bytes += size
+        ack.addCallback(self._release, size)
         self._track(self._write_unit(floors, records, ack))
         return ack
+
+    def reserve(self, size: int) -> bool:
+        """Add a change to `held_bytes`, if it fits. The backend copies all changes of a write, and this one once more."""
+        held = self.held_bytes + size
+        if held // STORAGE_UNCHECKED_BYTES > self.held_bytes // STORAGE_UNCHECKED_BYTES:
+            if not self.memory.fits(held + size):
+                self.put_off += 1
+                self._shortage.failed(f"{held} bytes of changes do not fit (memory.limit)")
+                return False
+            self._shortage.worked()
+        self.held_bytes = held
+        return True
 
     def schedule_flush(self) -> None:
         """Write the changes collected from the last socket read."""
@@ -104,8 +127,16 @@ class WriteHandler:
 
     # Internals
 
-    def _enqueue(self, record: StoredRecord) -> Answer:
+    def _release(self, response: ReplicateResponse, size: int) -> ReplicateResponse:
+        self.held_bytes -= size
+        return response
+
+    def _enqueue(self, message: ReplicateData, stamp: int) -> ReplicateResponse | Answer:
+        record, size = _record_of(message, stamp), memory_of(message)
+        if not self.reserve(size):
+            return RETRY_LATER
         ack: Answer = Deferred()
+        ack.addCallback(self._release, size)
         self._buffered.append((record, ack))
         self._pending_bytes += len(record.value) if record.value is not None else 0
         if len(self._buffered) >= self._batch or self._pending_bytes >= STORAGE_BATCH_MAX_BYTES:
@@ -173,6 +204,11 @@ class WriteHandler:
         self.refused += 1
         self._rejections.failed(f"{what}: {error}", LogLevel.error)
         return REJECTED_SINGLE
+
+
+def memory_of(message: ReplicateData) -> int:
+    """Return the memory that the backend needs for a change."""
+    return STORAGE_RECORD_BYTES + len(message.key) + len(message.value)
 
 
 def _record_of(message: ReplicateData, stamp: int) -> StoredRecord:

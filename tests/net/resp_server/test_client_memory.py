@@ -152,6 +152,15 @@ def test_a_large_request_waits_for_memory_until_its_time_is_over() -> None:
     assert wire.value().startswith(b"-ERR the request does not fit")
 
 
+def test_a_waiting_request_is_refused_once_the_keys_have_taken_its_memory() -> None:
+    factory = factory_with()
+    factory.memory.process = process_with(MIB, 40 * MIB)
+    ((_, wire),) = begin_large_requests(factory, 1)
+    factory.memory.process = process_with(MIB, MIB)
+    factory.clock.advance(0.01)
+    assert wire.value().startswith(b"-ERR the request does not fit")
+
+
 def test_a_slow_reader_is_paused_within_its_share_and_gets_every_reply() -> None:
     factory = factory_with()
     client, wire = connected(factory)

@@ -12,7 +12,7 @@ from hypercache.limits import MIB
 from hypercache.net.peers._limits import TRANSFER_MIN_BYTES
 from hypercache.net.streams._limits import TRANSFERS_MAX_COUNT
 from hypercache.net.streams.fragments import ReassemblyBudget
-from hypercache.wire import Capability, ErrorCode, Extension, More
+from hypercache.wire import Capability, ErrorCode, Extension, More, Status
 from hypercache.wire.events import Extended
 from hypercache.wire.extension import Part, encode_extension
 from hypercache.wire.header import EXTENDED_VERSION, frame
@@ -237,3 +237,26 @@ def test_peer_that_drains_its_socket_is_not_silent() -> None:
     assert link.silence(clock.seconds()) == 10
     wire.drain()
     assert link.silence(clock.seconds()) == 0
+
+
+def with_memory(link: PeerLink, *, free: int, idle: int = 100 * MIB) -> None:
+    link.factory.memory.fits, link.factory.memory.may_fit = free.__ge__, idle.__ge__
+
+
+@pytest.mark.parametrize(("free", "promised", "is_taken"), [(MIB // 2, 0, False), (2 * MIB, 2 * MIB, False), (2 * MIB, 0, True)])
+def test_a_single_change_is_retried_unless_it_fits(free: int, promised: int, *, is_taken: bool) -> None:
+    pair = Pair()
+    with_memory(pair.far, free=free)
+    pair.far.factory.memory.promised_bytes = lambda: promised
+    pair.ask(bytes(MIB))
+    pair.settle()
+    assert [answer.status for answer in pair.answers] == [Status.SUCCESS if is_taken else Status.RETRY_LATER]
+
+
+@pytest.mark.parametrize(("idle", "code"), [(2 * MIB, ErrorCode.MESSAGE_TOO_LARGE), (4 * MIB, ErrorCode.RATE_LIMITED)])
+def test_a_forwarded_command_fails_only_if_the_keys_leave_no_room_for_it(idle: int, code: ErrorCode) -> None:
+    pair = Pair()
+    with_memory(pair.far, free=MIB, idle=idle)
+    pair.command(bytes(MIB))
+    pair.settle()
+    assert ([answer.error_code for answer in pair.answers], pair.got) == ([code], [])

@@ -239,3 +239,30 @@ def test_random_loads_never_reach_the_limit(seed: int) -> None:
         process.write(rng.randrange(2 * MIB))
         assert process.resident_bytes() < LIMIT
     assert process.used > 80 * MIB
+
+
+def test_a_lowered_limit_evicts_only_what_it_must_however_slow_that_is() -> None:
+    process = Process(limit=1024 * MIB).fill()
+    process.budget.resize(LIMIT)
+    while process.used > process.key_limit:
+        process.used -= MIB
+        process.now += 0.1
+        process.check()
+    assert process.fill().used == pytest.approx(Process().fill().used, abs=15 * MIB)
+    assert process.resident_bytes() < process.budget.levels.ceiling
+
+
+@pytest.mark.parametrize("limit", [0, 1024 * MIB])
+def test_a_raised_limit_lifts_that_on_the_keys(limit: int) -> None:
+    process = Process().fill()
+    process.budget.resize(limit)
+    assert process.key_limit == 0
+
+
+def test_the_limit_of_a_buffer_follows_the_free_memory() -> None:
+    process = Process()
+    process.check()
+    assert (process.budget.buffer_bytes, process.budget.is_exhausted) == (132 * MIB, False)
+    process.other = 264 * MIB
+    process.check()
+    assert (process.budget.buffer_bytes, process.budget.is_exhausted) == (3 * MIB, True)
