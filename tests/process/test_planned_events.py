@@ -123,18 +123,25 @@ def test_a_restart_of_all_nodes_keeps_all_keys_by_default(cluster: ProcessCluste
 
 def test_a_cluster_stops_at_once_and_starts_one_node_at_a_time(cluster: ProcessCluster) -> None:
     nodes = form_with_keys(cluster, "persistence.mode=none", keys=100)
-    with nodes[0].client() as client:
-        client.execute_command("HYPERCACHE.STORE", "CREATE", "quorum", "LEVEL", "quorum")
-        assert client.execute_command("SELECT", "quorum") and client.set("k", "v")
+    first, second, third = nodes
+
+    def reports(verdict: str, text: str) -> bool:
+        health = first.page("/cluster")["health"]
+        return health["verdict"] == verdict and text in str(health)
+
     cluster.stop(1, 2, 3)
-    for node in nodes:
-        node.start()
-        node.wait_ready()
-        assert node is not nodes[0] or not node.is_ready()
-    # The quorum store has lost its data and needs ACCEPT-LOSS; that keeps no node from serving the other stores.
+    first.start()
+    first.wait_ready()
+    assert not first.is_ready()
+    second.start()
+    wait_until(lambda: reports("unavailable", "node-3 may have acknowledged writes"), what="a report of the waiting slots")
+    with first.client() as client, pytest.raises(redis.exceptions.ClusterDownError, match="waits for node-3"):
+        client.get("key:1")
+    # With the last holder, no further copy can return. So the slots are served, and the loss is reported.
+    third.start()
     cluster.wait_ready(1, 2, 3)
-    wait_until(lambda: "ACCEPT-LOSS" in str(nodes[0].page("/cluster")["health"]), what="a report of the lost slots")
-    assert nodes[0].page("/cluster")["health"]["verdict"] == "unavailable"
+    wait_until(lambda: reports("degraded", "all copies of 16,384 slots were lost"), what="a report of the lost slots")
+    assert key_counts(nodes) == [0] * 3
 
 
 def test_a_rolling_restart_returns_no_errors(cluster: ProcessCluster) -> None:
@@ -190,7 +197,8 @@ def test_a_first_node_that_founded_its_cluster_again_stops_serving_when_members_
     cluster.resume(2, 3)
     wait_until(lambda: not first.is_ready(), what="the discovery of the fork")
     assert "founded a second cluster" in first.page("/health/ready")["reason"]
-    with first.client() as client, pytest.raises(redis.exceptions.ClusterDownError):
-        wait_until(lambda: client.get("key:1"), what="the refusal of reads")
+    for command in (("GET", "key:1"), ("SET", "key:1", "v"), ("DBSIZE",), ("EVAL", "return redis.call('GET', 'key:1')", 0)):
+        with first.client() as client, pytest.raises(redis.exceptions.ClusterDownError, match="founded a second cluster"):
+            client.execute_command(*command)
     wait_until(lambda: "is down" in others[0].log.read_text() + others[1].log.read_text(), what="a failover")
     assert key_counts(others) == [300] * 2

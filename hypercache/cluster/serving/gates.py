@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING
 
-from hypercache.serving import Event, Request, StoreKind
+from hypercache.serving import Event, Request, StoreKind, Verdict
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -20,10 +20,10 @@ if TYPE_CHECKING:
 
 
 def gate_slots(serving: Serving, groups: SyncGroups) -> None:
-    """Hold the commands on ``quorum`` and ``async`` stores, by taking their slots away from the engines."""
+    """Take the slots of ``quorum`` and ``async`` stores from the engines, so that the router holds or refuses their commands."""
 
     def apply(_: Event) -> None:
-        must_hold = serving.holds(StoreKind.RING, Request.READ)
+        must_hold = serving.decide(StoreKind.RING, Request.READ).verdict is not Verdict.SERVE
         if must_hold and not groups.holding:
             groups.hold()
         elif groups.holding and not must_hold:
