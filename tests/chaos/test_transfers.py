@@ -60,7 +60,7 @@ class Bank:
             (source, target), entry = rng.sample(ACCOUNTS, 2), b"%0200d" % self.transfers
             changes = [("DECRBY", source, 7), ("RPUSH", JOURNAL, entry), ("EXPIRE", JOURNAL, 999), ("INCRBY", target, 7)]
             *_, result = await connection.ask_many([("MULTI",), *changes, ("INCR", COUNT), ("EXEC",)])
-            if isinstance(result, list) and await connection.ask("WAIT", 1, 200) in (1, 2):
+            if isinstance(result, list):
                 self.confirmed.append(entry)
 
     async def _audit(self, connection: Connection, rng: random.Random) -> None:
@@ -87,9 +87,9 @@ def test_transfers_keep_their_sum_and_confirmed_ones_survive(tmp_path: Path, fau
             others = [node for node in cluster.nodes if node is not primary]
             bank = Bank(cluster)
             await bank.progress()
-            # The primary goes on for a moment with writes that no replica gets.
+            # The primary goes on for a moment with writes that no replica gets. It acknowledges none of them.
             cluster.wires.set(cluster.ways({primary.number}), BLOCKED)
-            assert await ask(primary, "SET", "{bank}unreplicated", "v") == b"OK"
+            assert str(await ask(primary, "SET", "{bank}unreplicated", "v")).startswith("UNKNOWN")
             assert await ask(primary, "SAVE") == b"OK"
             if fault == "kill":
                 primary.kill()

@@ -144,7 +144,7 @@ def test_a_node_that_hangs_is_replaced_and_does_not_reply_ok(tmp_path: Path, sta
     key = key_of(primary, "hang")
     assert run(primary, ("DEBUG", "SLEEP", 3), ("SET", key, "kept"), transaction=True) == [b"OK", True]
     assert not failovers(cluster)
-    with pytest.raises(redis.ResponseError, match="UNKNOWN a failover may have replaced"):
+    with pytest.raises(redis.ResponseError, match="UNKNOWN the replicas have not confirmed"):
         run(primary, ("SET", key, "before"), ("DEBUG", "SLEEP", 9), ("SET", key, "after"))
     assert failovers(cluster) == 1
 
@@ -194,7 +194,7 @@ def test_a_freeze_during_slow_work_causes_a_failover_and_no_ok(tmp_path: Path, s
             assert run(other, ("GET", key)) == [None]
         finally:
             primary.resume()
-        with pytest.raises(redis.ResponseError, match="UNKNOWN a failover may have replaced"):
+        with pytest.raises(redis.ResponseError, match="UNKNOWN the replicas have not confirmed"):
             slow.result(PATIENCE_SECONDS)
 
 

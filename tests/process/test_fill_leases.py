@@ -105,5 +105,5 @@ def test_a_raft_store_refuses_leases(start_node: Callable[..., NodeProcess]) -> 
         client.execute_command("HYPERCACHE.STORE", "CREATE", "ledger", "LEVEL", "raft")
         client.execute_command("SELECT", "ledger")
         for command in ((FETCH, "k", 1000, "BLOCK", 0), ("EVAL", f"return redis.call('{FETCH}', KEYS[1], 1000)", 1, "k")):
-            with pytest.raises(redis.ResponseError, match="fill leases require a store of level async"):
+            with pytest.raises(redis.ResponseError, match="fill leases require a store of level quorum or async"):
                 client.execute_command(*command)

@@ -83,6 +83,11 @@ def confirm(cluster: ProcessCluster, number: int, commands: Iterable[Command], r
     return replies
 
 
+def assert_unconfirmed(cluster: ProcessCluster, primary: int, commands: Iterable[Command]) -> None:
+    """Check that the last command runs at a primary that has just lost its replicas, and is not acknowledged."""
+    assert str(run(cluster, primary, commands)[-1]).startswith("UNKNOWN the replicas have not confirmed")
+
+
 def for_keys(name: str, *arguments: object, keys: Iterable[str] = KEYS) -> list[Command]:
     return [(name, key, *arguments) for key in keys]
 
@@ -157,7 +162,7 @@ def test_an_outage_of_all_links_tears_no_transaction(cluster: ProcessCluster, is
     primary = form_bank(cluster, "persistence.mode=log" if is_killed else "persistence.mode=none")
     second, third = others(primary)
     cluster.partition(NODES, NODES)
-    assert run(cluster, primary, transfer("a", "b", 30))[-1] == [70, 130]
+    assert_unconfirmed(cluster, primary, transfer("a", "b", 30))
     if is_killed:
         assert cluster.ask(primary, "SAVE") == b"OK"
         cluster.kill(primary)
@@ -188,7 +193,7 @@ def test_a_node_that_is_cut_off_refuses_to_flush_an_unsharded_store(cluster: Pro
 def test_a_flush_is_discarded_with_its_transaction(cluster: ProcessCluster) -> None:
     primary = form_bank(cluster)
     cluster.partition([primary], others(primary))
-    assert run(cluster, primary, [("MULTI",), ("FLUSHDB",), ("SET", "a", 300), ("EXEC",)])[-1] == [b"OK", b"OK"]
+    assert_unconfirmed(cluster, primary, [("MULTI",), ("FLUSHDB",), ("SET", "a", 300), ("EXEC",)])
     wait_in_sync(cluster, *others(primary))
     assert confirm(cluster, others(primary)[0], [("SET", "after", 100)], replicas=1) == [b"OK"]
     settle(cluster)
@@ -234,7 +239,7 @@ def test_a_discarded_swap_does_not_stall_the_other_nodes(cluster: ProcessCluster
     keys = fill(cluster, primary, "key", 100_000)
     confirm(cluster, primary, [("SET", "a", 100)])
     cluster.partition([primary], others(primary))
-    assert cluster.ask(primary, "SWAPDB", 0, 1) == b"OK"
+    assert_unconfirmed(cluster, primary, [("SWAPDB", 0, 1)])
     wait_in_sync(cluster, *others(primary))
     assert confirm(cluster, others(primary)[0], [("INCR", "a")], replicas=1) == [101]
     clients, pauses = [cluster.client(number) for number in others(primary)], []

@@ -62,22 +62,28 @@ def id_of(node: NodeProcess) -> bytes:
 
 
 def test_slots_without_a_live_replica_fail_and_are_restored_from_storage(tier: ProcessCluster) -> None:
-    nodes = [tier.add("replication.replicas=1", "raft.out_after=5") for _ in range(3)]
+    nodes = [tier.add("replication.replicas=1") for _ in range(3)]
     tier.add(role="storage")
     wait_for_members(nodes[0], 3)
     wait_for_tier(*nodes)
-    victim = nodes[2]
+    victim, victim_id = nodes[2], id_of(nodes[2])
     with client_of(nodes[0]) as client:
+
+        def is_refused() -> bool:
+            return any("waits for node" in line for line in wrong(client, 100))
+
         fill(client, COUNT)
         wait_for_tier(*nodes)
         victim.kill()
-        wait_until(lambda: any("not served" in line for line in wrong(client, 100)), what="slots that are refused")
+        wait_until(is_refused, what="slots that are refused")
         # The node restarts with only its identity.
         forget(victim)
         restarted(victim)
         wait_until(lambda: not wrong(client, COUNT), what="all keys after the node's return")
-        # The node dies permanently, and other nodes take over its slots.
+        # The node dies permanently. Its queue may have acknowledged writes, so only its removal gives its slots to other nodes.
         victim.kill()
+        wait_until(is_refused, what="slots that are refused again")
+        assert client.execute_command("HYPERCACHE.NODE", "REMOVE", victim_id) == b"OK"
         wait_until(lambda: not wrong(client, COUNT), what="all keys at other nodes")
         wait_for_members(nodes[0], 2)
         assert client.set("k0", "again")
