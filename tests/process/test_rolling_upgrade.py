@@ -23,7 +23,7 @@ pytestmark = [pytest.mark.process, pytest.mark.trial]
 
 RELEASE_5, RELEASE_6, PREVIOUS_RELEASE = released_source.COMMITS[4], released_source.COMMITS[5], released_source.COMMITS[-1]
 HELD = {"HYPERCACHE_CLUSTER_MAX_FEATURE_LEVEL": str(LOWEST_LEVEL)}
-STORES = ("default", "safe", "logged")
+STORES = ("default", "named", "logged")
 WRITE_PAUSE_SECONDS = 0.01
 
 
@@ -121,12 +121,15 @@ def restart(node: Node, environment: dict[str, str], nodes: list[Node]) -> None:
         until(lambda each=each: in_sync(each, len(nodes)))
 
 
-def old_cluster(start: Callable[..., Node], old: dict[str, str], setting: str = "raft.snapshot_after=4096") -> list[Node]:
+def old_cluster(
+    start: Callable[..., Node], old: dict[str, str], setting: str = "raft.snapshot_after=4096", level: str = "async"
+) -> list[Node]:
+    """Start three nodes with the `STORES`. If ``named`` has the level ``quorum``, only a full stop can upgrade them."""
     first = start("a", settings=["persistence.mode=log", setting], environment=old)
     nodes = [first, *(start(name, join=[first], settings=first.settings, environment=old) for name in "bc")]
     until(lambda: all(in_sync(each, 3) for each in nodes))
     with first.client() as client:
-        client("HYPERCACHE.STORE", "CREATE", "safe", "LEVEL", "quorum")
+        client("HYPERCACHE.STORE", "CREATE", "named", "LEVEL", level)
         client("HYPERCACHE.STORE", "CREATE", "logged", "LEVEL", "raft")
     return nodes
 
@@ -283,9 +286,12 @@ def test_a_node_that_skips_a_release_is_refused_and_can_return(start: Callable[.
     check(c, "old", "meanwhile")
 
 
-def test_differing_copies_of_a_killed_cluster_keep_all_acknowledged_writes(start: Callable[..., Node], release: Release) -> None:
+@pytest.mark.parametrize(("level", "raised_to"), [("async", LOWEST_LEVEL), ("quorum", FEATURE_LEVEL)])
+def test_differing_copies_of_a_killed_cluster_keep_all_acknowledged_writes(
+    start: Callable[..., Node], release: Release, level: str, raised_to: int
+) -> None:
     old = release(RELEASE_5)
-    nodes = a, b, c = old_cluster(start, old, "persistence.fsync=always")
+    nodes = a, b, c = old_cluster(start, old, "persistence.fsync=always", level)
     proxy = start("proxy", role="proxy", join=nodes, environment=old)
     c.kill()
     until(lambda: any(each["state"] == "down" for each in a.json("/status")["members"]))
@@ -301,8 +307,8 @@ def test_differing_copies_of_a_killed_cluster_keep_all_acknowledged_writes(start
     b.environment = {}
     b.start()
     until(lambda: all(each.http("/health/ready") for each in nodes))
-    # The proxy is still down.
-    assert levels(*nodes) == {LOWEST_LEVEL}
+    # The proxy is still down, so the level rises only as far as the stores require.
+    assert levels(*nodes) == {raised_to}
     assert_kept(c, acknowledged)
     assert not any(each["lost_at"] for each in a.json("/stats")["losses"].values())
 
