@@ -30,6 +30,12 @@ def cluster(tmp_path_factory):
         yield with_proxy(cluster)
 
 
+def make_async(cluster):
+    """Let the default store reply before replication, so that WAIT has to count its copies."""
+    assert cluster.ask(NODE, "HYPERCACHE.STORE", "SET", "default", "LEVEL", "async") == b"OK"
+    return cluster
+
+
 def key_of(cluster, number):
     """Return a key whose primary is the given node."""
     node_id = cluster.ask(number, "HYPERCACHE.CLUSTER", "MYID")
@@ -86,7 +92,7 @@ def test_wait_on_a_store_of_a_higher_level_reports_the_replicas_that_a_commit_ne
 @pytest.mark.trial
 def test_a_proxy_confirms_no_write_of_a_node_that_has_failed_since(tmp_path):
     with ProcessCluster(tmp_path, "persistence.mode=none") as cluster:
-        client, key = with_proxy(cluster).client(PROXY), key_of(cluster, 3)
+        client, key = make_async(with_proxy(cluster)).client(PROXY), key_of(cluster, 3)
         assert "appendonly is disabled" in str(client.ask("WAITAOF", 1, 0, 0))
         assert client.ask("SET", key, 1) == b"OK"
         cluster.kill(3)
@@ -99,6 +105,7 @@ def test_a_proxy_confirms_no_write_of_a_node_that_has_failed_since(tmp_path):
 def test_a_client_that_disconnects_behind_an_endless_wait_is_released(tmp_path):
     with ProcessCluster(tmp_path, "cluster.sharding=off") as cluster:
         cluster.form()
+        make_async(cluster)
         key = KEYS[0]
 
         def primaries():
