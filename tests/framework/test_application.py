@@ -128,7 +128,7 @@ react(main)
 ALLOWED = {
     *("framework", "net", "wire", "config", "interfaces", "plugins", "core", "values", "cluster_state"),
     *("version", "errors", "limits", "releases", "backoff", "token_bucket", "listeners", "waiters", "masking", "levels", "slots"),
-    "private_files",
+    *("private_files", "memory_share"),
     *("_hook_results", "_tasks"),
 }
 """The compiled core is one module, and imports ``values``. Of ``cluster_state``, certificates need the ids of workers."""

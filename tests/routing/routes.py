@@ -1,6 +1,7 @@
 """Routers with stub rings and stub links, to test command forwarding. There is no membership, Raft or replication."""
 
 import random
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred
@@ -8,6 +9,8 @@ from twisted.internet.task import Clock
 
 from hypercache.errors import DeadlineError, LinkLostError
 from hypercache.limits import FORWARD_BATCH_BYTES
+from hypercache.memory_share import MemoryShare
+from hypercache.net.streams.fragments import ReassemblyBudget
 from hypercache.resp import RequestParser, ServerContext, Session, built_in_commands, engine_for
 from hypercache.resp.parameters import Parameters
 from hypercache.ring import RingMember, SlotTable, View
@@ -59,6 +62,7 @@ class Wire:
         self.context: Any = Context()
         self.frames: list[Message] = []
         self.answered = 0
+        self.factory = SimpleNamespace(memory=MemoryShare(), parts=ReassemblyBudget())
         # There is no replication here, so nothing needs buffering.
         self.kept = self
         self.conn = self.greeting = None

@@ -24,6 +24,7 @@ class Link:
 
     outgoing = departures = SimpleNamespace(writable=True, waiting_bytes=0)
     is_late = reports_positions = ended = False
+    held_bytes = 0
 
     def __init__(self, node: Node) -> None:
         self.told = node.server.channels.key_ready

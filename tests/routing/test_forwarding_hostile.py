@@ -24,7 +24,7 @@ class Link:
         self.outgoing = self.departures = self
         self.writable = self.connected_now = self.usable = True
         self.is_late = self.reports_positions = False
-        self.waiting_bytes = 0
+        self.waiting_bytes = self.held_bytes = 0
         self.longest = longest
 
     def carries(self, message_type: int) -> int:

@@ -22,7 +22,7 @@ class Link:
 
     extended = usable = writable = True
     is_late = reports_positions = ended = False
-    waiting_bytes = 0
+    waiting_bytes = held_bytes = 0
     greeting = None
 
     def __init__(self, net: RouterNet, take: Callable[[Any], None]) -> None:

@@ -118,13 +118,13 @@ def test_uncommon_records_are_handled_correctly(replica: Replica) -> None:
     assert {key: replica.store.get(key) for key in (b"b", b"c", b"ahead", b"single")} == {
         b"b": b"v",
         b"c": b"v",
-        b"ahead": None,
+        b"ahead": b"v",
         b"single": b"v",
     }
     other: Any = replica.keyspace.by_name("db1")
     assert other.get(b"d") == b"v"
-    assert [answers[number] for number in (1, 3)] == [TOGETHER, TOGETHER]
-    assert {number: answers[number].status for number in (2, 4, 5)} == {2: Status.RETRY_LATER, 4: Status.SUCCESS, 5: Status.SUCCESS}
+    assert [answers[number] for number in (1, 2, 3)] == [TOGETHER] * 3
+    assert {number: answers[number].status for number in (4, 5)} == {4: Status.SUCCESS, 5: Status.SUCCESS}
 
 
 def test_received_records_are_journaled_and_reported(replica: Replica) -> None:

@@ -47,14 +47,14 @@ def test_nothing_is_written_if_the_link_is_lost_halfway(start: Callable[..., Nod
     storage = StorageNode(reactor)
     node = start(storage)
     transaction(node, range(250), bytes(50_000))
-    node.until(lambda: storage.units._parts)
+    node.until(lambda: storage.intake.held_bytes)
     node.links[100].cut()
     reactor.turn(1)
     assert not values(storage)
     node.links[100] = storage.link()
     node.queue.go()
     node.level()
-    assert (len(values(storage)), storage.units._parts) == (250, {})
+    assert (len(values(storage)), storage.units._units, storage.intake.held_bytes) == (250, {}, 0)
 
 
 def test_a_transaction_stays_whole_if_a_later_one_replaces_one_of_its_keys(
