@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.resp.blobs import Blob
-from hypercache.resp.metadata.allocations import SMALL_VALUE_BYTES, Allocates, Extent, keys_in, total
+from hypercache.resp.metadata.allocations import Allocates, Extent
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -14,7 +14,7 @@ _SEARCH_FACTOR: Final = 3
 """A path that can match many values also needs an object for each match."""
 
 _SAMPLES_COUNT: Final = 16
-_SAMPLE_BYTES: Final = SMALL_VALUE_BYTES // _SAMPLES_COUNT
+_SAMPLE_BYTES: Final = 512
 _ROOTS: Final = (b"$", b".")
 
 
@@ -28,19 +28,19 @@ def declaration(name: str, keys: tuple[int, int, int], *, is_stored: bool) -> Al
         if is_root and name in ("json.del", "json.forget"):
             return Extent()
         is_search = any(b"*" in each or b".." in each or b"?" in each or b":" in each for each in request[2:] if each[:1] in _ROOTS)
-        for key in keys_in(request, positions):
+        for key in request[positions]:
             if type(blob := store.stored(key)) is Blob:
                 size, count = _extent(len(blob), blob.read)
                 is_decoded = not is_root or name not in ("json.get", "json.set")
                 extents.append(Extent(size, is_decoded * count * (_SEARCH_FACTOR if is_search else 1)))
-        return total(extents)
+        return Extent(sum(each.size for each in extents), sum(each.strings for each in extents))
 
     return Allocates(select, _COPIES_COUNT + is_stored, _VALUE_BYTES, is_stored=is_stored)
 
 
 def _extent(size: int, read: Callable[[int, int], bytes]) -> Extent:
     """Estimate the number of values in a text from the punctuation in some samples."""
-    if size <= SMALL_VALUE_BYTES:
+    if size <= _SAMPLES_COUNT * _SAMPLE_BYTES:
         return Extent(size, size // 16)
     sample = b"".join([read(index * (size // _SAMPLES_COUNT), _SAMPLE_BYTES) for index in range(_SAMPLES_COUNT)])
     return Extent(size, (len(sample) - len(sample.translate(None, b",[{"))) * size // len(sample))
