@@ -58,12 +58,15 @@ if TYPE_CHECKING:
     from hypercache.resp.glob import Glob
     from hypercache.resp.lua.cache import Script, ScriptCache
     from hypercache.resp.lua.runner import Scripting, ScriptRun
+    from hypercache.resp.metadata.allocations import Allocates
     from hypercache.resp.parser import RequestParser
     from hypercache.resp.pubsub.channels import Channels
     from hypercache.resp.pubsub.held_messages import HeldMessages
     from hypercache.resp.pubsub.remote import NoRemoteChannels
     from hypercache.resp.pubsub.tracking import Trackers, Tracking
     from hypercache.resp.session import Session
+    from hypercache.resp.state._command_memory import CommandMemory
+    from hypercache.resp.state.admission import CommandAdmission
     from hypercache.resp.state.cluster import ClusterServices
     from hypercache.resp.state.stats import ServerStats
     from hypercache.resp.stats.histogram import Durations
@@ -118,6 +121,7 @@ if TYPE_CHECKING:
     keyspace: list[contracts.KeyspaceLike[Store]] = [cast("Keyspace", ...)]
     histogram: list[contracts.HistogramLike] = [cast("Durations", ...)]
     blocks: list[contracts.BlocksLike] = [cast("Blocks", ...)]
+    allocates: list[contracts.AllocatesLike] = [cast("Allocates", ...)]
     command: list[contracts.CommandLike[Session]] = [cast("Command", ...)]
     grants: list[contracts.GrantsLike] = [cast("Grants", ...)]
     permissions: list[contracts.PermissionsLike] = [cast("Permissions", ...)]
@@ -146,6 +150,8 @@ if TYPE_CHECKING:
     script_cache: list[contracts.ScriptCacheLike] = [cast("ScriptCache", ...)]
     scripting: list[contracts.ScriptingLike] = [cast("Scripting", ...)]
     scheduler: list[contracts.SchedulerLike[Session]] = [cast("ScriptScheduler", ...)]
+    command_memory: list[contracts.CommandMemoryLike] = [cast("CommandMemory", ...)]
+    admission: list[contracts.AdmissionLike] = [cast("CommandAdmission", ...)]
     server: list[contracts.ServerLike[Store, Session, Command]] = [cast("ServerContext", ...)]
     client_protocol: list[contracts.ClientProtocolLike] = [cast("ClientProtocol", ...)]
     ring: list[contracts.RingLike] = [cast("RingView", ...)]
