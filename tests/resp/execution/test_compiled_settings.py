@@ -291,14 +291,15 @@ def test_slow_log_with_a_high_threshold_has_long_compiled_commands() -> None:
     assert b"zunionstore" in client.run("slowlog", "get", 1)
 
 
-def test_events_reach_a_subscribed_writer_before_its_reply() -> None:
+def test_events_reach_a_subscribed_writer_after_its_reply() -> None:
     replies = []
     for client in (PythonClient(), EngineClient()):
         client.server.config.events.classes = "E$"
         client.raw(requests("hello 3; subscribe __keyevent@0__:set"))
         replies.append(client.raw(requests("set a 1; multi; set b 1; exec")))
     assert replies[0] == replies[1]
-    assert replies[0].startswith(b">3\r\n$7\r\nmessage")
+    event = b">3\r\n$7\r\nmessage\r\n$18\r\n__keyevent@0__:set\r\n$1\r\n%b\r\n"
+    assert replies[0] == b"+OK\r\n" + event % b"a" + b"+OK\r\n+QUEUED\r\n*1\r\n+OK\r\n" + event % b"b"
 
 
 def test_events_follow_subscriptions_and_the_mapping_of_databases() -> None:

@@ -111,6 +111,7 @@ def test_mapped_store_has_the_channels_of_its_number_and_its_name(store, label, 
         remote = ClusterPubSub(publisher.server.channels, Clock(), on_prefix_interest=print, on_tracked_keys=print)
         link = Mock(send=lambda sent: subscriber.server.channels.publish_local(sent.kind, sent.channel, sent.message))
         link.extended, link.conn = False, None
+        remote.link_up(link)
         subscriber.server.channels.remote.count_changed = lambda name, count: remote._on_interests(
             link, Interests((Interest(name[0], count, name[1]),))
         )
