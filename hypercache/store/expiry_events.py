@@ -102,7 +102,8 @@ def _publish(store: Store, key: bytes, stamp: int) -> None:
 
 
 def _on_commit(store: Store, key: bytes, stamp: int, is_committed: bool) -> None:
-    if is_committed and (store.owned is None or store.owned[slot_of(key)]):
+    # Also if a planned change has moved the slot meanwhile, because the new primary would repeat the event.
+    if is_committed:
         _replicate(store, key, stamp)
 
 
