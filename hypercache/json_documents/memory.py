@@ -1,5 +1,6 @@
 """The memory that a JSON command needs: mostly that of the Python objects for the values that it decodes."""
 
+import re
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.resp.blobs import Blob
@@ -12,6 +13,9 @@ _COPIES_COUNT: Final = 5
 _VALUE_BYTES: Final = 200
 _SEARCH_FACTOR: Final = 3
 """A path that can match many values also needs an object for each match."""
+
+_SLICE: Final = re.compile(rb"\[(-?\d{1,18})?:(-?\d{1,18})?\]")
+_SHORT_SLICE_MAX_COUNT: Final = 1000
 
 _SAMPLES_COUNT: Final = 16
 _SAMPLE_BYTES: Final = 512
@@ -27,7 +31,7 @@ def declaration(name: str, keys: tuple[int, int, int], *, is_stored: bool) -> Al
         is_root = all(each in _ROOTS for each in request[2 : 3 if name == "json.set" else None])
         if is_root and name in ("json.del", "json.forget"):
             return Extent()
-        is_search = any(b"*" in each or b".." in each or b"?" in each or b":" in each for each in request[2:] if each[:1] in _ROOTS)
+        is_search = any(_matches_many(each) for each in request[2:] if each[:1] in _ROOTS)
         for key in request[positions]:
             if type(blob := store.stored(key)) is Blob:
                 size, count = _extent(len(blob), blob.read)
@@ -36,6 +40,17 @@ def declaration(name: str, keys: tuple[int, int, int], *, is_stored: bool) -> Al
         return Extent(sum(each.size for each in extents), sum(each.strings for each in extents))
 
     return Allocates(select, _COPIES_COUNT + is_stored, _VALUE_BYTES, is_stored=is_stored)
+
+
+def _matches_many(path: bytes) -> bool:
+    """Return whether a path can match many values. One short slice, as for a page of an array, does not."""
+    if b"*" in path or b".." in path or b"?" in path:
+        return True
+    if path.count(b":") == 1 and (found := _SLICE.search(path)):
+        start, end = int(found[1] or 0), int(found[2] or 0)
+        is_from_end = end < 0 or not found[2]
+        return (start < 0) != is_from_end or end - start > _SHORT_SLICE_MAX_COUNT
+    return b":" in path
 
 
 def _extent(size: int, read: Callable[[int, int], bytes]) -> Extent:

@@ -138,9 +138,10 @@ xclaim: stream read d 0 1-1
 xautoclaim: stream read d 0 0 COUNT 100000
 xinfo|stream: stream FULL COUNT 0, stream
 json.get json.resp json.type json.arrlen json.objlen json.objkeys json.strlen json.clear json.del json.forget: json $, json $..*
+json.get json.del json.clear: json $[0:2]
 json.mget json.toggle json.arrpop: json $..*
 json.debug: MEMORY json $..*
-json.set json.merge json.mset: new $ @text, json $[0] 1, json $..a 1
+json.set json.merge json.mset: new $ @text, json $[0] 1, json $..a 1, json $[0:2] 1
 json.arrappend json.arrindex json.numincrby json.nummultby json.numpowby: json $ 1, json $..* 1
 json.strappend: json $..* "x"
 json.arrinsert json.arrtrim: json $ 0 1
@@ -285,6 +286,20 @@ def test_restore_counts_a_compressed_payload_by_its_content() -> None:
     assert client.run("RESTORE", "k", 0, payload) == REFUSED
     limit(client, 80 * MIB)
     assert client.run("RESTORE", "k", 0, payload) == OK
+
+
+@pytest.mark.parametrize(
+    ("path", "is_short"),
+    [
+        *((path, True) for path in ("$[0:2]", "$[:10]", "$[5000:5010]", "$[-10:]", "$[-20:-10]")),
+        *((path, False) for path in ("$[:]", "$[1:]", "$[0:-1]", "$[-9000:9000]", "$[0:5000]", "$[0:9][0:9]", "$[0:2].*")),
+    ],
+)
+def test_a_short_slice_of_a_json_array_counts_as_one_element(path: str, is_short: bool) -> None:
+    client = EngineClient(table=TABLE)
+    client.run("JSON.SET", "k", "$", json.dumps([1] * 20_000))
+    limit(client, 8 * MIB)
+    assert (client.run("JSON.GET", "k", path) != REFUSED) == is_short
 
 
 def test_sort_counts_the_values_of_its_patterns() -> None:
