@@ -146,6 +146,7 @@ def reported(verb: str, *, as_json: bool, to_stderr: bool = False) -> Iterator[t
         for note in report.notes:
             click.echo(f"note: {note}", err=to_stderr)
         for each in result["omitted"]:
-            click.echo(f"left out ({each['count']:,}): {each['reason']}; for example {', '.join(each['examples'])}", err=to_stderr)
+            examples = f"; for example {', '.join(each['examples'])}" if each["examples"] else ""
+            click.echo(f"left out ({each['count']:,}): {each['reason']}{examples}", err=to_stderr)
     if report.omitted:
         sys.exit(_EXIT_INCOMPLETE)

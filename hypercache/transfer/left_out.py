@@ -1,6 +1,6 @@
 """Names what an import leaves out, besides whole keys.
 
-A *note* is for what clients do not miss, or can provide again. Anything else is an omission, and the exit status is 3.
+A *note* is for what clients do not miss, or provide again by themselves. Anything else is an omission, and the exit status is 3.
 """
 
 import struct
@@ -36,11 +36,10 @@ _SCRIPTS_FIELD: Final = b"lua"
 _NOTES: Final = {
     _SCRIPTS_FIELD: "cached scripts are not imported; clients load them again after NOSCRIPT",
     EVICTION_FIELD: "the idle times and access frequencies of keys are not imported, so eviction treats all keys as new",
-    SEARCH_INDEX_FIELD: "the definitions of search indexes, such as {}, are not imported; run FT.CREATE for each index",
     MODULE_NUMBERS_FIELD: "the counters or settings of the module type {} are not imported",
     IMPORTING_SLOTS_FIELD: "the keys of slots {} are skipped, because the server was still receiving them from their owner",
 }
-_SEARCH_NOTE: Final = "the definitions of search indexes are not imported; run FT.CREATE for each index"
+_SEARCH_REASON: Final = "the definitions of search indexes are not imported, so run FT.CREATE for each index"
 _TEXT_MAX_BYTES: Final = 80
 
 _IDEMPOTENT_STREAM_TYPES: Final = (b"\x1a", b"\x1b")
@@ -52,8 +51,8 @@ def report_field(field: Field, report: Report) -> None:
     """Report an auxiliary field of an RDB file."""
     if field.name == MODULE_DATA_FIELD:
         report.omit("a module has data that belongs to no key", field.value)
-    elif field.name == SEARCH_INDEX_FIELD and not field.value:
-        report.note(_SEARCH_NOTE)
+    elif field.name == SEARCH_INDEX_FIELD:
+        report.omit(_SEARCH_REASON, field.value or None)
     elif field.name in _NOTES:
         report.note(_NOTES[field.name].format(_text(field.value)))
     elif field.name not in _ABOUT_THE_FILE:
@@ -70,7 +69,7 @@ def report_server(server: Connection, report: Report, *, sends_snapshot: bool) -
     if memory.get("maxmemory_policy", "").endswith(("lru", "lfu", "lrm")):
         report.note(_NOTES[EVICTION_FIELD])
     if server.info("search").get("search_number_of_indexes", "0") != "0":
-        report.note(_SEARCH_NOTE)
+        report.omit(_SEARCH_REASON)
 
 
 def importable(key: bytes, dump: bytes, report: Report) -> bytes:

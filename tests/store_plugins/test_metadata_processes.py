@@ -101,14 +101,13 @@ def test_backups_have_the_entries_and_exports_fail_for_them(tmp_path):
         assert listed(target) == dict.fromkeys(("bank", "db3", "other"), VALUE)
 
 
-def test_a_backup_says_so_if_its_user_may_not_list_the_entries(tmp_path):
+def test_a_backup_fails_if_its_user_may_not_list_the_entries(tmp_path):
     with ProcessCluster(tmp_path / "source") as source:
         port = source.add().resp_at
         source.ask(1, "SET", "key", "kept")
         assert source.ask(1, "ACL", "SETUSER", "default", "-hypercache.metadata") == b"OK"
-        result = hypercache(port, "backup", tmp_path / "backup")
-        assert result["keys"] == 1
-        assert "the user needs +hypercache.metadata|list" in str(result["notes"])
+        assert "refused HYPERCACHE.METADATA: NOPERM" in hypercache(port, "backup", tmp_path / "backup", status=1)
+        assert not (tmp_path / "backup").exists()
 
 
 def test_a_restore_lists_the_entries_of_a_plugin_that_the_cluster_lacks(tmp_path):

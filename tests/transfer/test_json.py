@@ -87,9 +87,9 @@ def test_documents_are_imported_and_exported_and_the_rest_is_listed(node, tmp_pa
 
     result = hypercache(port, "import", tmp_path / "in.rdb", status=3)
     reasons = {name: each["reason"] for each in result["omitted"] for name in each["examples"]}
-    assert (result["keys"], sorted(reasons)) == (4, ["invalid", "newer", "series"])
+    assert (result["keys"], sorted(reasons)) == (4, ["invalid", "newer", "products", "series"])
     assert "encoding 9 is not supported" in reasons["newer"]
-    assert ["products" in note and "run FT.CREATE" in note for note in result["notes"]] == [True]
+    assert "run FT.CREATE" in reasons["products"]
     assert reasons["series"] == "the module type TSDB-TYPE is not supported"
     assert run("JSON.MGET", "compressed", "number", "old", "binary", ".") == [TEXT, b"42", b"{}", b"[1]"]
 

@@ -1,13 +1,14 @@
 """Whatever an import leaves out is in its report."""
 
 import io
+from types import SimpleNamespace
 
 import pytest
 
 from hypercache.core.dumps import crc64
 from hypercache.errors import TransferError
 from hypercache.slots import slot_of
-from hypercache.transfer.left_out import importable, report_field
+from hypercache.transfer.left_out import importable, report_field, report_server
 from hypercache.transfer.rdb_file import Field, Key, KeyCommands, RdbReader
 from hypercache.transfer.report import Report
 from hypercache.values import rdb
@@ -50,13 +51,24 @@ def module_data(name, *items):
         (EXPIRY + b"\xf9\5" + STRING, "idle times and access frequencies"),
         (auxiliary(b"lua", b"return 1") + auxiliary(b"lua", b"return 2"), "cached scripts"),
         (auxiliary(b"mvcc-tstamp\xff") * 2, r"auxiliary field mvcc-tstamp\xff is"),
-        (module_data("Vk-Search", 1, b"\x08\1"), "search indexes are not imported; run FT.CREATE"),
         (module_data("any-other", 7), "module type any-other"),
     ],
 )
 def test_harmless_data_gets_one_note(body, note):
     report, _ = imported(body)
     assert ([note in each for each in report.notes], report.omitted) == ([True] if note else [], {})
+
+
+@pytest.mark.parametrize(("module", "examples"), [("ft_index0", ["products"]), ("Vk-Search", [])])
+def test_an_index_definition_in_a_file_is_an_omission(module, examples):
+    report, _ = imported(module_data(module, 1, b"products\0"))
+    assert [("FT.CREATE" in each["reason"], each["examples"]) for each in report.as_json()["omitted"]] == [(True, examples)]
+
+
+def test_an_index_definition_at_a_server_is_an_omission():
+    report, server = Report(), SimpleNamespace(info=lambda _: {"search_number_of_indexes": "2"})
+    report_server(server, report, sends_snapshot=False)
+    assert ["FT.CREATE" in reason for reason in report.omitted] == [True]
 
 
 def test_notes_are_limited():

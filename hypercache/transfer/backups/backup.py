@@ -11,7 +11,6 @@ from hypercache.transfer.backups.inventory import (
     METADATA_ENTRIES,
     all_stores,
     mapped_databases,
-    plugin_metadata,
     read_libraries,
     saved_stores,
     selected,
@@ -140,7 +139,7 @@ def _write_backup(
 def _write_metadata(source: Connection, stores: list[int | str], writer: RdbWriter, report: Report) -> None:
     """Write each entry with the name or number under which its store's keys were written, so that a restore keeps them together."""
     selectors = {(numbered_store(each) if isinstance(each, int) else each).encode(): str(each).encode() for each in stores}
-    for store, *entry in plugin_metadata(source, report):
+    for store, *entry in source.call("HYPERCACHE.METADATA", "LIST"):
         # A store that was created during the backup is not in it.
         if store in selectors:
             writer.field(METADATA_FIELD, pack(selectors[store], *entry))

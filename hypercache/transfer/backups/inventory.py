@@ -1,9 +1,8 @@
-"""Reads what a cluster has besides keys: stores, database numbers, function libraries and plug-in metadata."""
+"""Reads what a cluster has besides keys: stores, database numbers and function libraries."""
 
 import re
 from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.errors import TransferError
 from hypercache.store.keyspace import store_name as numbered_store
 from hypercache.transfer._libraries import library_name
 from hypercache.transfer.backups.snapshot import store_name
@@ -84,14 +83,3 @@ def write_libraries(codes: Iterable[bytes], writer: RdbWriter, report: Report) -
     for code in codes:
         writer.library(code)
         report.counts["function libraries"] += 1
-
-
-def plugin_metadata(source: Connection, report: Report) -> list[list[bytes]]:
-    """Return the store, plug-in, name and value of each metadata entry."""
-    reply = source.attempt("HYPERCACHE.METADATA", "LIST")
-    if isinstance(reply, ReplyError) and str(reply).startswith("NOPERM"):
-        # A user with a list of commands from before release 0.4.0 must still get the keys.
-        report.notes.append("index definitions and other plug-in metadata are left out: the user needs +hypercache.metadata|list")
-    elif isinstance(reply, ReplyError):
-        raise TransferError(f"{source.name} refused HYPERCACHE.METADATA LIST: {reply}")
-    return [] if isinstance(reply, ReplyError) else reply

@@ -89,8 +89,7 @@ class NotificationImporter:
         primaries = self._source.all
         for each in primaries:
             check_source(each.connection, self._target.connection, follows=True)
-            with suppress(TransferError):
-                report_server(each.connection, self._report, sends_snapshot=False)
+        self._report_servers()
         if merge and self._source.key_counts().total() > IMPORT_MERGED_MAX_COUNT:
             raise too_many_to_merge()
         kinds = " and ".join(sorted({_NAMES[each.subscription.kind] for each in primaries}))
@@ -120,6 +119,11 @@ class NotificationImporter:
         offsets = {each["master_replid"]: int(each.get("master_repl_offset", -1)) for each in infos if "master_replid" in each}
         verb = "in sync with" if self._target.finish(offsets) else "stopped following"
         self._report.notes += [f"{verb} {each.connection.name}" for each in self._source.all]
+
+    def _report_servers(self) -> None:
+        for each in self._source.all:
+            with suppress(TransferError):
+                report_server(each.connection, self._report, sends_snapshot=False)
 
     def _note(self, text: str) -> None:
         self._on_note(text)
@@ -273,6 +277,7 @@ class NotificationImporter:
         if isinstance(cause, StartOverError):
             self._target.start_over(cause)
             self._on_note(self._report.notes[-1])
+            self._report_servers()
             self._copier.on_emptied()
             self._needs = "scan"
             return

@@ -138,6 +138,13 @@ def test_flush_or_swap_starts_the_import_again(source, port, kind, command):
     assert_in_sync(notes, source, port, "started again, because the source ran (FLUSH|SWAPDB)")
 
 
+def test_import_that_starts_again_still_lists_the_indexes(source, port, kind, monkeypatch):
+    monkeypatch.setattr("hypercache.transfer.notifications.importer.report_server", lambda _, report, **__: report.omit("indexes"))
+    with importing(source, port, kind) as follow:
+        assert "started again" in follow("FLUSHALL", "PING")
+    assert list(follow.report.omitted) == ["indexes"]
+
+
 @pytest.mark.parametrize(
     ("before", "cause"),
     [
