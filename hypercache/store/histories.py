@@ -79,12 +79,13 @@ class FrozenVectors:
 class Histories:
     """The version vectors of a store, by slot and key."""
 
-    __slots__ = ("_shared", "_slots", "_unswept", "ttl_ms", "used_bytes")
+    __slots__ = ("_shared", "_slots", "_unswept", "loaded_ms", "ttl_ms", "used_bytes")
 
     def __init__(self, ttl_ms: int) -> None:
         # How long a vector lists other nodes' writes; equal to the tombstone TTL. A node that was offline for longer brings no data
         # back (consistency.md, rule 11). Former members thus disappear from the vectors even if a key is never written again.
         self.ttl_ms = ttl_ms
+        self.loaded_ms = 0  # when the store was loaded from disk, in Unix milliseconds
         self.used_bytes = 0  # approximate memory use
         self._slots: dict[int, dict[bytes, bytes]] = {}
         # Slots shared with a snapshot. They are copied on write.
@@ -100,7 +101,7 @@ class Histories:
         if data is None or _stamp_in(data) != stamp:
             return None
         history = _unpacked(data)
-        return history.core() if history.since_ms < now_ms - self.ttl_ms else history.vector
+        return history.core() if self._is_before(history, now_ms - self.ttl_ms) else history.vector
 
     def succeed(self, slot: int, key: bytes, held: int, stamp: int, now_ms: int) -> None:
         """Record the vector of a write that replaces the record or deletion with stamp ``held`` (0 for none)."""
@@ -181,9 +182,16 @@ class Histories:
                     self._put(slot, key, data, pruned)
         del self._unswept[-_SWEPT_SLOTS_COUNT:]
 
+    def _is_before(self, history: _History, limit_ms: int) -> bool:
+        """Return True if a vector's age began before a time. That of a write begins again when the store is loaded.
+
+        A merged version must age as on the other nodes, because its full vector is compared with those of their later writes.
+        """
+        return history.since_ms < limit_ms and (self.loaded_ms < limit_ms or history.core() is not None)
+
     def _pruned(self, history: _History, now_ms: int) -> bytes | None:
         """Return the packed history after pruning by age, or None if nothing needs to be stored."""
-        if history.since_ms < now_ms - _DROP_AFTER * self.ttl_ms:
+        if self._is_before(history, now_ms - _DROP_AFTER * self.ttl_ms):
             core = history.core()
             if core is None:
                 return None

@@ -227,6 +227,7 @@ class Keyspace(MemoryLimits):
             if store.log is log:
                 store.log = None
             store.advance(self.now_ms)
+            store.restart_ages()
 
     def map_databases(self, mapped: Mapping[int, str], missing_log: Callable[[str], Any]) -> None:
         """Make database numbers select named stores. ``missing_log(name)`` replies to clients while a store does not exist."""

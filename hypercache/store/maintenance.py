@@ -184,13 +184,20 @@ def maintain(store: Store, out_of_time: Callable[[], bool], *, expires: bool = T
     store._tombstones.collect_settled(out_of_time)
     if store._tombstones.used_bytes and (store.forgets or store.floor):
         # The floor of a flush replaces the tombstones below it, also for a member that is offline.
-        forgets = store.forgets and not store._tombstones.is_pinned
-        aged = (store.now_ms - store._tombstones.ttl_ms) << MS_SHIFT if forgets else 0
-        store._tombstones.collect(max(store.floor, aged), out_of_time)
+        aged_ms = store.now_ms - store._tombstones.ttl_ms
+        forgets = store.forgets and not store._tombstones.is_pinned and store._tombstones.loaded_ms <= aged_ms
+        store._tombstones.collect(max(store.floor, aged_ms << MS_SHIFT if forgets else 0), out_of_time)
     if expires and store.soonest <= store.now_ms and not store.keeps_expired:
         _expire_cycle(store, out_of_time)
     if store._histories is not None:
         store._histories.sweep(store._stamp_of, store.now_ms)
+
+
+def restart_ages(store: Store) -> None:
+    """Count the age of loaded tombstones and version vectors from now. Other disks may still have what they have replaced."""
+    store._tombstones.loaded_ms = store.now_ms
+    if store._histories is not None:
+        store._histories.loaded_ms = store.now_ms
 
 
 def drop_expired(store: Store, key: bytes) -> bool:

@@ -1033,6 +1033,7 @@ class Store:
     release_one = maintenance.release_one
     release_all = maintenance.release_all
     maintain = maintenance.maintain
+    restart_ages = maintenance.restart_ages
 
     slots_in_use = slot_ops.slots_in_use
     nonempty_slots = slot_ops.nonempty_slots

@@ -76,6 +76,7 @@ class Tombstones:
         "is_pinned",
         "latest_lost",
         "limit",
+        "loaded_ms",
         "lost",
         "raises_floors",
         "removals",
@@ -87,6 +88,7 @@ class Tombstones:
     def __init__(self, limit: int, ttl_ms: int) -> None:
         self.limit = limit  # maximum number of tombstones
         self.ttl_ms = ttl_ms  # how long a tombstone is kept
+        self.loaded_ms = 0  # when the store was loaded from disk, in Unix milliseconds
         self.count = 0
         self.used_bytes = 0  # approximate memory use
         self.lost = 0  # number dropped before all replicas were known to have them

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from hypercache.errors import ConfigurationError, LogDamagedError
+from hypercache.limits import TOMBSTONE_TTL_SECONDS
 from hypercache.persistence.segments import segment_name
 from hypercache.persistence.stores import log, records
 from hypercache.persistence.stores.records import Batch
@@ -35,6 +36,11 @@ def written(*settings: str, turns: int = 3) -> StoreNode:
             node.store.put(b"%d:%d" % (turn, key), b"value of %d" % key)
         node.settle()
     return node
+
+
+def with_resolver(node: StoreNode) -> Store:
+    node.keyspace.define("shared", maxmemory=0, policy=node.keyspace.policy, ttl_ms=0, conflict_resolver=object())
+    return node.keyspace.stores["shared"]
 
 
 def last_batch_at(disk: Disk, name: str) -> tuple[int, int]:
@@ -74,12 +80,8 @@ def test_a_restart_finds_values_deadlines_stamps_deletions_and_floors_as_they_we
 
 @pytest.mark.parametrize("saved", [False, True])
 def test_restart_recovers_version_vectors_of_records_and_tombstones(saved: bool) -> None:
-    def define(node: StoreNode) -> Store:
-        node.keyspace.define("shared", maxmemory=0, policy=node.keyspace.policy, ttl_ms=0, conflict_resolver=object())
-        return node.keyspace.stores["shared"]
-
     node = written(turns=0)
-    store = define(node)
+    store = with_resolver(node)
     stamp = store.next_stamp()
     for key, value in ((b"small", b"v"), (b"large", b"v" * 3_000_000), (b"gone", b"v")):
         store.apply_version(key, value, 0, stamp, {5: stamp >> 64, 6: 17})
@@ -93,8 +95,40 @@ def test_restart_recovers_version_vectors_of_records_and_tombstones(saved: bool)
         node.settle()
     before = {key: store.version(key) for key in (b"small", b"large", b"gone", b"ours")}
     assert all(each is not None and len(each.vector) == (1 if key == b"ours" else 3) for key, each in before.items())
-    again = define(node.again(*LOG, disk=copied(node.disk)))
+    again = with_resolver(node.again(*LOG, disk=copied(node.disk)))
     assert {key: again.version(key) for key in before} == before
+
+
+def test_tombstone_does_not_age_while_the_node_is_down() -> None:
+    node = written()
+    node.store.delete(b"0:1")
+    node.settle()
+    tombstone = node.store.tombstone(b"0:1")
+    node.clock.advance(3 * TOMBSTONE_TTL_SECONDS)
+    again = node.again(*LOG).store
+    again.maintain(lambda: False)
+    assert again.tombstone(b"0:1") == tombstone != 0
+    again.advance(again.now_ms + int(TOMBSTONE_TTL_SECONDS * 1000))
+    again.maintain(lambda: False)
+    assert again.tombstone(b"0:1") == 0
+
+
+def test_vector_of_a_write_does_not_age_while_the_node_is_down() -> None:
+    node = written(turns=0)
+    store = with_resolver(node)
+    stamp = store.next_stamp()
+    for key in (b"written", b"merged"):
+        store.apply_version(key, b"v", 0, stamp, {5: stamp >> 64, 6: 17}, relay=True)
+    store.put(b"written", b"w")
+    node.settle()
+    before = store.version(b"written")
+    node.clock.advance(3 * TOMBSTONE_TTL_SECONDS)
+    again = with_resolver(node.again(*LOG))
+    again.maintain(lambda: False)
+    assert again.version(b"written") == before
+    assert again.vector_of(b"merged", stamp) == {5: stamp >> 64}
+    again.advance(again.now_ms + int(TOMBSTONE_TTL_SECONDS * 1000) + 1)
+    assert again.vector_of(b"written", before.stamp) is None
 
 
 def test_restart_drops_expired_keys_and_honors_a_removed_deadline() -> None:
