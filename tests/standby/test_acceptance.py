@@ -54,10 +54,10 @@ def pair(separate):
 
 
 @pytest.fixture
-def fragile(tmp_path, monkeypatch):
-    """A new pair without logs, whose clocks can be set and whose source can be partitioned."""
+def fragile(tmp_path, monkeypatch, request):
+    """A new pair without logs, whose clocks can be set and whose source can be partitioned. The parameter has further settings."""
     monkeypatch.setattr(Member, "twistd", SKEWED)
-    with started(tmp_path, (3, 3), "persistence.mode=none", relayed=True) as pair:
+    with started(tmp_path, (3, 3), "persistence.mode=none", *getattr(request, "param", ()), relayed=True) as pair:
         pair.separate()
         pair.connect()
         yield pair
@@ -195,9 +195,13 @@ def test_stream_continues_while_slots_move(pair, side):
         region.settle()
 
 
+@pytest.mark.parametrize("fragile", [["replication.lease=3"]], ids=["a lease that outlasts the stale writes"], indirect=True)
 def test_writes_that_the_source_has_discarded_leave_the_standby(fragile):
     pair, source, standby = fragile, fragile.source, fragile.standby
     keys = ("added", "changed", "deleted")
+    # An uncommitted write to any quorum store would hold back the whole change set.
+    for store in (UNSHARDED, *DATABASES):
+        source.run("HYPERCACHE.STORE", "SET", store, "LEVEL", "async")
     source.run("MSET", "changed", "kept", "deleted", "kept", database=UNSHARDED)
     pair.assert_equal()
     primary = source.primary()
@@ -250,11 +254,12 @@ def test_standby_without_memory_is_full_and_nobody_evicts(pair):
     with under_load(pair):
         try:
             standby.run("CONFIG", "SET", "maxmemory-policy", "allkeys-lru", "maxmemory", 4 * MIB)
-            write_keys(source, "large", 500, bytes(40 * KIB))
+            # These exceed the limit even if no replica at the standby takes any.
+            write_keys(source, "large", 700, bytes(40 * KIB))
             rows = source.wait_for_status({"state": "full"}, any)
             lag = max(row["lag-ms"] for row in rows)
             wait_until(lambda: max(row["lag-ms"] for row in source.status()) > lag + 1000, what="a growing lag")
-            assert len(standby.run("KEYS", "large:*")) < len(source.run("KEYS", "large:*")) == 500
+            assert len(standby.run("KEYS", "large:*")) < len(source.run("KEYS", "large:*")) == 700
             assert len(standby.run("KEYS", "old:*")) == 1000
         finally:
             standby.run("CONFIG", "SET", "maxmemory", 0)
