@@ -11,7 +11,11 @@ from threading import Condition, Thread
 from typing import TYPE_CHECKING, NoReturn
 
 import msgspec
-from twisted.logger import ILogObserver, LogLevel
+from twisted.logger import (
+    ILogObserver,
+    LogEvent,
+    LogLevel,
+)
 from zope.interface import implementer
 
 from hypercache.listeners import Listeners
@@ -19,8 +23,6 @@ from hypercache.roles.process._limits import LOG_EXIT_SECONDS, LOG_LINE_SECONDS,
 
 if TYPE_CHECKING:
     from collections.abc import Callable
-
-    from twisted.logger import LogEvent
 
 _HEADER = ("log_time", "log_level", "log_namespace", "log_system")
 _LINE_OVERHEAD_BYTES = 400

@@ -57,7 +57,7 @@ def test_log_applier_gives_the_same_replies_as_a_client(name: str, state: str) -
             continue
         client = EngineClient(table=TABLE)
         applier = Applier(lambda name, failure: differences.append(f"{name}: {failure!r}"))
-        applier.begin(0)
+        applier.begin(0, precedes_level_8=False)
         log = EngineClient(table=TABLE).session.store
         for preparation in [*family.preparations(state), args]:
             expected = client.run(*preparation)
