@@ -304,7 +304,8 @@ class Incidents(Episodes):
             victim.wake()
             self._wait(lambda: bool(replies), "SUBSCRIBE gets no reply")
             world.clock.advance(3.0)
-            is_confirmed = not isinstance(replies[0], Exception) and not subscriber.is_closed
+            # A disconnect is no excuse: the confirmation must wait until the links are back, and no fault follows it.
+            is_confirmed = not isinstance(replies[0], Exception)
             self._require(bool(subscriber.pushes) or not is_confirmed, f"the message from {publisher.machine.name} is lost")
 
     # Clocks
