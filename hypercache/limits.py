@@ -270,6 +270,8 @@ DRAIN_SECONDS: Final = 10.0
 DRAIN_POLL_SECONDS: Final = 0.005
 # A draining node does not wait for a client that has read nothing for this long.
 DRAIN_STALL_SECONDS: Final = 1.0
+# The commands of a client that has closed do not run after a delay of this length. It may have timed out, and gone on elsewhere.
+CLOSED_CLIENT_SECONDS: Final = 0.25
 
 # The workers of a proxy
 

@@ -8,7 +8,7 @@ from hypercache.raft_stores.gateway import NO_LEADER
 from hypercache.resp.replies import error
 from hypercache.resp.reply_scanner import split_all_replies
 from hypercache.routing._outcome_queries import OutcomeQueries
-from hypercache.routing.forwarding import CommandTask, Forwarding, next_attempt, refuse
+from hypercache.routing.forwarding import CommandTask, Forwarding, next_attempt, refuse, without_given_up
 from hypercache.routing.paused import extend_if_paused, hold_if_paused
 from hypercache.routing.pending_batch import collect_replies
 from hypercache.wire import ErrorCode
@@ -129,12 +129,14 @@ class AnyNode:
         extend_if_paused(session, tasks, self.deadline())
         wait = next_attempt(tasks, self._clock.seconds())
         if wait is None:
+            session.note_delay()
             refuse(tasks, self.forwarding.refusal)
             return
         self._clock.callLater(wait, self._resend, session, tasks, self._node)
 
     def _resend(self, session: Session, tasks: list[CommandTask], failed: int) -> None:
-        if hold_if_paused(session, tasks, self._retry_later):
+        tasks = without_given_up(session, tasks, self.deadline())
+        if not tasks or hold_if_paused(session, tasks, self._retry_later):
             return
         if self._node == failed:
             # Switch to the next node, if there is one.

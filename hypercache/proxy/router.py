@@ -86,7 +86,8 @@ class ProxyRouter(Router):
         self._is_forward_only = options.is_forward_only
         self._token = _ChangeToken()
         self.reads = ProxyReads(options, clock=clock, primary_of=self._primary_of, get=get, send_hedge=self._send_hedge)
-        self.forward_queue = Bundles(self.forwarding, clock, timeout, relays_gets=self._is_forward_only).queue
+        self._bundles = Bundles(self.forwarding, clock, timeout, relays_gets=self._is_forward_only)
+        self.forward_queue = self._bundles.queue
 
     def run(
         self, session: Session, entries: Sequence[Command], requests: Sequence[list[bytes]], call: Call, done: Done

@@ -4,9 +4,10 @@ A new member knows no users. At a restarted node, a login may have been revoked 
 as it has a link.
 """
 
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.limits import FORWARD_TIMEOUT_SECONDS
+from hypercache.limits import CLOSED_CLIENT_SECONDS, FORWARD_TIMEOUT_SECONDS
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -33,7 +34,7 @@ class StartHold:
     def __init__(self, server: ServerContext, clock: IReactorTime) -> None:
         self._server = server
         self._clock = clock
-        self._held: list[Callable[[None], None]] = []  # one per connection
+        self._held: list[tuple[Session, float, Callable[[None], None]]] = []  # one per connection, with the start of its wait
         self._timer: Any = None
         server.users.on_change.subscribe(self._check)
 
@@ -51,7 +52,9 @@ class StartHold:
         self._server.admission.start_delay = None
         self._server.choose_engine()
         held, self._held = self._held, []
-        for resume in held:
+        for session, since, resume in held:
+            if self._clock.seconds() - since >= CLOSED_CLIENT_SECONDS:
+                session.note_delay()
             resume(None)
 
     def _check(self) -> None:
@@ -61,4 +64,7 @@ class StartHold:
 
     def _delay(self, session: Session, entry: Command) -> Callable[[Callable[[None], None]], None] | None:
         is_status = self._server.users.are_known and entry.group in _STATUS_GROUPS and entry.flags.isdisjoint(_HELD_FLAGS)
-        return None if is_status or session.forwarded or not session.client_id else self._held.append
+        return None if is_status or session.forwarded or not session.client_id else partial(self._hold, session)
+
+    def _hold(self, session: Session, resume: Callable[[None], None]) -> None:
+        self._held.append((session, self._clock.seconds(), resume))

@@ -205,6 +205,9 @@ class Router(Protocol):
     def elsewhere(self, session: Session, entry: Command, request: list[bytes]) -> str:
         """Return the error text that redirects a cluster client to a command's keys, or "" if they are local."""
 
+    def screen_bundles(self) -> None:
+        """Keep the commands of clients that have just given up from being sent with their bundles."""
+
     def run_on_any(self, session: Session, entry: Command, request: list[bytes], done: Callable[[bytes], None]) -> None:
         """Run a store-independent command on any node. Used by proxies."""
 
@@ -593,7 +596,7 @@ class KeyspaceLike(Protocol):
     has_read_only: bool
     peak_bytes: int
     events: Any
-    before_advance: Callable[[], None]
+    before_advance: Listeners[[]]
     level_of: Callable[[str], str]
 
     @property

@@ -58,6 +58,7 @@ class Session:
         "find_client",
         "foreign",
         "forwarded",
+        "has_given_up",
         "has_left",
         "held_requests",
         "held_until",
@@ -149,8 +150,9 @@ class Session:
         self.listens = [0, 0, 0]  # subscription counts: channels, patterns and shard channels
         self.push: Callable[[bytes], None] = lambda _: None  # sends an out-of-band message to the client
         self.is_disconnected: Callable[[], bool] = lambda: False  # whether the client has closed, even if EOF is unread
-        # The client has closed while a command was blocked or paused. Its commands still run, but the blocking ones take nothing.
+        # The client has closed while a command was blocked. Its commands still run, but the blocking ones take nothing.
         self.has_left = False
+        self.has_given_up = False  # it has closed while its commands were delayed, so no further one runs. Implies `has_left`
         # Holds back all further output until the returned function is called; None if the session has no connection of its own.
         self.hold_output: Callable[[], Callable[[], None]] | None = None
         self.holds = 0  # how many of those functions have not been called yet
@@ -169,6 +171,16 @@ class Session:
     def trust(self) -> None:
         """Make this an internal session without ACL checks. The sender is privileged or has checked the permissions."""
         self.account, self.authenticated = NODE, True
+
+    def note_delay(self) -> None:
+        """Note that something other than its own commands has delayed the client. If it has closed, refuse the remaining ones.
+
+        It may have timed out and sent later writes to another node, which these commands would overwrite.
+        """
+        if not self.has_given_up and self.is_disconnected():
+            self.has_given_up = self.has_left = True
+            if (client := self.server.clients.get(self.client_id)) is not None:
+                client.refresh_session()
 
     def end_login(self) -> None:
         """Forget the expiry that an authenticator has given. The subject stays, because a command may still be running."""

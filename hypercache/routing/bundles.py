@@ -11,6 +11,7 @@ from twisted.logger import Logger
 
 from hypercache.core._compiled import ForwardQueue
 from hypercache.errors import BusyError, DeadlineError, LinkLostError, MessageTooLargeError
+from hypercache.resp.execution.failover import DISCONNECTED
 from hypercache.resp.execution.local_run import NOT_YET_REPLY
 from hypercache.resp.parser import RequestParser
 from hypercache.routing._origins import note_timeout
@@ -55,7 +56,13 @@ class Bundles:
         self._clock = clock
         self._timeout = timeout
         self._splits = RetryQueue(clock, _SPLIT_SLICE_COUNT)
+        self._is_screening = False
         self.queue: Any = ForwardQueue(self, forwarding, timeout, relays_gets)
+
+    def screen(self) -> None:
+        """Forward the commands of this iteration separately, without those of the clients that have given up."""
+        self._is_screening, self.queue.connections = True, {}
+        self._clock.callLater(0, setattr, self, "_is_screening", False)
 
     def send(self, bundle: NodeBatch[Session, CommandEntry]) -> None:
         """Send a bundle. If that fails, forward its commands through the general path."""
@@ -63,7 +70,7 @@ class Bundles:
         bundle.deadline = self._clock.seconds() + self._timeout
         link = forwarding.usable_link(bundle.node)
         is_full = forwarding.is_full(count, size)
-        if link is not None and not is_full:
+        if link is not None and not (is_full or self._is_screening):
             self._remember(bundle.node, link.conn)
             retain = bundle.writes and forwarding.retains_values(bundle.session, count, size)
             flags = positions_flag(link) | (CommandFlag.KEEP_REPLY if bundle.may_write and link.peer_keeps_replies else 0)
@@ -86,7 +93,10 @@ class Bundles:
     def _send_alone(self, node: int, forwarded_batch: ForwardedBatch[Session, CommandEntry]) -> None:
         tasks = _tasks(forwarded_batch, self._clock.seconds() + self._timeout)
         did_not_run(node, forwarded_batch.session, tasks)
-        self._forwarding.send(node, forwarded_batch.session, tasks)
+        if forwarded_batch.session.has_given_up:
+            refuse(tasks, DISCONNECTED)
+        else:
+            self._forwarding.send(node, forwarded_batch.session, tasks)
 
     def _remember(self, node: int, conn: Sender | None) -> None:
         """Cache the compiled connection for a node's next bundles, and drop those of closed links."""

@@ -21,6 +21,7 @@ from hypercache.errors import (
 )
 from hypercache.levels import RAFT
 from hypercache.limits import (
+    CLOSED_CLIENT_SECONDS,
     FORWARD_BATCH_BYTES,
     FORWARD_MAX_BYTES,
     FORWARD_RETRY_MAX_SECONDS,
@@ -444,6 +445,7 @@ class Forwarding:
         self, node: int, session: Session, tasks: list[CommandTask], response: Message | RequestError
     ) -> None:
         """Handle tasks whose outcome is unknown: retry the reads and idempotent commands after the last write, fail the rest."""
+        session.note_delay()
         end = _count_to_last_write(tasks)
         for task in tasks[:end]:
             self.unknown += not _may_repeat(task)
@@ -572,6 +574,21 @@ def next_attempt(tasks: list[CommandTask], now: float) -> float | None:
         task.attempts = attempts + 1
     wait = _BACKOFF.delay(attempts)
     return wait if now + wait <= max(task.sink.deadline for task in tasks) else None
+
+
+def without_given_up(session: Session, tasks: list[CommandTask], new_deadline: float) -> list[CommandTask]:
+    """Before a retry, refuse the writes of a client that has given up. Return the others: other clients may share a read.
+
+    The delay is how far their deadline lies before that of a new command. It is renewed after a wait for the client's earlier
+    writes, or for back pressure.
+    """
+    if tasks and new_deadline - tasks[0].sink.deadline >= CLOSED_CLIENT_SECONDS:
+        session.note_delay()
+    if not session.has_given_up:
+        return tasks
+    reads = [task for task in tasks if task.lost is None and "readonly" in task.entry.flags]
+    refuse([task for task in tasks if task.lost is not None or "readonly" not in task.entry.flags], _DISCONNECTED)
+    return reads
 
 
 def refuse(tasks: Iterable[CommandTask], line: str) -> None:

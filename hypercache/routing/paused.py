@@ -24,6 +24,7 @@ def hold_if_paused(session: Session, tasks: list[CommandTask], retry_later: Call
     """Return False if a client's commands may be retried now. Otherwise they wait, or fail if the client has disconnected."""
     if not _are_paused(session, tasks):
         return False
+    session.note_delay()
     if session.closing:
         refuse(tasks, DISCONNECTED)
     else:

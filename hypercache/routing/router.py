@@ -50,6 +50,7 @@ from hypercache.routing.forwarding import (
     refuse,
     run_unless_large,
     run_unless_survived,
+    without_given_up,
 )
 from hypercache.routing.paused import extend_if_paused, hold_if_paused
 from hypercache.routing.pending_batch import PendingBatch, collect_replies
@@ -176,7 +177,8 @@ class Router:
             version_at=self._version_at,
             outcomes=OutcomeQueries(link_to, self._is_down, clock),
         )
-        self.forward_queue = Bundles(self.forwarding, clock, timeout).queue
+        self._bundles = Bundles(self.forwarding, clock, timeout)
+        self.forward_queue = self._bundles.queue
         self.scatter_gather = ScatterGather(self, link_to, clock, flush or FlushOptions())
         self.run_on_others = self.scatter_gather.run_on_others
         self._seen: View | None = None
@@ -385,6 +387,10 @@ class Router:
         """Return whether this node knows no primary of any slot of a client's store."""
         store: Any = session.store
         return (self._uses_one_primary(session) or self.is_cut_off) and not self.primaries(store)[0]
+
+    def screen_bundles(self) -> None:
+        """Keep the commands of clients that have just given up from being sent with their bundles."""
+        self._bundles.screen()
 
     def fast_path_primaries(self, session: Session) -> tuple[int, ...]:
         """Return the primary of each slot if the compiled core may forward the client's commands; otherwise ``()``."""
@@ -753,6 +759,7 @@ class Router:
         extension = self._timeout if self._ring_age() < self._timeout else 0.0
         wait = next_attempt(tasks, self._clock.seconds() - extension - self.grace_period())
         if wait is None:
+            session.note_delay()
             refuse(tasks, NO_PRIMARY if self._uses_one_primary(session) else _UNREACHABLE)
         else:
             # After a `wake`, the new primary is about to serve, so the back-off starts again.
@@ -766,6 +773,7 @@ class Router:
             # The client may have selected the store by a number, and its connection was too late to follow the mapping.
             refuse(tasks, DISCONNECTED)
             return
+        tasks = without_given_up(session, tasks, self._clock.seconds() + self._timeout)
         if hold_if_paused(session, tasks, self._retry_later):
             return
         if tasks and isinstance(log := session.store.log, RefusingLog):

@@ -66,7 +66,7 @@ class Keyspace(MemoryLimits):
         self.expires_actively = True  # whether keys expire in the background
         self.now_ms = 0  # the time of the current batch
         # Called by `advance`, so before either engine runs or stamps a command at a later time.
-        self.before_advance: Callable[[], None] = lambda: None
+        self.before_advance: Listeners[[]] = Listeners()
         self.adjust_time: Callable[[int], int] = int  # lets `advance` replace the time of a wrong clock
         self._shares_expiry_events = False
         self._origin = origin

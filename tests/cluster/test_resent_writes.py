@@ -193,12 +193,19 @@ def test_write_of_an_aborted_connection_is_not_run_again() -> None:
     assert scene.final_values() == {b"1"}
 
 
-def test_write_of_a_half_closed_client_is_run_again() -> None:
+@pytest.mark.parametrize("entry", ["third", "proxy"])
+def test_writes_of_a_half_closed_client_do_not_run_after_a_long_failover(entry: str) -> None:
     scene = Scene()
-    client = lose_writes(scene, scene.third, ("INCR", scene.key))
+    cluster = scene.cluster
+    client = cluster.client(cluster.add_proxy() if entry == "proxy" else scene.third)
+    cluster.pause(scene.primary)
+    client.send("INCR", scene.key)
+    cluster.run(0.1)
+    client.send("INCR", scene.key)
     client.half_close()
-    assert scene.replies(client) == [2]
-    assert scene.final_values() == {b"2"}
+    first, second = map(str, scene.replies(client, 2))
+    assert (first.split()[0], second) == ("UNKNOWN", "ERR the client has disconnected")
+    assert scene.final_values() == {b"1"}
 
 
 def test_wait_confirms_a_resent_write() -> None:

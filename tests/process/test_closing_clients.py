@@ -1,6 +1,10 @@
 """Clients that close or half-close after a pipeline, at a primary, at other nodes and at a proxy with workers."""
 
+import os
+import signal
 import socket
+import time
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import hiredis
@@ -79,3 +83,38 @@ def test_a_blocked_client_that_closes_takes_nothing_and_its_later_commands_run(m
             None,
             1,
         ]
+
+
+@pytest.mark.parametrize("frozen", ["proxy", "replica", "primary"])
+def test_abandoned_writes_do_not_run_after_a_freeze(members: list[Member], frozen: str) -> None:
+    *nodes, proxy = members
+    with nodes[0].client() as client:
+        port = int(client.execute_command("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster")[1])
+    primary, replica, other = sorted(nodes, key=lambda node: node.resp_at != port)
+    member, address = {"proxy": proxy, "replica": replica, "primary": primary}[frozen], "127.0.0.1"
+    with socket.create_connection((address, member.resp_at), PATIENCE_SECONDS) as early, other.client() as retry:
+        early.sendall(request("SET", frozen, "first"))
+        assert early.recv(100) == b"+OK\r\n"
+        pids = [member.process.pid]
+        pids += map(int, Path(f"/proc/{pids[0]}/task/{pids[0]}/children").read_text().split())
+        for pid in pids:
+            os.kill(pid, signal.SIGSTOP)
+        try:
+            os.waitid(os.P_PID, pids[0], os.WSTOPPED)
+            time.sleep(0.1)
+            with socket.create_connection((address, member.resp_at), PATIENCE_SECONDS) as queued:
+                early.sendall(request("SET", frozen, "old"))
+                queued.sendall(request("DEL", frozen))
+                # The clients' timeout.
+                time.sleep(0.5)
+                early.shutdown(socket.SHUT_WR)
+                queued.shutdown(socket.SHUT_WR)
+                assert retry.set(frozen, "new")
+                for pid in pids:
+                    os.kill(pid, signal.SIGCONT)
+                assert [early.recv(100), queued.recv(100)] == [b"-ERR the client has disconnected\r\n"] * 2
+        finally:
+            for pid in pids:
+                os.kill(pid, signal.SIGCONT)
+        assert retry.get(frozen) == b"new"
+    wait_until(lambda: all(each.is_ready() for each in members))

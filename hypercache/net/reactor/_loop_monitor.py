@@ -14,6 +14,7 @@ import msgspec
 from twisted.logger import Logger
 
 from hypercache.core._compiled import CycleClock
+from hypercache.limits import CLOSED_CLIENT_SECONDS
 from hypercache.listeners import Listeners
 from hypercache.net._limits import LOOP_PAUSE_KEPT_SECONDS, LOOP_PAUSE_SECONDS
 from hypercache.net.reactor._blocked_thread import BlockedThread
@@ -52,11 +53,14 @@ class LoopMonitor:
 
     Attributes:
         paused: called after each pause.
+        stalled: called after a pause of `CLOSED_CLIENT_SECONDS`, before the sockets are read again, and by `check_stall`.
         blocked: called in the sampling thread when the loop has begun to wait for a disk that does not respond.
     """
 
     def __init__(self) -> None:
         self.paused: Listeners[[Pause]] = Listeners()
+        self.stalled: Listeners[[]] = Listeners()
+        self._stalled_ns = 0  # when `check_stall` last found one
         self.blocked: Listeners[[]] = Listeners()
         self.clock = CycleClock(int(LOOP_PAUSE_SECONDS * 1e9), self._on_pause)
         self._totals: dict[str, _Totals] = {}
@@ -103,6 +107,13 @@ class LoopMonitor:
         self._totals.clear()
         self._recent.clear()
 
+    def check_stall(self) -> None:
+        """Report a stall within the running cycle. Call it before commands run."""
+        began_ns, now_ns = self.clock.began_ns, time.monotonic_ns()
+        if began_ns and now_ns - max(began_ns, self._stalled_ns) >= CLOSED_CLIENT_SECONDS * 1e9 and self._thread is not None:
+            self._stalled_ns = now_ns
+            self.stalled()
+
     def note_late_wake(self, seconds: float) -> None:
         """Note that work was due for some time before the loop woke up."""
         if seconds >= LOOP_PAUSE_SECONDS and self._thread is not None:
@@ -140,6 +151,8 @@ class LoopMonitor:
             self._recent.pop()
         self._recent.append(pause)
         self.paused(pause)
+        if pause.seconds >= CLOSED_CLIENT_SECONDS:
+            self.stalled()
 
 
 def loop_monitor_of(clock: object) -> LoopMonitor | None:

@@ -391,7 +391,7 @@ class EpollReactor:
         """Report for how long a timer or a request was due while the loop slept."""
         waits = [self.seconds() - self._timers_due_at]
         for fd, event in self._epoll.poll(0, _CHECKED_MAX_COUNT):
-            if event == select.EPOLLIN and isinstance(each := self._sockets.get(fd), DirectSend):
+            if event & select.EPOLLIN and isinstance(each := self._sockets.get(fd), DirectSend):
                 waits.append(seconds_since_data(each.socket))
         self.loop_monitor.note_late_wake(min(slept_ns / 1e9, max(waits)))
 

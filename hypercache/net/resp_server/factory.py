@@ -1,7 +1,9 @@
 """Twisted factory of the client port: the registry of its connections, and their limits."""
 
+import socket
 import time
 from itertools import count
+from math import inf
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -10,6 +12,7 @@ from twisted.logger import Logger
 
 from hypercache.limits import (
     CLIENTS_MAX_COUNT,
+    CLOSED_CLIENT_SECONDS,
     DRAIN_STALL_SECONDS,
     OUTPUT_BUFFER_MAX_BYTES,
     OUTPUT_BUFFER_PAUSE_BYTES,
@@ -21,6 +24,7 @@ from hypercache.limits import (
 from hypercache.net._limits import FOREIGN_REPORTS_SECONDS, REFUSED_CLIENTS_MAX_COUNT
 from hypercache.net.exposure import is_other_machine
 from hypercache.net.log_limiter import LogLimiter
+from hypercache.net.reactor._loop_monitor import loop_monitor_of
 from hypercache.net.reactor.close import hang_up
 from hypercache.net.reactor.epoll import output_gate_of
 from hypercache.net.reactor.periodic import PeriodicTask
@@ -118,6 +122,22 @@ class ClientFactory(Factory):
         self.accepted = self.rejected = self.cut = self.python_received_bytes = self.python_sent_bytes = 0
         self.memory = ClientMemory(self)
         self._sweep = PeriodicTask(self._close_idle, clock)
+        self._stalled_at = -inf
+        if (monitor := loop_monitor_of(clock)) is not None:
+            monitor.stalled.subscribe(self.on_stall)
+
+    def on_stall(self) -> None:
+        """Find the clients that have closed while this process did not serve them. Their data would be read before their EOF."""
+        self._stalled_at = self.clock.seconds()
+        sessions = [client.session for client in self.clients.values()]
+        for session in sessions:
+            session.note_delay()
+        if self.server.router is not None and any(session.has_given_up for session in sessions):
+            self.server.router.screen_bundles()
+
+    def may_have_queued(self, handle: socket.socket) -> bool:
+        """Return whether a new Unix connection may have waited during a stall. The kernel does not report the age of its data."""
+        return self.clock.seconds() - self._stalled_at < CLOSED_CLIENT_SECONDS and handle.family == socket.AF_UNIX
 
     def reset_counters(self) -> None:
         """Set the counters to zero."""

@@ -8,7 +8,9 @@ from twisted.internet.protocol import Protocol
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from hypercache.limits import CLOSED_CLIENT_SECONDS
 from hypercache.net._limits import LAST_REPLIES_SECONDS, READ_CHUNK_BYTES
+from hypercache.net.reactor._socket_wait import seconds_since_data
 from hypercache.net.reactor.close import hang_up
 from hypercache.net.reactor.direct_send import event_loop_of, socket_under
 from hypercache.net.resp_server._client_memory import session_bytes
@@ -67,6 +69,7 @@ class ClientProtocol(Protocol):
         self._served = False
         self._is_aborted = False
         self._has_eof = False  # whether all input has been read
+        self._late_at: float | None = None  # from when the commands that a pause or another client's script holds are late
         self._abort_timer: Any = None
         # The compiled event loop, its object for this connection, and the socket's own transport; None if Python serves it.
         self._event_loop: Any = None
@@ -116,6 +119,9 @@ class ClientProtocol(Protocol):
         if (socket := socket_under(transport)) is not None:
             socket.on_input_end, socket.on_write_error = self.on_input_end, self._on_write_error
             allow_half_close(transport)
+        # It may have waited in the listen queue, or at the process that accepts for the workers.
+        if handle is not None and (seconds_since_data(handle) >= CLOSED_CLIENT_SECONDS or factory.may_have_queued(handle)):
+            self.session.note_delay()
 
     def _compiled_connection(self, transport: Any) -> Any:
         """Return the connection object for the compiled event loop; None if there is no loop or the socket is wrapped."""
@@ -179,6 +185,8 @@ class ClientProtocol(Protocol):
         now_ms = int(factory.wall() * 1000)
         if self.session.is_finishing:
             self._engine.finish()
+        if self._late_at is not None and factory.clock.seconds() >= self._late_at:
+            self.session.note_delay()
         channels = factory.server.channels
         sent_count = channels.sent_count
         was_stalled = factory.gate.is_stalled
@@ -221,6 +229,7 @@ class ClientProtocol(Protocol):
     def given_up(self, output: bytes, wait: CommitWait) -> bytes:
         """Return what replaces the output whose wait has failed. It is empty if the connection closes instead."""
         self.refresh_session()
+        self.session.note_delay()
         if not self._may_discard(NOT_COMMITTED):
             return b""
         self._engine.note()
@@ -264,7 +273,7 @@ class ClientProtocol(Protocol):
             self.session.has_left = True
             self.session.blocked.end(b"")
         elif self._is_paused:
-            self.session.has_left = True
+            self.session.note_delay()
         elif self._has_run_all:
             if self._socket is not None and self._replies.is_idle and not self._held.size:
                 return False
@@ -314,6 +323,8 @@ class ClientProtocol(Protocol):
     def served(self, replies: bytes | list[bytes]) -> None:
         """Write the replies of executed commands, then close, wait, pause or continue as the new state requires."""
         self._reads_ahead = False
+        if self._late_at is not None and (not self._engine.stalled or self._engine.waiting or self._engine.has_yielded):
+            self._late_at = None
         if replies:
             self._collected_bytes = 0
             self._write(replies)
@@ -404,7 +415,7 @@ class ClientProtocol(Protocol):
             self._conn is not None
             and self._has_read
             and self._reading
-            and not (self.session.is_finishing or self._backlog)
+            and not (self.session.is_finishing or self.session.has_given_up or self._backlog)
             and self._replies.is_idle
         ):
             self._event_loop.open(self._socket.fileno(), self._conn)
@@ -463,8 +474,6 @@ class ClientProtocol(Protocol):
         engine, factory = self._engine, self.factory
         waiting = engine.waiting
         self._reads_ahead = engine.blocked if waiting else self._is_paused
-        if self._has_eof and self._is_paused:
-            self.session.has_left = True
         if self._reads_ahead:
             self._start_reading()
         elif not waiting or engine.behind or self._backlog:
@@ -472,6 +481,10 @@ class ClientProtocol(Protocol):
             self._stop_reading()
         if not (waiting or self._replies.blocked or self.session.holds):
             factory.hold_back(self)
+            if self._is_paused:
+                self._late_at = factory.clock.seconds()
+            elif self._late_at is None:
+                self._late_at = factory.clock.seconds() + CLOSED_CLIENT_SECONDS
 
     def _ready(self) -> None:
         """Continue after deferred replies have become ready."""
@@ -656,7 +669,7 @@ class ClientProtocol(Protocol):
             self.factory.clock.callLater(0, self.finish_now)
 
     def drain(self, stall: float) -> None:
-        """Like `finish_now`, with a shorter stall timeout. A client that has closed cannot resend its commands, so they all run."""
+        """Like `finish_now`, with a shorter stall timeout. A client that has closed cannot resend its commands, so they go on."""
         self._replies.hurry(stall)
         if not self.session.is_disconnected():
             self.finish_now()

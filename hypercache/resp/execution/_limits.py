@@ -20,9 +20,6 @@ BLOCKED_SLICE_COUNT: Final = 64
 BLOCKED_PAUSE_SECONDS: Final = 0.002
 """A node rechecks this many keys at a time, and pauses this long between batches."""
 
-BLOCKED_CLOSED_SECONDS: Final = 0.25
-"""A client that has closed gets the data of a blocking command only within this time. Later it has probably given up."""
-
 BLOCKED_PRIORITY_SECONDS: Final = 0.25
 """How long a command that removes data waits at most for blocked clients to be served first, e.g. by a node that has died."""
 # An invalidation examines this many keys between two checks of its time slice. In a raft store, one log entry has at most as many.

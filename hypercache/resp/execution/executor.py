@@ -9,7 +9,7 @@ from hypercache.resp.commands.server.transactions import name_after_select, sele
 from hypercache.resp.execution._reserved import TOO_MANY_CLIENTS
 from hypercache.resp.execution._watched_writes import watch_delay
 from hypercache.resp.execution.call import INTERNAL_ERROR, OUT_OF_MEMORY, perform
-from hypercache.resp.execution.failover import closes_connection, may_block
+from hypercache.resp.execution.failover import DISCONNECTED, closes_connection, may_block
 from hypercache.resp.execution.internal_request import call_here
 from hypercache.resp.execution.pause import is_paused
 from hypercache.resp.execution.read_only import request_refusal
@@ -108,6 +108,8 @@ class Executor:
             entry = sub
         if not entry.min_arguments <= len(request) <= entry.max_arguments:
             return self._refuse(entry, f"ERR wrong number of arguments for '{entry.name}' command")
+        if session.has_given_up:
+            return self._refuse(entry, DISCONNECTED)
         permissions = session.account.permissions
         if not session.authenticated and not entry.before_auth:
             start_delay = session.server.admission.start_delay
@@ -371,6 +373,7 @@ class Executor:
         if (
             entry is None
             or entry.touches_session
+            or self._session.has_given_up
             or not entry.min_arguments <= len(request) <= entry.max_arguments
             or self._may_wait(entry, request)
         ):

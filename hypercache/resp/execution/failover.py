@@ -34,7 +34,7 @@ NOT_LOGGED: Final = "the log of the stores cannot be written"
 """Why the replies to the commands that ran just before the disk became full are replaced with errors."""
 
 DISCONNECTED: Final = "ERR the client has disconnected"
-"""A command did not run, because its connection is closing."""
+"""A command did not run, because its connection is closing, or `Session.has_given_up`."""
 
 RECONNECT: Final = ", over a new connection"
 """Ends the error of a read-only store if the client must not get it. Only the key's primary may have parsed the command."""

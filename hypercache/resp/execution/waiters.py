@@ -3,7 +3,7 @@
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from hypercache.resp.execution._limits import BLOCKED_CLOSED_SECONDS
+from hypercache.limits import CLOSED_CLIENT_SECONDS
 from hypercache.resp.execution._put_back import put_back
 from hypercache.resp.execution.remote_blocking import FILL, NON_CONSUMING_TYPE
 from hypercache.resp.placement import key_positions
@@ -220,7 +220,7 @@ class BlockedClient(Waiter):
             self.end(self.pending_reply)
 
     def _has_given_up(self) -> bool:
-        is_late = self.waiting.now() - self.since > BLOCKED_CLOSED_SECONDS
+        is_late = self.waiting.now() - self.since > CLOSED_CLIENT_SECONDS
         return self.session.has_left or (is_late and self.session.is_disconnected())
 
     def _put_back(self, reply: bytes) -> None:

@@ -132,6 +132,7 @@ def make_server(
     )
     server.stats.loop = loop = loop_monitor_of(reactor)
     if loop is not None:
+        keyspace.before_advance.subscribe(loop.check_stall)
         note = server.monitor.latencies.note_pause
         loop.paused.subscribe(lambda pause: note(pause.name, int(context.wall() * 1000), pause.seconds, pause.cpu_seconds))
     assert server.waiting is not None, "it has a clock"

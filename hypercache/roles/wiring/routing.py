@@ -204,7 +204,7 @@ class RoutingWiring:
         ring, handover = self._sharding.ring, self._sharding.handover
         ring.changed.subscribe(self._ring_changed)
         handover.changed.subscribe(self._own_slots, self.router.wake, self._recheck_blocked)
-        self._keyspace.before_advance = self.view_monitor.check
+        self._keyspace.before_advance.subscribe(self.view_monitor.check)
         ring.changing.subscribe(self._expire_before_leaving)
         self._sharding.serving.changed.subscribe(self._follow_contact)
         self._ring_changed(ring.view, ring.view)
