@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from hypercache.changes.stamps import milliseconds_of
+from hypercache.routing.bundles import Bundles
 from hypercache.slots import slot_of
 from tests.harness.simulated import KEYS, SimulatedCluster
 
@@ -292,3 +293,20 @@ def test_command_that_may_have_killed_its_node_does_not_run_at_the_next(
     assert "may have caused the failure" in str(replies.pop(command == "DUMP"))
     assert all(type(each) is bytes for each in replies)
     assert cluster.ask(scene.successor, "EXISTS", copy) == 0
+
+
+def test_write_that_was_bundled_before_a_stall_is_not_sent_if_its_client_has_closed(monkeypatch: pytest.MonkeyPatch) -> None:
+    scene = Scene()
+    node, send = scene.cluster.node(scene.third), Bundles.send
+    gone, other = scene.cluster.client(scene.third), scene.cluster.client(scene.third)
+
+    def send_after_stall(bundles: Bundles, bundle: Any) -> None:
+        node.clients.on_stall()
+        send(bundles, bundle)
+
+    monkeypatch.setattr(Bundles, "send", send_after_stall)
+    node.server.router.forward_queue.connections = {}
+    gone._connection.session.is_disconnected = lambda: True
+    gone.send("INCRBY", scene.key, 10)
+    other.send("INCR", scene.key)
+    assert (str(scene.replies(gone)[0]), scene.replies(other)) == ("ERR the client has disconnected", [2])
