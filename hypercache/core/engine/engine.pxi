@@ -900,7 +900,7 @@ cdef class Engine:
         return (self.table.direct or (self.table.readable and self.core.only_reads[op])) and not self.gets_own_events()
 
     cdef inline bint gets_own_events(self) noexcept:
-        """Return whether the client may get events of its own commands. They must precede the reply, which only Python ensures."""
+        """Return whether the client may get events of its own commands. They must follow the reply, which only Python ensures."""
         return self.listens and self.table.event_classes != 0 and PySet_GET_SIZE(self.core.fan_out.key_event_names) > 0
 
     cdef inline bint is_permitted(self, Request* request) except -1:
@@ -1276,7 +1276,7 @@ cdef inline int run_in_core(Engine engine, Request* request, int count, OutputBu
     elif request.op == engine.core.batch_op:
         ran = 1 if run_batch(engine, request, out) else 0
     elif engine.core.runs_scripts[request.op] and not engine.listens:
-        # A subscriber's own messages must precede the reply, which only Python ensures.
+        # A subscriber's own messages must follow the reply, which only Python ensures.
         ran = run_scripts(engine, request, count, out)
     elif engine.execute(request, out) or (request.op == engine.core.wait_op and reply_to_wait(engine, request, out)):
         engine.core.ran[engine.core.ran_count] = request.op

@@ -414,7 +414,7 @@ cdef inline bint is_event_channel(bytes channel) except -1:
 
 
 cdef inline bint may_publish(Engine engine, Request* request, Argument* a) noexcept:
-    """Return whether `publish` runs a command. It does not for a subscriber, whose own message must precede the reply."""
+    """Return whether `publish` runs a command. It does not for a subscriber, whose own message must follow the reply."""
     if request.count != 3 or engine.listens:
         return False
     # Python refuses the channels of Sentinel's events.
