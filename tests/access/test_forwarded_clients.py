@@ -156,6 +156,9 @@ def test_command_logs_have_the_address_and_the_name_of_each_client(place, kind, 
 def test_command_logs_have_each_client_that_waits_at_the_primary(place, level, kind, parameter):
     cluster = Forwarded(place, "cluster.sharding=off")
     cluster.create(level)
+    # The store's name determines its primary.
+    cluster.target = cluster.node(1).sharding.ring.primary_of(level)
+    cluster.source = cluster.source if place == "proxy" else 3 - cluster.target
     people = [cluster.person(f"person{each}", store=level) for each in range(3)]
     admin = cluster.logged_in("admin", "secret", number=cluster.target)
     admin.ask("CONFIG", "SET", parameter, 0)

@@ -85,11 +85,15 @@ def test_a_blocked_client_that_closes_takes_nothing_and_its_later_commands_run(m
         ]
 
 
+def primary_port(member: Member) -> int:
+    with member.client() as client:
+        return int(client.execute_command("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster")[1])
+
+
 @pytest.mark.parametrize("frozen", ["proxy", "replica", "primary"])
 def test_abandoned_writes_do_not_run_after_a_freeze(members: list[Member], frozen: str) -> None:
     *nodes, proxy = members
-    with nodes[0].client() as client:
-        port = int(client.execute_command("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster")[1])
+    port = primary_port(nodes[0])
     primary, replica, other = sorted(nodes, key=lambda node: node.resp_at != port)
     member, address = {"proxy": proxy, "replica": replica, "primary": primary}[frozen], "127.0.0.1"
     with socket.create_connection((address, member.resp_at), PATIENCE_SECONDS) as early, other.client() as retry:
@@ -109,6 +113,8 @@ def test_abandoned_writes_do_not_run_after_a_freeze(members: list[Member], froze
                 time.sleep(0.5)
                 early.shutdown(socket.SHUT_WR)
                 queued.shutdown(socket.SHUT_WR)
+                # A write that is forwarded to the frozen node may have an unknown outcome.
+                wait_until(lambda: primary_port(other) != member.resp_at)
                 assert retry.set(frozen, "new")
                 for pid in pids:
                     os.kill(pid, signal.SIGCONT)

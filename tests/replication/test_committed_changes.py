@@ -50,10 +50,11 @@ def base_peer() -> Consumer:
             cluster.world.machines[node].call_soon(respond, number, DONE)
 
     key = cluster.key_of(1)
-    for node in (1, 2):
+    for node in (1, 2, 3):
         replicator = cluster.node(node).sharding.replication.replicator
         link = Mock(node_id=99, extended=False, greeting=None, conn=None, request_batch=partial(request_batch, node))
-        link.factory, link.kept = replicator.link_to(3).factory, replicator.link_to(3).kept
+        real = replicator.link_to(node % 3 + 1)
+        link.factory, link.kept = real.factory, real.kept
         link.open_stream.side_effect = LinkLostError
         replicator.link_up(link)
     return Consumer(cluster, values.get)
@@ -62,12 +63,12 @@ def base_peer() -> Consumer:
 consumers = pytest.mark.parametrize("start", [tier, standby, redis_replica, base_peer])
 
 
-def with_uncommitted(consumer: Consumer, command: str) -> bytes:
-    """Run a SET or a FLUSHDB on node 1 without the acks of node 3, and assert that it does not arrive. Return the key."""
+def with_uncommitted(consumer: Consumer, command: str, paused: int = 3) -> bytes:
+    """Run a SET or a FLUSHDB on node 1 without the acks of another node, and assert that it does not arrive. Return the key."""
     cluster, key = consumer.cluster, consumer.cluster.key_of(1)
     assert cluster.ask(1, "SET", key, "old") == b"OK"
     cluster.wait(lambda: consumer.value(key) == b"old")
-    cluster.pause(3)
+    cluster.pause(paused)
     cluster.send(1, command, *((key, "new") if command == "SET" else ()))
     cluster.run(WITHHELD_SECONDS)
     assert consumer.value(key) == b"old"
@@ -87,9 +88,9 @@ def test_a_flush_arrives_only_after_its_commit(start: Callable[[], Consumer]) ->
     consumer = start()
     consumer.cluster.set_sharding("off")
     consumer.cluster.run(2.0)
-    assert consumer.cluster.primary() != 3
-    key = with_uncommitted(consumer, "FLUSHDB")
-    consumer.cluster.resume(3)
+    replica = 2 if consumer.cluster.primary() == 3 else 3
+    key = with_uncommitted(consumer, "FLUSHDB", replica)
+    consumer.cluster.resume(replica)
     consumer.cluster.wait(lambda: consumer.value(key) is None, WITHHELD_SECONDS)
 
 
