@@ -2,7 +2,7 @@
 
 import sys
 
-if {"--cluster", "--copies", "--standby", "--swarm"} & set(sys.argv):
+if {"--standby", "--swarm"} & set(sys.argv):
     import hypercache.testing.few_slots  # noqa: F401 - must precede all imports that read the slot count
 
 from hypercache.testing.command import main

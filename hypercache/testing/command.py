@@ -8,8 +8,6 @@ from functools import partial
 from typing import Any, Final
 
 from hypercache.testing._swarm.simulation import SWARM_SECONDS, SwarmOutcome, simulate_swarm
-from hypercache.testing.cluster._copies.simulation import COPIES_SECONDS, CopiesOutcome, simulate_copies
-from hypercache.testing.cluster.simulation import CLUSTER_SECONDS, simulate_cluster
 from hypercache.testing.cluster.standby.simulation import STANDBY_SECONDS, simulate_standby
 from hypercache.testing.raft.simulation import simulate
 from hypercache.testing.sim._reports import SimulationError
@@ -17,9 +15,7 @@ from hypercache.testing.sim.seeds import run_seeds
 
 _KINDS: Final[dict[str, tuple[Callable[..., Any], float]]] = {
     "group": (simulate, 60.0),
-    "cluster": (simulate_cluster, CLUSTER_SECONDS),
     "standby": (simulate_standby, STANDBY_SECONDS),
-    "copies": (simulate_copies, COPIES_SECONDS),
     "swarm": (simulate_swarm, SWARM_SECONDS),
 }
 
@@ -53,7 +49,7 @@ def main(arguments: list[str] | None = None) -> int:
             sys.stdout.flush()
         else:
             answered += result.answered
-            if isinstance(result, CopiesOutcome | SwarmOutcome):
+            if isinstance(result, SwarmOutcome):
                 tally = result.tally if tally is None else tally + result.tally
     if tally is not None:
         sys.stdout.write(f"in the runs that passed: {tally}\n")
@@ -64,13 +60,7 @@ def main(arguments: list[str] | None = None) -> int:
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m hypercache.testing", description="Run deterministic simulations with faults.")
     kind = parser.add_mutually_exclusive_group()
-    kind.add_argument(
-        "--cluster", dest="kind", action="store_const", const="cluster", help="simulate whole nodes with async stores"
-    )
     kind.add_argument("--standby", dest="kind", action="store_const", const="standby", help="simulate a cluster and its standby")
-    kind.add_argument(
-        "--copies", dest="kind", action="store_const", const="copies", help="check that transactions in async stores stay whole"
-    )
     kind.add_argument(
         "--swarm",
         dest="kind",
@@ -87,7 +77,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--trace",
         action="store_true",
-        help="with --seed: also print the digest of all events; with --copies or --swarm, the events too",
+        help="with --seed: also print the digest of all events; with --swarm, the events too",
     )
     parser.add_argument("--steps", type=_numbers, help="with --swarm: inject only these faults, such as 0,3")
     parser.add_argument("--no-shrink", action="store_true", help="with --swarm: do not reduce a failure to its fewest faults")

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import hiredis
 import pytest
 
-from hypercache.testing.cluster.serving.client import PersistentClient
+from hypercache.testing.cluster.client import PersistentClient
 from tests.blocking.routes import Route
 from tests.conftest import seeds
 

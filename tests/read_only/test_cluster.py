@@ -5,8 +5,8 @@ import pytest
 from hypercache.resp.execution._limits import BLOCKED_SLICE_SECONDS
 from hypercache.store import Store
 from hypercache.store_plugins.subscription import Subscription
-from hypercache.testing.cluster.episodes import long_script
 from hypercache.values import Encoded, encoded
+from tests.cluster.incidents.episodes import long_script
 from tests.harness.simulated import KEYS
 from tests.read_only.stores import ABORTED, REFUSAL, copies, set_read_only
 from tests.search.nodes import keys, simulated

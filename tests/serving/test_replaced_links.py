@@ -4,7 +4,7 @@ import pytest
 
 from hypercache.limits import BUSY_RECENT_SECONDS
 from hypercache.net.peers._limits import LINK_LINGER_SECONDS
-from hypercache.testing.cluster.episodes import long_script
+from tests.cluster.incidents.episodes import long_script
 from tests.harness.simulated import SimulatedCluster
 
 pytestmark = [pytest.mark.medium, pytest.mark.few_slots]

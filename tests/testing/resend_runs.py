@@ -8,9 +8,7 @@ from unittest.mock import patch
 
 import hiredis
 
-from hypercache.replication.stream._begun_requests import BegunRequests
 from hypercache.replication.sync._lost_writes import LostWrites
-from hypercache.replication.sync.failover import Failover
 from hypercache.slots import slot_of
 from hypercache.testing._runner import Preset, play_phases
 from hypercache.testing.cluster.faults import ClusterFaults, ClusterNemesis
@@ -18,7 +16,6 @@ from hypercache.testing.cluster.world import SHARDED, World
 from hypercache.testing.raft.invariants import InvariantError
 from hypercache.testing.sim._reports import Outcome
 from hypercache.values.registry import encoded
-from hypercache.wire.messages import FailoverResponse
 from tests.testing.planting import Mutants
 
 if TYPE_CHECKING:
@@ -201,14 +198,3 @@ def _list_in(store: Any, key: bytes) -> list[bytes]:
 @mutant
 def every_lost_write_runs_again() -> list[Any]:
     return [patch("hypercache.replication.sync._lost_writes.may_have_begun", lambda table, sender, number: False)]
-
-
-@mutant
-def a_failover_ignores_the_requests_that_other_replicas_know() -> list[Any]:
-    respond = Failover._response
-
-    def without_requests(*arguments: Any, **options: Any) -> FailoverResponse:
-        response = respond(*arguments, **options)
-        return FailoverResponse(response.position, response.torn, response.supplied, bytes(BegunRequests().table))
-
-    return [patch.object(Failover, "_response", without_requests)]

@@ -8,9 +8,7 @@ pytestmark = pytest.mark.new_seeds
 
 # The options of a simulator, its number of tests, and the seeds per test. Consecutive seeds take turns through its scenarios.
 SIMULATORS = {
-    "swarm": (["--swarm", "--no-shrink"], 6, 5),
-    "copies": (["--copies"], 8, 25),
-    "cluster": (["--cluster"], 14, 1),
+    "swarm": (["--swarm", "--no-shrink"], 12, 5),
     "standby": (["--standby"], 8, 1),
     "raft": ([], 2, 25),
 }

@@ -43,7 +43,7 @@ def test_the_shrinker_tries_a_step_again_after_another_has_gone() -> None:
     assert fewest("abc", lambda steps: "".join(steps) in ("bc", "b")) == ("b",)
 
 
-@pytest.mark.parametrize("arguments", [["--steps=1"], ["--copies", "--no-shrink"], ["--swarm", "--steps=one"]])
+@pytest.mark.parametrize("arguments", [["--steps=1"], ["--standby", "--no-shrink"], ["--swarm", "--steps=one"]])
 def test_invalid_options_are_refused(arguments: list[str]) -> None:
     with pytest.raises(SystemExit, match="2"):
         main(arguments)

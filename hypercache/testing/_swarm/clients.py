@@ -4,7 +4,7 @@ from collections import defaultdict
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.testing.checker.histories import Outcome
-from hypercache.testing.cluster.serving.client import PersistentClient
+from hypercache.testing.cluster.client import PersistentClient
 from hypercache.testing.cluster.standby.pair import is_error
 
 if TYPE_CHECKING:

@@ -7,9 +7,7 @@ import msgspec
 from hypercache.cluster_state.commands import Command, SetAnchor, SetMemberState, SetSharding, SetWeight, proposal
 from hypercache.cluster_state.state import MemberState, Sharding
 from hypercache.slots import SLOTS
-from hypercache.testing.cluster._device import DiskFault
-from hypercache.testing.cluster.observed_data import STORE
-from hypercache.testing.raft.invariants import InvariantError
+from hypercache.store import DEFAULT_STORE
 from hypercache.testing.sim.fault_scheduler import FaultScheduler
 
 if TYPE_CHECKING:
@@ -17,12 +15,9 @@ if TYPE_CHECKING:
     from hypercache.testing.cluster.machine import Machine
     from hypercache.testing.cluster.world import World
 
-SERVING_FAULT_KINDS: Final = ("slow_link", "clock_step", "proxy_fault")
-CLUSTER_FAULT_KINDS: Final = (
-    *("crash", "doom", "nap", "sleep", "isolate", "split", "reset"),
-    *("join", "leave", "drain", "weigh", "lag", "depose", "jump", "slow", "switch", "double", "upgrade"),
-    "blackout",
-    *SERVING_FAULT_KINDS,
+_KINDS: Final = (
+    *("crash", "sleep", "isolate", "split", "reset", "join", "leave", "drain", "weigh"),
+    *("lag", "depose", "slow", "switch", "upgrade", "slow_link"),
 )
 MOVES: Final = {"join": 1.0, "leave": 1.0, "drain": 1.0, "weigh": 2.0}
 """Operator actions, which must be invisible to clients."""
@@ -36,8 +31,6 @@ CLOCK_STEPS_SECONDS: Final = (-3600.0, -150.0, -150.0, 150.0)
 _WEIGHTS: Final = (32, 64, 128, 256)
 _NODES_MIN: Final = 2
 _POLL_SECONDS: Final = 0.25
-_RECOVERY_SECONDS: Final = 20.0
-"""Time within which the other nodes must serve again after a second fault."""
 
 
 class ClusterFaults(msgspec.Struct, frozen=True, kw_only=True):
@@ -45,8 +38,6 @@ class ClusterFaults(msgspec.Struct, frozen=True, kw_only=True):
 
     every: float = 2.0  # mean seconds between faults
     crash: float = 0.0  # a node is killed and restarted; crashes may overlap
-    doom: float = 0.0  # a node is killed and stays down until its slots are reassigned
-    nap: float = 0.0  # a node pauses too briefly for failure detection
     sleep: float = 0.0  # a node pauses, possibly for longer than its peers' timeouts
     isolate: float = 0.0  # a node is cut off from some others, in both directions or one
     split: float = 0.0  # the cluster is partitioned in two
@@ -58,23 +49,11 @@ class ClusterFaults(msgspec.Struct, frozen=True, kw_only=True):
     weigh: float = 0.0
     lag: float = 0.0  # a node receives no log entries for a while
     depose: float = 0.0  # the leader changes
-    jump: float = 0.0
     slow: float = 0.0  # network latency rises for a while
     switch: float = 0.0  # the store is unsharded, sharded, or gets another anchor slot
-    double: float = 0.0  # a node is killed, and stays down until the others have recovered from a second fault
     upgrade: float = 0.0  # a node stops gracefully, and starts again without ``cluster.max_feature_level``
-    blackout: float = 0.0  # several or all nodes lose power at once; their disks survive
     slow_link: float = 0.0  # for a while, one link or all links have a long round trip
-    clock_step: float = 0.0  # all wall clocks step back or forward, at about the same time
-    proxy_fault: float = 0.0  # a proxy is killed, paused, or cut off from some nodes
-    sick_disk: float = 0.0  # the disks of one node or of all are full, hung or slow; a node may then get no log entries
-    # The second fault of `double`: its delay in seconds, its kind and its duration. By default they are random.
-    second: tuple[float, str, float] | None = None
-    rejects: float = 0.0  # probability that a partition is a firewall that rejects packets, which looks like a dead process
-    longest: float = 15.0  # the longest duration of a fault, in seconds
     singly: bool = False  # whether a node fails only while all others are in sync
-    # Range of a doomed node's downtime, in multiples of ``raft.out_after``.
-    away: tuple[float, float] = (1.0, 3.0)
     durable: float = 0.3  # probability that a node's records survive a crash
     skew: float = 0.0  # maximum clock error in seconds
     nodes_max: int = 6  # maximum cluster size
@@ -87,7 +66,7 @@ class ClusterNemesis:
         self._world = world
         self._faults = faults
         self._random = world.random
-        kinds = {getattr(self, f"_{kind}"): getattr(faults, kind) for kind in (*CLUSTER_FAULT_KINDS, "sick_disk")}
+        kinds = {getattr(self, f"_{kind}"): getattr(faults, kind) for kind in _KINDS}
         self._scheduler = FaultScheduler(world.clock, world.random, kinds, self._pause, world.trace)
 
     def start(self) -> None:
@@ -103,8 +82,6 @@ class ClusterNemesis:
         world.wires.jitter = 0.001
         world.wires.slow.clear()
         world.log.lagging.clear()
-        for sick in world.hosts.values():
-            sick.set_disk_faults()
         for host in world.machines.values():
             if not host.alive and not host.left:
                 host.start()
@@ -122,7 +99,7 @@ class ClusterNemesis:
 
     def _duration(self) -> float:
         """Return a random fault duration in seconds, sometimes longer than the peers' timeouts."""
-        return min(self._random.uniform(*self._random.choice(((0.1, 2.0), (2.0, 6.0), (6.0, 15.0)))), self._faults.longest)
+        return self._random.uniform(*self._random.choice(((0.1, 2.0), (2.0, 6.0), (6.0, 15.0))))
 
     # Nodes
 
@@ -137,60 +114,6 @@ class ClusterNemesis:
         if victim is not None:
             victim.is_upgraded = True
             self._stop_and_start(victim, self._random.choice((0.05, 0.05, 3.0)))
-
-    def _doom(self) -> None:
-        victim = self._victim()
-        if victim is not None and sum(host.is_running for host in self._world.hosts.values()) > _NODES_MIN + 1:
-            self._kill(victim)
-            self._scheduler.after(
-                self._world.settings.raft.out_after * self._random.uniform(*self._faults.away), self._restart, victim
-            )
-
-    def _double(self) -> None:
-        if not self._world.is_healthy():
-            return
-        first, second = self._random.sample(list(self._world.hosts.values()), 2)
-        self._kill(first)
-        # At once, during the failover, or after it.
-        delay = self._random.choice((0.0, self._random.uniform(1.0, 3.0), 5.0))
-        self._scheduler.after(self._faults.second[0] if self._faults.second else delay, self._second_fault, first, second)
-
-    def _second_fault(self, first: Host, second: Host) -> None:
-        kind, seconds = self._random.choice(("kill", "stop", "sleep", "isolate")), self._random.choice((0.05, 3.0))
-        if self._faults.second:
-            _, kind, seconds = self._faults.second
-        self._world.trace(f"second fault: {kind} node {second.number} for {seconds} s")
-
-        if kind == "kill":
-            self._kill(second)
-            self._scheduler.after(seconds, self._restart, second)
-        elif kind == "stop":
-            self._stop_and_start(second, seconds)
-        elif kind == "sleep":
-            second.sleep()
-            self._scheduler.after(seconds, second.wake)
-        else:
-            wires = self._world.wires
-            self._scheduler.after(seconds, wires.heal_pairs, wires.separate([second.number], self._world.hosts))
-        self._scheduler.after(seconds + 1.0, self._await_recovery, first, self._world.clock.seconds() + _RECOVERY_SECONDS)
-
-    def _await_recovery(self, first: Host, until: float) -> None:
-        """Restart the first victim once all other nodes are ready."""
-        for host in self._world.hosts.values():
-            node = host.node
-            reason = "it is down" if node is None else node.sharding.not_ready_reason(has_leader=bool(node.control.leader))
-            if reason and host is not first:
-                if self._world.clock.seconds() > until:
-                    raise InvariantError(f"node {host.number} does not serve while only node {first.number} is down: {reason}")
-                self._scheduler.after(_POLL_SECONDS, self._await_recovery, first, until)
-                return
-        self._restart(first)
-
-    def _blackout(self) -> None:
-        hosts = list(self._world.hosts.values())
-        for host in self._random.sample(hosts, self._random.choice((2, len(hosts), len(hosts)))):
-            host.die(durable=True)
-            self._scheduler.after(self._random.uniform(0.1, 3.0), self._restart, host)
 
     def _kill(self, host: Host) -> None:
         durable = self._random.random() < self._faults.durable
@@ -216,49 +139,12 @@ class ClusterNemesis:
             self._world.trace(f"node {host.number} starts again")
             host.start()
 
-    def _nap(self) -> None:
-        self._stop_for(self._random.uniform(0.01, 0.6))
-
     def _sleep(self) -> None:
-        self._stop_for(self._duration())
-
-    def _stop_for(self, seconds: float) -> None:
-        victim = self._victim()
+        seconds, victim = self._duration(), self._victim()
         if victim is not None:
             self._world.trace(f"node {victim.number} sleeps for {seconds:.3f} s")
             victim.sleep()
             self._scheduler.after(seconds, victim.wake)
-
-    def _sick_disk(self) -> None:
-        victim, random = self._victim(), self._random
-        if victim is None:
-            return
-        fault = random.choice(list(DiskFault))
-        raft, stores = random.choice(((fault, None), (None, fault), (fault, fault)))
-        is_shared = not self._faults.singly and random.random() < 0.2
-        seconds = self._duration() + random.choice((0.0, 5.0))
-        for host in self._world.hosts.values() if is_shared else (victim,):
-            self._world.trace(f"the disks of node {host.number} are {raft or 'well'} and {stores or 'well'} for {seconds:.3f} s")
-            host.set_disk_faults(raft=raft, stores=stores)
-            self._scheduler.after(seconds, host.set_disk_faults)
-        if victim.raft_device.is_blocked and not is_shared and victim.number != self._world.log.leader and random.random() < 0.5:
-            # The leader has sent it as much as it may have unsynced.
-            self._world.log.lagging.add(victim.number)
-            self._scheduler.after(seconds, self._world.log.lagging.discard, victim.number)
-
-    def _proxy_fault(self) -> None:
-        proxy = self._random.choice(list(self._world.proxies.values()))
-        kind, seconds = self._random.choice(("kill", "sleep", "isolate")), self._duration()
-        self._world.trace(f"{kind} proxy {proxy.number}")
-        if kind == "kill":
-            proxy.die()
-            self._scheduler.after(seconds, self._restart, proxy)
-        elif kind == "sleep":
-            proxy.sleep()
-            self._scheduler.after(seconds, proxy.wake)
-        else:
-            nodes = list(self._world.hosts)
-            self._separate([proxy.number], self._random.sample(nodes, self._random.randint(1, len(nodes))), one_way=False)
 
     # Network
 
@@ -281,19 +167,6 @@ class ClusterNemesis:
         wires = self._world.wires
         pairs = wires.separate(some, others, one_way=one_way)
         self._scheduler.after(duration, wires.heal_pairs, pairs)
-        if self._faults.rejects and self._random.random() < self._faults.rejects:
-            self._reject(pairs, duration)
-
-    def _reject(self, pairs: list[tuple[int, int]], duration: float) -> None:
-        """Reject the packets of some pairs. The rule may be removed early for some of the nodes."""
-        wires, random = self._world.wires, self._random
-        rejected = [(there, here) for here, there in pairs] if random.random() < 0.3 else pairs
-        self._scheduler.after(duration, wires.heal_pairs, wires.separate_pairs(rejected))
-        self._world.trace(f"a firewall rejects {rejected}")
-        wires.reject(rejected)
-        if pairs and random.random() < 0.4:
-            one, other = random.choice(pairs)
-            self._scheduler.after(random.uniform(0.1, 0.6), wires.heal_pairs, [(one, other), (other, one)])
 
     def _reset(self) -> None:
         one, other = self._random.sample(list(self._world.hosts), 2)
@@ -347,9 +220,9 @@ class ClusterNemesis:
 
     def _switch(self) -> None:
         if self._random.random() < 0.2:
-            self._propose(SetAnchor(STORE, self._random.randrange(SLOTS)))
+            self._propose(SetAnchor(DEFAULT_STORE, self._random.randrange(SLOTS)))
         else:
-            self._propose(SetSharding(STORE, Sharding.ON if self._world.log.state.layout.unsharded else Sharding.OFF))
+            self._propose(SetSharding(DEFAULT_STORE, Sharding.ON if self._world.log.state.layout.unsharded else Sharding.OFF))
 
     def _propose(self, command: Command) -> None:
         members = [host.node.control for host in self._world.hosts.values() if host.is_running and host.node is not None]
@@ -369,12 +242,3 @@ class ClusterNemesis:
 
     def _depose(self) -> None:
         self._world.log.depose()
-
-    def _jump(self) -> None:
-        victim = self._victim()
-        if victim is not None:
-            victim.ahead = self._random.uniform(-1, 1) * self._faults.skew
-            self._world.trace(f"the clock of node {victim.number} is {victim.ahead:.3f} s ahead now")
-
-    def _clock_step(self) -> None:
-        self._world.step_clocks(self._random.choice(CLOCK_STEPS_SECONDS), self._random.choice((0.0, 0.3)))

@@ -25,7 +25,6 @@ class Host(Machine[SimulatedNode]):
         self.raft_device = Device(f"{self.name}/raft")
         self.queue_file = MemoryQueueFile()  # used with ``persistence.mode=storage``
         self.applied = 0  # the last log entry on its disk; 0 for none
-        self.wipes = 0  # how often it has lost its records
         if member:
             self.identity.adopt_cluster(world.cluster_id, joined=True)
 
@@ -52,7 +51,6 @@ class Host(Machine[SimulatedNode]):
         applied = node.control.applied
         self.applied = max(self.applied, min(applied, 1), applied - self._world.random.randrange(_UNCERTAIN_COUNT))
         if not durable:
-            self.wipes += 1
             self.queue_file = MemoryQueueFile()
         if node.parts.server.tier is None:
             self.disk.crash(durable=durable)

@@ -2,7 +2,6 @@
 
 import random
 from collections.abc import Callable, Iterable, Sequence
-from math import inf
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -68,7 +67,6 @@ class World:
         self.wires = Wires(self.clock, self.random)
         self.log = SimulatedLog(self.clock, self.random, self._delivers, self.wires.latency)
         self.leaving: set[int] = set()
-        self.stepped_at = -inf  # the true time at which the last `step_clocks` is complete
         self.tracer: Callable[[str], None] | None = None  # called with a description of each event, if set
         self.started: Listeners[[Host]] = Listeners()  # called when a node has been assembled, before it starts
         self._node_ids, self._zones = node_ids, zones
@@ -201,7 +199,6 @@ class World:
 
         self.trace(f"all clocks step by {seconds:+g} s within {within:g} s")
         self.log.ahead += seconds
-        self.stepped_at = self.clock.seconds() + within
         for machine in self.machines.values():
             if within:
                 self.clock.schedule(self.random.uniform(0.0, within), step, machine)

@@ -77,7 +77,6 @@ class WholeHost(Host):
         # The objects of the dead process keep the original, so their finalizers cannot change the next process's files.
         self.directory = self.directory.copy()
         if not durable:
-            self.wipes += 1
             self.directory.remove_stores()
         self.set_disk_faults()
 

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import hiredis
 
-from hypercache.testing.cluster.serving.client import PersistentClient
+from hypercache.testing.cluster.client import PersistentClient
 from hypercache.testing.cluster.standby.contents import difference
 from hypercache.testing.raft.invariants import InvariantError
 

@@ -1,4 +1,4 @@
-"""Workload of the cluster simulator: short incidents on three nodes and a proxy, each with the guarantee that it endangers.
+"""Short incidents on three nodes and a proxy, each with the guarantee that it endangers.
 
 The seed chooses the victim, the kind of fault, the timing, and whether the client uses a node or the proxy.
 """
@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Any, Final
 from hypercache.cluster_state.commands import SetAnchor
 from hypercache.levels import ASYNC, QUORUM, RAFT
 from hypercache.slots import SLOTS, slot_of
-from hypercache.testing.cluster.episodes import Episodes, long_script
+from hypercache.testing.cluster.client import PersistentClient
 from hypercache.testing.cluster.faults import CLOCK_STEPS_SECONDS, ROUND_TRIP_SECONDS
-from hypercache.testing.cluster.serving.client import PersistentClient
 from hypercache.testing.raft.invariants import InvariantError
+from tests.cluster.incidents.episodes import Episodes, long_script
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -408,7 +408,6 @@ class Incidents(Episodes):
     def _ask(self, client: PersistentClient, *command: bytes) -> Any:
         replies = client.send([command])
         self._wait(lambda: bool(replies), f"{self._description}: {command[0].decode()} gets no reply")
-        self.answered += 1
         return replies[0]
 
     def _renew_lease(self, client: PersistentClient, key: bytes) -> None:

@@ -1,18 +1,18 @@
-"""Workload of the cluster simulator: slow commands, long scripts and large transactions, each with a fault aimed at it.
+"""Slow commands, long scripts and large transactions, each with a fault aimed at it.
 
 One client writes the next generation to all keys of an unsharded store. After each write and the recovery from its fault, all nodes
 must have one generation in all keys: the new one if the write was acknowledged, and the old one if a failover has discarded it.
 Only an ``async`` store may discard a write that was acknowledged.
 """
 
-from itertools import count, product
+from itertools import count
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.levels import QUORUM
 from hypercache.limits import UNIT_MAX_BYTES
 from hypercache.store import DEFAULT_STORE
-from hypercache.testing.cluster.episodes import Episodes, long_script
 from hypercache.testing.raft.invariants import InvariantError
+from tests.cluster.incidents.episodes import Episodes, long_script
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -40,16 +40,12 @@ class LongWork(Episodes):
         self._generations = count(1)
         self._current = 0
 
-    def play(self, seconds: float, episodes: Sequence[tuple[str, str]] = ()) -> None:
-        """Run the given pairs of work and fault, or else random ones for some time."""
-        world = self._world
-        self._ask(world.hosts[1], (b"HYPERCACHE.STORE", b"SET", b"default", b"SHARDING", b"off"))
+    def play(self, episodes: Sequence[tuple[str, str]]) -> None:
+        """Run some pairs of work and fault."""
+        self._ask(self._world.hosts[1], (b"HYPERCACHE.STORE", b"SET", b"default", b"SHARDING", b"off"))
         self._recover()
         for work, fault in episodes:
             self._episode(work, fault)
-        end = world.clock.seconds() + seconds
-        while not episodes and world.clock.seconds() < end:
-            self._episode(*world.random.choice(list(product(WORK, FAULTS))))
 
     def _episode(self, work: str, fault: str) -> None:
         world, generation, primary = self._world, next(self._generations), self._primary()
@@ -138,5 +134,4 @@ class LongWork(Episodes):
             connection.ask(*command)
         self._wait(lambda: len(replies) == len(commands), "there is no reply")
         connection.close()
-        self.answered += 1
         return replies[-1]

@@ -31,7 +31,6 @@ class Episodes:
     """Its methods advance the clock, and raise InvariantError if what they wait for does not happen."""
 
     def __init__(self, world: World) -> None:
-        self.answered = 0
         self._world = world
 
     def _recover(self) -> None:
