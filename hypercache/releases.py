@@ -59,6 +59,9 @@ XSETID_CHECK_LEVEL: Final = 8
 LOSS_REPORTS_LEVEL: Final = 8
 """A member of a release with this level reports the pub/sub messages that another one may have missed."""
 
+GROWING_TOTAL_LEVEL: Final = 8
+"""From this level on, only the last chunk of a value in a snapshot states its whole size (docs/internals/durability.md)."""
+
 FAST_FAILOVER_LEVEL: Final = 6
 """From this level on, each member records its own timeouts, and a closed port starts a failover (docs/internals/failover.md)."""
 

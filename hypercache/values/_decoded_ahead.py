@@ -4,8 +4,10 @@ That applies to a collection or stream above 256 KiB, and to a blob or a tagged 
 Values of plug-in types are decoded in one step.
 """
 
+from collections import deque
 from functools import cache
 from io import BytesIO
+from itertools import batched
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -16,7 +18,11 @@ from hypercache.values import blobs
 from hypercache.values._pieces import array_header
 from hypercache.values._versions import BATCH_MAX_COUNT, PIECE_BYTES
 from hypercache.values.expiring_hashes import EXPIRING_HASH, has_field_ttls
+from hypercache.values.hashes import HASH
+from hypercache.values.lists import LIST
 from hypercache.values.registry import BUILT_IN_CODE_MAX, Encoded
+from hypercache.values.sets import SET
+from hypercache.values.sorted_sets import SORTED_SET
 from hypercache.values.streams import STREAM, Consumer, ExactNode, Id, Pending, Stream
 from hypercache.values.strings import STRING
 from hypercache.values.tags import split_tags, value_offset
@@ -30,6 +36,9 @@ _COPIED_MIN_BYTES: Final = 4 * MIB
 _OBJECTS_STEP_BYTES: Final = 64 * KIB
 """The input of one step that creates a Python object for each element."""
 
+_ARRAY_HEAD_MAX_BYTES: Final = 5
+_SCORE_BYTES: Final = 9
+
 _decoder_of: Final = cache(msgspec.msgpack.Decoder)
 
 
@@ -38,6 +47,12 @@ def is_slow_to_decode(data: bytes) -> bool:
     if len(data) <= PIECE_BYTES or (offset := value_offset(data)) >= len(data):
         return False
     return len(data) > _COPIED_MIN_BYTES if data[offset] in (STRING.code, blobs.BLOB.code) else data[offset] <= BUILT_IN_CODE_MAX
+
+
+def is_collection(data: bytes) -> bool:
+    """Return whether the first chunk of a serialized value that is not a plain string is that of a collection or a stream."""
+    offset = value_offset(data)
+    return offset < len(data) and data[offset] in (*_COLLECTION_STEPS, EXPIRING_HASH.code, STREAM.code)
 
 
 class DecodedAhead:
@@ -68,12 +83,16 @@ class DecodedAhead:
         """The tags of the value."""
         return split_tags(Encoded(self.data[: value_offset(self.data) + 1]))[1]
 
-    def steps(self, core: Any) -> Iterator[None]:
-        """Decode the value, with the module of the compiled core. An error only ends the steps; storing the value reports it."""
+    def steps(self, core: Any, rest: deque[bytes] | None = None) -> Iterator[None]:
+        """Decode the value, with the module of the compiled core. An error only ends the steps; storing the value reports it.
+
+        If `is_collection` holds for `data`, it may be only the first chunk. The others are then removed from ``rest`` one by one.
+        """
         offset = value_offset(self.data)
-        code, reader = self.data[offset], _Reader(self.data, offset + 1, core)
+        code, reader = self.data[offset], _Reader(self.data, offset + 1, core, rest or deque())
+        decode = _STEPS.get(code, _COLLECTION_STEPS.get(code) if rest else None)
         try:
-            for value in _STEPS[code](reader) if code in _STEPS else core.decode_large_in_steps(self.data, offset):
+            for value in decode(reader) if decode else core.decode_large_in_steps(self.data, offset):
                 self._value = value
                 yield None
         except MalformedMessageError, msgspec.MsgspecError, LookupError, ValueError, OverflowError, MemoryError:
@@ -91,11 +110,17 @@ class DecodedAhead:
 class _Reader:
     """Reads MessagePack items one after another."""
 
-    def __init__(self, data: bytes, position: int, core: Any) -> None:
+    def __init__(self, data: bytes, position: int, core: Any, rest: deque[bytes]) -> None:
         self.data, self.position, self.core = data, position, core
+        self._rest = rest  # the chunks that follow `data`
+
+    def _read_on(self) -> None:
+        self.data, self.position = self.data[self.position :] + self._rest.popleft(), 0
 
     def array(self) -> int:
         """Enter an array, and return its length."""
+        while self._rest and len(self.data) < self.position + _ARRAY_HEAD_MAX_BYTES:
+            self._read_on()
         first = self.data[self.position]
         size = 0 if first & 0xF0 == 0x90 else {0xDC: 2, 0xDD: 4}[first]
         self.position += 1 + size
@@ -105,17 +130,33 @@ class _Reader:
         """Read one item."""
         return next(self.batches(1, kind))[0]
 
-    def batches(self, count: int, kind: Any, width: int = 1) -> Iterator[list[Any]]:
-        """Read ``count`` groups of ``width`` items, as flat lists."""
+    def batches(self, count: int, kind: Any, width: int = 1, *, has_scores: bool = False) -> Iterator[list[Any]]:
+        """Read ``count`` groups of ``width`` items, as flat lists. With ``has_scores``, each is a member and its score."""
+        skip = self._skip_scored if has_scores else self.core.skip_items
         while count:
-            start = self.position
-            self.position, found = self.core.skip_items(self.data, start, width, min(count, BATCH_MAX_COUNT), _OBJECTS_STEP_BYTES)
+            start, most = self.position, min(count, BATCH_MAX_COUNT)
+            try:
+                self.position, found = skip(self.data, start, width, most, _OBJECTS_STEP_BYTES)
+            except ValueError:
+                if not self._rest:
+                    raise
+                self._read_on()
+                continue
             count -= found
             yield _decoder_of(list[kind]).decode(array_header(found * width) + self.data[start : self.position])
 
+    def _skip_scored(self, data: bytes, start: int, width: int, most: int, max_bytes: int) -> tuple[int, int]:
+        """Like the core's ``skip_items``, which refuses floats."""
+        end, count = start, 0
+        while count < most and end < start + max_bytes:
+            end, count = self.core.skip_items(data, end, 1, 1, 1)[0] + _SCORE_BYTES, count + 1
+            if end > len(data):
+                raise ValueError("a score is missing")
+        return end, count
+
     def end(self) -> None:
         """Raise ValueError if input is left."""
-        if self.position != len(self.data):
+        if self._rest or self.position != len(self.data):
             raise ValueError("data follows the value")
 
 
@@ -128,6 +169,26 @@ def _string(reader: _Reader) -> Iterator[bytes | None]:
         copy.write(view[start : start + MIB])
         yield None
     yield copy.getvalue()
+
+
+def _list(reader: _Reader) -> Iterator[Any]:
+    value = reader.core.LargeList()
+    for batch in reader.batches(reader.array(), bytes):
+        value.push(batch, left=False)
+        yield value
+    reader.end()
+
+
+def _filled(reader: _Reader, value: Any, width: int, *, has_scores: bool = False) -> Iterator[Any]:
+    """Fill a set, a hash or a sorted set, whose elements have ``width`` items."""
+    count = reader.array()
+    for batch in reader.batches(count // width, bytes | float if has_scores else bytes, width, has_scores=has_scores):
+        for element in batched(batch, width, strict=True):
+            value.put(*element)
+        yield value
+    if count != width * len(value):
+        raise ValueError("a member is repeated")
+    reader.end()
 
 
 def _expiring_hash(reader: _Reader) -> Iterator[Any]:
@@ -177,3 +238,11 @@ _STEPS: Final[dict[int, Callable[[_Reader], Iterator[Any]]]] = {
     STREAM.code: _stream,
     blobs.BLOB.code: lambda reader: blobs.decode_in_steps(reader.data, reader.position),
 }
+
+_COLLECTION_STEPS: Final[dict[int, Callable[[_Reader], Iterator[Any]]]] = {
+    LIST.code: _list,
+    SET.code: lambda reader: _filled(reader, reader.core.LargeSet(), 1),
+    HASH.code: lambda reader: _filled(reader, reader.core.LargeHash(), 2),
+    SORTED_SET.code: lambda reader: _filled(reader, reader.core.LargeSortedSet(), 2, has_scores=True),
+}
+"""For a value in chunks. The compiled core is faster, but needs all of the data at once."""

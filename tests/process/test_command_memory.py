@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from hypercache.limits import MIB
+from tests.conftest import wait_until
 from tests.harness.processes import Member, ProcessCluster
 from tests.process.memory_load import Connection, peak_mib, reset_peak
 
@@ -61,6 +62,23 @@ def test_the_largest_copies_that_are_admitted_fit_at_the_replicas_and_in_the_log
                 assert_within_limit(nodes, 300, f"{form}, {replies.count(1)} copies")
 
 
+@pytest.mark.parametrize("command", ["HSET k", "RPUSH k"])
+def test_a_value_that_fills_a_node_is_saved_and_loaded(tmp_path: Path, command: str) -> None:
+    with ProcessCluster(tmp_path, "memory.limit=400mb", "persistence.mode=log") as cluster:
+        with Connection(node := cluster.add()) as connection:
+            fill(connection, command, fields(180))
+        with node.client() as client:
+            wait_until(lambda: not client.info()["rdb_bgsave_in_progress"])
+            assert client.save()
+        assert_within_limit([node], 400, "SAVE")
+        cluster.stop(1)
+        cluster.start(1)
+        wait_until(cluster.node(1).is_ready)
+        with cluster.node(1).client() as client:
+            assert client.memory_usage("k") > 170 * MIB
+        assert_within_limit([cluster.node(1)], 400, "loading")
+
+
 CASES = {
     "set": ["SUNIONSTORE new k k", "SUNION k k", "SINTERSTORE new k k", "SPOP k 9999999", "SORT k ALPHA STORE new", "DUMP k"],
     "zset": [
@@ -68,7 +86,7 @@ CASES = {
         *("GEOSEARCHSTORE new k FROMLONLAT 0 0 BYRADIUS 30000 km", "ZINTERCARD 2 k k", "ZREMRANGEBYRANK k 0 -2"),
     ],
     "list": ["SORT_RO k ALPHA", "LPOP k 9999999", "LPOS k x COUNT 0", "COPY k new", "LTRIM k 0 1"],
-    "stream": ["XRANGE k - +", "XREAD STREAMS k 0", "XGROUP CREATE k g 0", "XREADGROUP GROUP g c STREAMS k >", "COPY k new"],
+    "stream": ["XRANGE k - +", "XREAD STREAMS k 0", "XREADGROUP GROUP g c STREAMS k >", "COPY k new"],
     "string": [
         *("BITOP NOT new k", "COPY k new", "GETRANGE k 1 -1", "SETRANGE new 200000000 x", "BITFIELD k SET u8 0 1 GET u8 #99999999"),
         *("EVAL return#string.rep('x',2e8) 0", "EVAL return#cjson.decode('['..string.rep('{},',5e6)..'0]') 0"),
@@ -86,6 +104,7 @@ def test_commands_on_a_value_that_fills_half_of_a_node(tmp_path: Path, kind: str
     ):
         members = ((b"%d" % (number << 30), b"%100d" % number) for number in range(400_000))
         if kind == "stream":
+            assert client.run([[b"XGROUP", b"CREATE", b"k", b"g", b"0", b"MKSTREAM"]]) == [b"OK"]
             for _ in range(400):
                 client.run([[b"XADD", b"k", b"*", b"field", bytes(100)]] * 1000)
         elif kind == "string":

@@ -1,13 +1,14 @@
 """A large value from another node is decoded in steps, with the same result as in one."""
 
 import random
+from collections import deque
 
 import pytest
 
 from hypercache.core import _compiled
 from hypercache.errors import MalformedMessageError
 from hypercache.values import Encoded, _decoded_ahead, blobs, encoded, measured
-from hypercache.values._decoded_ahead import DecodedAhead, is_slow_to_decode
+from hypercache.values._decoded_ahead import DecodedAhead, is_collection, is_slow_to_decode
 from hypercache.values.tags import pack_tags, with_tags
 from tests.filters.clients import TABLE
 from tests.resp.exchange import EngineClient
@@ -49,6 +50,18 @@ def test_steps_give_the_value_that_one_step_gives(kind, tags):
         assert bool(stores[0]._due) == bool(stores[1]._due)
         for each in clients if kind not in ("set", "stream") else ():
             write(each, kind, random.Random(seed), 5)
+
+
+@pytest.mark.parametrize("kind", [kind for kind in VALUES if kind not in ("string", "blob")])
+@pytest.mark.parametrize("tags", [b"", TAGS])
+@pytest.mark.parametrize("size", [1, 1000])
+def test_a_collection_is_decoded_from_chunks_of_any_size(kind, tags, size):
+    data = encoded(with_tags(create(kind).session.store.get(b"k"), tags))
+    value, rest = DecodedAhead(data[:20], [].append), deque(data[at : at + size] for at in range(20, len(data), size))
+    assert is_collection(value.data)
+    left = [len(rest) for _ in value.steps(_compiled, rest)]
+    assert left[0] > left[-1] == 0
+    assert content(received(value).session.store) == content(received(data).session.store)
 
 
 @pytest.mark.parametrize("command", ["RPUSH", "SADD", "HSET", "ZADD"])

@@ -13,6 +13,8 @@ PERSIST_READ_BYTES: Final = 256 * KIB
 PERSIST_WHOLE_BYTES: Final = 4 * MIB
 # A batch above this size is written while it is encoded, and read twice instead of being kept until its end.
 PERSIST_HELD_MAX_BYTES: Final = 4 * MIB
+# Recovery decodes a larger collection from its chunks. That is slower than joining them, but needs no second copy.
+PERSIST_JOINED_MAX_BYTES: Final = 8 * MIB
 
 PERSIST_SYNC_SECONDS: Final = 1.0
 PERSIST_RETRY_SECONDS: Final = 1.0

@@ -155,28 +155,39 @@ class Batch:
         vector: dict[int, int] | None,
         *,
         is_string: bool,
+        states_total: bool,
     ) -> Iterator[None]:
-        """Like `put`, for a value in pieces. It yields after each piece and each chunk, and the caller may then `take_frames`."""
-        # Each chunk states the total size, so all must be encoded before the first is added.
+        """Like `put`, for a value in pieces. It yields after each piece and each chunk, and the caller may then `take_frames`.
+
+        A chunk states the size that is encoded so far, which exceeds its own end unless it is the last.
+        With ``states_total`` that is the whole size, so the whole encoding is in memory before the first chunk is added.
+        """
+        message = set_message(store.decode(), key, b"" if is_string else Encoded(), ttl_of(deadline, stamp))
         chunks: deque[Any] = deque()
+        first, offset, size = self.count, 0, 0
+
+        def add_chunk() -> None:
+            nonlocal offset
+            chunk: Any = memoryview(chunks.popleft())
+            part = Part(first, offset, size) if len(chunk) < size else None
+            more = More(vector, part=part) if part or vector is not None else None
+            self._add_extended(replace(message, value=chunk), stamp, more)
+            offset += len(chunk)
+
         for piece in pieces:
+            size += len(piece)
             if is_string:
                 # It is a view of the string, and needs no copy.
                 chunks.append(piece)
             elif chunks and len(chunks[-1]) < PERSIST_BATCH_BYTES:
                 chunks[-1] += piece
-            else:
+            elif piece:
                 chunks.append(bytearray(piece))
+            if len(chunks) > 1 and not states_total:
+                add_chunk()
             yield None
-        message = set_message(store.decode(), key, b"" if is_string else Encoded(), ttl_of(deadline, stamp))
-        first, offset, size = self.count, 0, sum(map(len, chunks))
-        while offset < size:
-            chunk: Any = memoryview(chunks.popleft())
-            part = Part(first, offset, size) if len(chunk) < size else None
-            self._add_extended(
-                replace(message, value=chunk), stamp, More(vector, part=part) if part or vector is not None else None
-            )
-            offset += len(chunk)
+        while chunks:
+            add_chunk()
             yield None
 
     def put_frozen(self, store: bytes, copy: Frozen, limit: int) -> list[Row] | None:

@@ -3,6 +3,8 @@
 The records of an unknown named store are kept until that store is defined or dropped.
 """
 
+from collections import deque
+from io import BytesIO
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import msgspec
@@ -12,6 +14,7 @@ from hypercache.changes._relocation_codec import MOVE, SWAP, other_store_in
 from hypercache.changes.message_builder import FLUSH_COMMAND
 from hypercache.changes.record_codec import SETS, value_set
 from hypercache.changes.stamps import deadline_of
+from hypercache.core import _compiled
 from hypercache.core._compiled import load_records, whole_batches
 from hypercache.errors import ConfigurationError, DiskFullError, LogDamagedError, MalformedMessageError
 from hypercache.limits import DELTA_VALUE_MIN_BYTES
@@ -19,7 +22,7 @@ from hypercache.persistence.disk import SECTOR_BYTES
 from hypercache.persistence.raft.records import BATCH_END_BYTES, BadRecord
 from hypercache.persistence.segments import segment_name, segment_numbers
 from hypercache.persistence.stores._high_water_mark import NO_FILES
-from hypercache.persistence.stores._limits import PERSIST_READ_BYTES, PERSIST_WHOLE_BYTES
+from hypercache.persistence.stores._limits import PERSIST_JOINED_MAX_BYTES, PERSIST_READ_BYTES, PERSIST_WHOLE_BYTES
 from hypercache.persistence.stores.records import (
     BASE,
     END,
@@ -39,6 +42,7 @@ from hypercache.persistence.stores.records import (
 from hypercache.persistence.stores.segments import ALWAYS, PART_NAME, snapshot_name, snapshot_numbers
 from hypercache.persistence.torn_tail import content_end, is_batch_end, is_unsynced
 from hypercache.store._relocation import Move, Swap
+from hypercache.values._decoded_ahead import DecodedAhead, is_collection, is_slow_to_decode
 from hypercache.wire import Operation
 from hypercache.wire.messages import LogBatch, ReplicateData, StoreFile
 
@@ -441,7 +445,7 @@ class StoreRecovery:
                 store.apply_delete(message.key, stamp)
             else:
                 try:
-                    self._apply_rare(offset, store, message, stamp, extension.more)
+                    yield from self._apply_rare(offset, store, message, stamp, extension.more)
                 except MalformedMessageError as error:
                     raise BadRecord(offset, str(error), checksum_ok=True) from None
             if not index % _STEP_COUNT:
@@ -451,7 +455,9 @@ class StoreRecovery:
         self._forget_received()
         yield
 
-    def _apply_rare(self, offset: int, store: RecoverableStore, message: ReplicateData, stamp: int, more: More | None) -> None:
+    def _apply_rare(
+        self, offset: int, store: RecoverableStore, message: ReplicateData, stamp: int, more: More | None
+    ) -> Iterator[None]:
         operation, key = message.operation, message.key
         sets = operation in SETS and (more is None or more.part is not None or more.version_vector is not None)
         if operation == _APPLY and more is not None and more.follows:
@@ -469,7 +475,7 @@ class StoreRecovery:
             if store.apply_deadline(key, deadline_of(message.ttl, stamp), stamp, follows) is None:
                 self._remove_orphan(store, message)
         elif sets and more is not None and more.part is not None:
-            self._add_chunk(offset, store, message, stamp, more.part)
+            yield from self._add_chunk(offset, store, message, stamp, more.part)
         elif sets:
             store.apply_put(key, value_set(message), deadline_of(message.ttl, stamp), stamp)
         elif operation == _DELETE:
@@ -532,22 +538,23 @@ class StoreRecovery:
         elif not is_synced_epochs(value):
             raise BadRecord(offset, "a command that is not valid in a store's log", checksum_ok=True)
 
-    def _add_chunk(self, offset: int, store: RecoverableStore, message: ReplicateData, stamp: int, part: Part) -> None:
+    def _add_chunk(self, offset: int, store: RecoverableStore, message: ReplicateData, stamp: int, part: Part) -> Iterator[None]:
         """Reassemble a value from consecutive chunks."""
         parts = self._parts
         if not part.offset:
-            parts = self._parts = _Parts(message.key, stamp, part.total)
+            parts = self._parts = _Parts(message.key, stamp)
         if (
             parts is None
-            or (parts.key, parts.stamp, parts.total, len(parts.data)) != (message.key, stamp, part.total, part.offset)
+            or (parts.key, parts.stamp, parts.size) != (message.key, stamp, part.offset)
             or part.offset + len(message.value) > part.total
         ):
             raise BadRecord(offset, "a chunk of a value is out of sequence", checksum_ok=True)
-        parts.data += message.value
-        if len(parts.data) == part.total:
+        parts.chunks.append(message.value)
+        parts.size += len(message.value)
+        if parts.size == part.total:
             self._parts = None
-            value = value_set(replace(message, value=bytes(parts.data)))
-            store.apply_put(parts.key, value, deadline_of(message.ttl, stamp), stamp)
+            value = yield from parts.value(is_string=message.operation == _SET)
+            store.apply_put(parts.key, value_set(replace(message, value=value)), deadline_of(message.ttl, stamp), stamp)
 
     def _find(self, name: str) -> RecoverableStore | None:
         store = self._stores.fill(name)
@@ -573,5 +580,22 @@ class _Parts(msgspec.Struct):
 
     key: bytes
     stamp: int
-    total: int
-    data: bytearray = msgspec.field(default_factory=bytearray)
+    size: int = 0
+    chunks: deque[bytes] = msgspec.field(default_factory=deque)
+
+    def value(self, *, is_string: bool) -> Generator[None, None, Any]:
+        """Return the complete value, or its `DecodedAhead`. It frees the chunks as it goes, so that it is not in memory twice."""
+        chunks = self.chunks
+        if not is_string and self.size > PERSIST_JOINED_MAX_BYTES and is_collection(chunks[0]):
+            data = chunks.popleft()
+        else:
+            joined = BytesIO()
+            while chunks:
+                joined.write(chunks.popleft())
+                yield
+            data = joined.getvalue()
+            if is_string or not is_slow_to_decode(data):
+                return data
+        ahead = DecodedAhead(data, free=lambda _: None)
+        yield from ahead.steps(_compiled, chunks)
+        return ahead

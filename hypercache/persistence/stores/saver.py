@@ -74,6 +74,7 @@ class Saver(Sink):
         now_hlc: Callable[[], int],
         number: int,
         in_script: Callable[[], bool],
+        feature_level: Callable[[], int],
         log: StoreLog | None = None,
         segments: StoreSegments | None = None,
         manifest: Manifest | None = None,
@@ -90,6 +91,7 @@ class Saver(Sink):
         self._now_hlc = now_hlc
         self._number = number
         self._in_script = in_script  # whether the stores may hold half of a suspended script's writes
+        self._feature_level = feature_level
         self._waits_for_script = False
         self._log = log  # the log to compact, if any
         self._segments = segments
@@ -253,7 +255,7 @@ class Saver(Sink):
         self._started_ms = int(self._wall() * 1000)
         self._changes_before, self._drops_before = self.changes, self.drops
         self._cancelled = ""
-        self._chunks = frozen_chunks(self._stores(), self.copies)
+        self._chunks = frozen_chunks(self._stores(), self.copies, self._feature_level())
         if self._log is not None:
             self._log.note_snapshot()
         followed = self._log is not None

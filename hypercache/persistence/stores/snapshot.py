@@ -9,6 +9,7 @@ from hypercache.persistence.segments import segment_name, segment_numbers
 from hypercache.persistence.stores._limits import PERSIST_BATCH_BYTES, PERSIST_SNAPSHOT_SYNC_BYTES
 from hypercache.persistence.stores.records import BASE, END, FORMAT, SNAPSHOT, Batch
 from hypercache.persistence.stores.segments import NO, PART_NAME, snapshot_name, snapshot_numbers
+from hypercache.releases import GROWING_TOTAL_LEVEL
 from hypercache.values import encoded
 from hypercache.values._pieces import encoded_pieces, is_plain_string
 from hypercache.values._versions import large_value
@@ -105,10 +106,11 @@ def snapshot_error(disk: Disk, error: OSError) -> StorageError:
     return translate_error(error, what) or StorageError(f"{what}: {error}")
 
 
-def frozen_chunks(stores: Iterable[Store], copies: bytes = b"") -> Iterator[bytes | None]:
+def frozen_chunks(stores: Iterable[Store], copies: bytes, level: int) -> Iterator[bytes | None]:
     """Freeze the stores and return an iterator over their encoded snapshot. The stores may change during the iteration.
 
     The iterator yields data, or None at points where the caller may pause. ``copies`` is as in `Batch.copies`.
+    ``level`` is the feature level whose releases must be able to read it.
     """
     frozen = [
         (store, store.freeze(reads_versions=True), store.vectors(), store.floor, store.stamp)
@@ -121,10 +123,12 @@ def frozen_chunks(stores: Iterable[Store], copies: bytes = b"") -> Iterator[byte
             batch.begun(store.name.encode(), store.created, stamp)
     if copies:
         batch.copies(copies)
-    return _chunks(frozen, batch)
+    return _chunks(frozen, batch, states_total=level < GROWING_TOTAL_LEVEL)
 
 
-def _chunks(frozen: list[tuple[Store, Frozen, FrozenVectors | None, int, int]], batch: Batch) -> Iterator[bytes | None]:
+def _chunks(
+    frozen: list[tuple[Store, Frozen, FrozenVectors | None, int, int]], batch: Batch, *, states_total: bool
+) -> Iterator[bytes | None]:
     # Tombstones are not frozen, so write them first, as close to the snapshot's time as possible. One that a record has since
     # replaced is missing, and newer ones are skipped; the log covers both cases.
     for store, _, _, floor, stamp in frozen:
@@ -152,8 +156,10 @@ def _chunks(frozen: list[tuple[Store, Frozen, FrozenVectors | None, int, int]], 
                 if large is None:
                     batch.put(name, key, encoded(value), deadline, stamp, vector)
                 else:
-                    pieces = encoded_pieces(large)
-                    for _ in batch.put_pieces(name, key, pieces, deadline, stamp, vector, is_string=is_plain_string(large)):
+                    pieces, is_string = encoded_pieces(large), is_plain_string(large)
+                    for _ in batch.put_pieces(
+                        name, key, pieces, deadline, stamp, vector, is_string=is_string, states_total=states_total
+                    ):
                         yield batch.take_frames() if batch.size >= PERSIST_BATCH_BYTES else None
                 if large is not None or batch.size >= PERSIST_BATCH_BYTES:
                     yield _finish_batch(batch)

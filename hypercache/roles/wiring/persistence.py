@@ -288,6 +288,7 @@ class LocalPersistence:
             now_hlc=self._clock_hlc,
             number=recovery.next_number,
             in_script=lambda: self._changes.script_suspended(),
+            feature_level=lambda: self._identity.feature_level,
             log=self._log,
             segments=self._segments,
             manifest=self._manifest,

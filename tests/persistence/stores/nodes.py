@@ -12,6 +12,7 @@ from hypercache._tasks import NEXT_ITERATION_SECONDS
 from hypercache.changes.dispatcher import Changes
 from hypercache.config import load_settings
 from hypercache.persistence.stores.records import StoreReader
+from hypercache.releases import FEATURE_LEVEL
 from hypercache.roles.wiring.persistence import LocalPersistence
 from hypercache.store import Keyspace
 from hypercache.testing.sim.disk import SimulatedDisk
@@ -66,6 +67,7 @@ class Jobs:
 class Identity:
     manifests_count = True
     clustered = False
+    feature_level = FEATURE_LEVEL
 
     def __init__(self, boot: int, node_id: int = NODE) -> None:
         self.boot = boot

@@ -9,9 +9,11 @@ import pytest
 from hypercache.limits import MIB
 from hypercache.persistence.disk import DirectoryDisk
 from hypercache.persistence.stores import log, records
+from hypercache.persistence.stores.records import StoreReader
+from hypercache.releases import GROWING_TOTAL_LEVEL
 from hypercache.testing.sim.disk import SimulatedDisk
 from tests.core.handing_over import read_log_in_python
-from tests.persistence.stores.nodes import StoreNode, copied
+from tests.persistence.stores.nodes import Identity, StoreNode, client_of, copied, snapshot_files
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -48,6 +50,18 @@ def test_a_large_batch_is_never_in_memory_at_once(tmp_path: Path) -> None:
     assert again.store.count == 400
     again.stop()
     assert max(written_peak, max(loading) - data) < 16 * MIB
+
+
+@pytest.mark.parametrize("level", [GROWING_TOTAL_LEVEL - 1, GROWING_TOTAL_LEVEL])
+def test_the_chunks_of_a_value_state_its_whole_size_only_for_an_older_release(monkeypatch: pytest.MonkeyPatch, level: int) -> None:
+    monkeypatch.setattr(Identity, "feature_level", level)
+    node = StoreNode(SimulatedDisk(), "mode=snapshot")
+    client_of(node).run("RPUSH", "k", *[bytes(1000)] * 10_000)
+    assert node.save() is None
+    runs = [found for _, found in StoreReader(node.disk, snapshot_files(node.disk)[0]) if isinstance(found, list)]
+    totals = [each.extension.more.part.total for run in runs for each in run if each.message.key == b"k"]
+    assert (totals[0] == totals[-1]) == (level < GROWING_TOTAL_LEVEL)
+    assert node.again("mode=snapshot").held() == node.held()
 
 
 @pytest.mark.usefixtures("small_parts")

@@ -9,6 +9,7 @@ from hypercache.errors import ConfigurationError
 from hypercache.persistence.stores._limits import PERSIST_REST_SECONDS
 from hypercache.persistence.stores.saver import SavePoint, save_points
 from hypercache.persistence.stores.snapshot import frozen_chunks
+from hypercache.releases import FEATURE_LEVEL
 from hypercache.slots import SLOTS, slot_of
 from hypercache.testing.sim.disk import SimulatedDisk
 from tests.persistence.stores.nodes import StoreNode, copied, log_files, snapshot_files
@@ -49,7 +50,7 @@ def test_tombstones_below_the_floor_are_skipped_in_steps() -> None:
         node.store.apply_delete(b"%d" % number, node.store.next_stamp())
     node.store.flush()
     assert not list(node.store.buried())
-    assert list(frozen_chunks([node.store])).count(None) >= 10
+    assert list(frozen_chunks([node.store], b"", FEATURE_LEVEL)).count(None) >= 10
 
 
 @pytest.mark.parametrize("ends", [True, False])
