@@ -167,6 +167,70 @@ def test_a_blocked_client_gets_a_job_only_when_its_pop_is_committed(node: str) -
     assert trio.held_until_acks(replies) == [[b"jobs", b"job"]]
 
 
+STREAM = [("XGROUP", "CREATE", "k", "group", 0, "MKSTREAM"), ("XADD", "k", "*", "f", "v")]
+# The commands that fill a key, and one that blocks on it for 50 ms.
+BLOCKING = {
+    "BLPOP": ([("RPUSH", "k", "job")], ("BLPOP", "k", 0.05)),
+    "BLMOVE": ([("RPUSH", "k", "job")], ("BLMOVE", "k", "to", "LEFT", "LEFT", 0.05)),
+    "BLMPOP": ([("RPUSH", "k", "job")], ("BLMPOP", 0.05, 2, "other", "k", "LEFT")),
+    "BZPOPMIN": ([("ZADD", "k", 1, "job")], ("BZPOPMIN", "k", 0.05)),
+    "BZMPOP": ([("ZADD", "k", 1, "job")], ("BZMPOP", 0.05, 1, "k", "MIN")),
+    "XREAD": (STREAM, ("XREAD", "BLOCK", 50, "STREAMS", "k", 0)),
+    "XREADGROUP": (STREAM, ("XREADGROUP", "GROUP", "group", "worker", "BLOCK", 50, "STREAMS", "k", ">")),
+}
+
+
+@entry_nodes
+@pytest.mark.parametrize("name", BLOCKING)
+def test_a_timeout_waits_for_the_write_that_has_emptied_its_key(name: str, node: str) -> None:
+    trio, (fills, blocks) = Trio(), BLOCKING[name]
+    for each in fills:
+        trio.cluster.ask(trio.primary, *each)
+    trio.withhold_acks()
+    trio.cluster.send(trio.primary, *(("XTRIM", "k", "MAXLEN", 0) if fills is STREAM else ("DEL", "k")))
+    trio.cluster.run(0.01)
+    assert trio.held_until_acks(trio.cluster.send(trio.nodes[node], *blocks)) == [None]
+
+
+def test_an_unblocked_client_waits_for_the_write_that_has_emptied_its_key() -> None:
+    trio = Trio()
+    cluster, worker = trio.cluster, trio.cluster.client(trio.primary)
+    number = worker.ask("CLIENT", "ID")
+    cluster.ask(trio.primary, "RPUSH", "k", "job")
+    trio.withhold_acks()
+    cluster.send(trio.primary, "LPOP", "k")
+    replies = worker.send("BLPOP", "k", 0)
+    cluster.run(0.01)
+    assert cluster.ask(trio.primary, "CLIENT", "UNBLOCK", number) == 1
+    assert trio.held_until_acks(replies) == [None]
+
+
+def test_a_timeout_does_not_wait_for_later_writes() -> None:
+    trio = Trio()
+    trio.cluster.send(trio.primary, "SET", "k", 1)
+    replies = trio.cluster.send(trio.primary, "BLPOP", "jobs", 0.1)
+    trio.cluster.run(0.05)
+    trio.withhold_acks()
+    trio.cluster.send(trio.primary, "SET", "k", 2)
+    trio.cluster.run(SHORT_SECONDS)
+    assert replies == [None]
+
+
+@pytest.mark.parametrize("is_early", [True, False], ids=["before the timeout", "after the timeout"])
+def test_a_timeout_fails_if_the_write_that_has_emptied_its_key_is_given_up(is_early: bool) -> None:
+    trio = Trio()
+    cluster = trio.cluster
+    cluster.ask(trio.primary, "RPUSH", "k", "job")
+    trio.withhold_acks()
+    cluster.send(trio.primary, "LPOP", "k")
+    replies = cluster.client(trio.primary).send_all(("BLPOP", "k", 0.1), ("PING",))
+    cluster.run(0.05 if is_early else 0.15)
+    cluster.node(trio.primary).sharding.replication.committer.discard()
+    cluster.resume(trio.slow)
+    cluster.run(SHORT_SECONDS)
+    assert str(replies[0]).startswith("CLUSTERDOWN " if is_early else "UNKNOWN ")
+
+
 def test_a_plugin_sees_the_reply_to_its_call_only_after_the_commit() -> None:
     trio = Trio()
     seen_by_plugin.clear()

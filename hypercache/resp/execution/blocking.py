@@ -169,7 +169,7 @@ class WaitQueues:
 
     def _tried_first(self, client: BlockedClient, started_at: int, reply: bytes) -> None:
         if reply in client.empty_replies:
-            client.timeout_reply = reply
+            client.found_nothing(reply)
         client.tried(reply)
         if not client.over:
             self._continue(client, started_at)

@@ -5,14 +5,16 @@ from typing import TYPE_CHECKING, Any
 
 from hypercache.limits import CLOSED_CLIENT_SECONDS
 from hypercache.resp.execution._put_back import put_back
+from hypercache.resp.execution.failover import NO_PRIMARY
 from hypercache.resp.execution.remote_blocking import FILL, NON_CONSUMING_TYPE
 from hypercache.resp.placement import key_positions
-from hypercache.resp.replies import null_array
+from hypercache.resp.replies import error, null_array
 from hypercache.resp.table import ANY_CHANGE
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Hashable
 
+    from hypercache.resp.contracts import StoreLike
     from hypercache.resp.execution.blocking import Place, WaitQueues
     from hypercache.resp.session import Session
     from hypercache.resp.table import Command
@@ -95,7 +97,9 @@ class BlockedClient(Waiter):
     """A client's blocking command, from before its first attempt."""
 
     __slots__ = (
+        "_discards",
         "_on_end",
+        "_uncommitted_store",
         "blocks",
         "empty_replies",
         "entry",
@@ -140,6 +144,9 @@ class BlockedClient(Waiter):
         # The reply to send if the current attempt finds nothing, once the wait is due to end.
         self.pending_reply: bytes | None = None
         self._on_end: list[Callable[[bool], None]] | None = None  # called with whether it has been served
+        # Its store, while the first attempt's empty reply may reflect a write that is not committed, or lacks the lease.
+        self._uncommitted_store: StoreLike | None = None
+        self._discards = _discards_of(store)  # before the first attempt
 
     def choose_lane(self) -> None:
         """Set `group` and `lane`. The request must be valid."""
@@ -164,6 +171,26 @@ class BlockedClient(Waiter):
         # The nil of RESP3 sorts after that of RESP2.
         return max(self.empty_replies) if self.session.resp == 3 else min(self.empty_replies)
 
+    def found_nothing(self, reply: bytes) -> None:
+        """Keep the empty reply of the first attempt for the timeout, and follow the commit of what it has read.
+
+        Another node has responded only after that commit.
+        """
+        self.timeout_reply = reply
+        store = self.session.store
+        commits = store.table.commits if store.log is None else None
+        if commits is None:
+            return
+        if commits.discards != self._discards:
+            self._uncommitted_store = store
+        elif any(map(self.waiting.is_local, self.store_keys)) and (position := commits.position_for(store.table)):
+            self._uncommitted_store = store
+            commits.hold(position, self._on_commit)
+
+    def _on_commit(self, is_committed: bool) -> None:
+        if is_committed:
+            self._uncommitted_store = None
+
     def block(self) -> None:
         """Make this the session's blocked command, and start its timeout. Its first attempt has got nothing."""
         self.session.blocked, self.is_counted = self, True
@@ -180,9 +207,19 @@ class BlockedClient(Waiter):
         During an attempt this is postponed, because popped data would be lost.
         """
         if not self.trying:
-            self._finish(reply or (b"" if self.session.is_finishing else self.timeout_reply), is_served=False)
+            self._finish(reply or self._reply_at_timeout(), is_served=False)
         elif self.pending_reply is None:
             self.pending_reply = reply
+
+    def _reply_at_timeout(self) -> bytes:
+        """Return the first attempt's reply. Like that of any read, it is held until the commit, and fails without one."""
+        if self.session.is_finishing:
+            return b""
+        if (store := self._uncommitted_store) is not None:
+            if store.table.commits is None or store.table.commits.discards != self._discards:
+                return error(NO_PRIMARY)
+            self.session.dependencies.add(store.table, False)
+        return self.timeout_reply
 
     def end_after_command(self, reply: bytes) -> None:
         """Like `end`, but the client gets the reply, and runs its next commands, when no other command is running."""
@@ -265,6 +302,11 @@ class BlockedClient(Waiter):
         on_end, self._on_end = self._on_end, None
         for callback in on_end or ():
             callback(False)
+
+
+def _discards_of(store: StoreLike) -> int:
+    commits = store.table.commits
+    return 0 if commits is None else commits.discards
 
 
 class RemoteWaiter(Waiter):
