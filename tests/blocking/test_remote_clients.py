@@ -257,6 +257,19 @@ def test_data_for_a_client_that_has_disconnected_is_put_back(name: str, protocol
         assert outcome(f"{number}a", waits, adds, shows) == outcome(f"{number}b", "", adds, shows), waits
 
 
+@routes("unsharded proxy", "unsharded node")
+def test_a_stopping_node_puts_back_the_job_of_a_client_that_has_disconnected(name: str) -> None:
+    route = Route(name)
+    (client,) = route.block("BLPOP @k 0")
+    slow_link(route, 0.6)
+    route.ask("RPUSH @k v")
+    await_attempt(route)
+    client.close()
+    route.cluster.stop(route.via)
+    route.cluster.run(1.0)
+    assert route.cluster.ask(route.primary, *route.words("LRANGE @k 0 -1")) == [b"v"]
+
+
 def test_data_for_a_client_of_the_primary_that_disconnects_before_the_commit_is_put_back() -> None:
     route = Route("unsharded primary")
     clients = route.block(*["BLPOP @k 0"] * 2)

@@ -13,18 +13,25 @@ from hypercache.resp.session import Session, internal_session
 from hypercache.resp.table import command
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from hypercache.resp.table import Command
 
 _PUT_BACK: Final = "hypercache.putback"
 
 
-def put_back(session: Session, entry: Command, request: list[bytes], reply: bytes) -> None:
-    """Undo a command at the primary of its keys, if it has `Blocks.undo` and has not failed. A replica's copy may lag."""
+def put_back(session: Session, entry: Command, request: list[bytes], reply: bytes, done: Callable[[], None]) -> None:
+    """Undo a command at the primary of its keys, if it has `Blocks.undo` and has not failed. A replica's copy may lag.
+
+    ``done`` is called once the request has been passed on.
+    """
     store = session.store
     if entry.blocks is None or entry.blocks.undo is None or reply.startswith(b"-"):
+        done()
         return
     if level_of(store) == RAFT:
         _undo(session, entry, request, reply)
+        done()
         return
 
     def check(outcome: bytes) -> None:
@@ -33,6 +40,7 @@ def put_back(session: Session, entry: Command, request: list[bytes], reply: byte
             _undo(session, entry, request, reply)
         else:
             _report(session, entry, outcome)
+        done()
 
     key = request[key_positions(entry, request)[0]]
     submit(internal_session(session.server, store, store.now_ms), [_PUT_BACK.encode(), key, reply, *request], check)

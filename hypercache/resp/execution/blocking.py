@@ -85,6 +85,7 @@ class WaitQueues:
         self.blocked = 0  # the number of blocked clients
         self.timed = 0  # the number of those that have a timeout
         self.attempts: set[Waiter] = set()  # the waiters that are being served
+        self.abandoned: set[Waiter] = set()  # the disconnected clients whose attempt or put-back is under way
         self.arrivals = count()  # numbers the waiters
         self.put_back_failed: Listeners[[str, str, bytes]] = Listeners()  # called with the command, the store and the reply
         self._server = server

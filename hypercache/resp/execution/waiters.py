@@ -242,6 +242,7 @@ class BlockedClient(Waiter):
     def tried(self, reply: bytes) -> None:
         """Handle the reply to an attempt."""
         self.waiting.attempts.discard(self)
+        self.waiting.abandoned.discard(self)
         if reply not in self.empty_replies:
             if self._done is None or self.session.closing:
                 self._put_back(reply)
@@ -261,7 +262,9 @@ class BlockedClient(Waiter):
         return self.session.has_left or (is_late and self.session.is_disconnected())
 
     def _put_back(self, reply: bytes) -> None:
-        self.waiting.call_soon(partial(put_back, self.session, self.entry, self.request, reply))
+        self.waiting.abandoned.add(self)
+        done = partial(self.waiting.abandoned.discard, self)
+        self.waiting.call_soon(partial(put_back, self.session, self.entry, self.request, reply, done))
 
     def _reply_at_commit(self, done: Callable[[bytes], None], reply: bytes) -> None:
         """Keep a reply until it may leave, so that its data can be put back if the client disconnects meanwhile."""
@@ -292,6 +295,8 @@ class BlockedClient(Waiter):
 
     def cancel(self) -> None:
         """Stop waiting, because the client has its reply or has disconnected."""
+        if self.trying:
+            self.waiting.abandoned.add(self)
         if self.session.blocked is self:
             self.session.blocked = None
         if self.is_counted:

@@ -17,7 +17,7 @@ from hypercache.cluster.clients.overrides import ClusterOverrides
 from hypercache.cluster.clients.pause import ClusterPause
 from hypercache.cluster_state._client_ids import base_id
 from hypercache.errors import ConfigurationError
-from hypercache.limits import DRAIN_SECONDS, STORE_NAME_MAX_BYTES
+from hypercache.limits import DRAIN_POLL_SECONDS, DRAIN_SECONDS, STORE_NAME_MAX_BYTES
 from hypercache.net.auth.certificates import user_in
 from hypercache.net.exposure import is_protected
 from hypercache.net.peers.function_handler import FunctionHandler
@@ -248,10 +248,14 @@ async def close_clients_gracefully(clients: ClientFactory, clock: IReactorTime) 
     if waiting is not None and waiting.stop():
         # A worker records a job that it has just popped with a second command. Celery drops the job if that one fails.
         await deferLater(clock, DRAIN_WORKERS_SECONDS)
+    deadline = clock.seconds() + DRAIN_SECONDS
     drained: Deferred[None] = Deferred()
     clients.drain(lambda: drained.callback(None))
     await drained.addTimeout(DRAIN_SECONDS, clock).addErrback(log_shutdown_timeout)
     clients.abort_all()
+    # A job that was popped for a disconnected client must return to its queue.
+    while waiting is not None and waiting.abandoned and clock.seconds() < deadline:
+        await deferLater(clock, DRAIN_POLL_SECONDS)
 
 
 def debugging(settings: RespSettings, block: Callable[[float], None] = time.sleep) -> list[Command]:
