@@ -3,6 +3,7 @@
 import json
 import sys
 from dataclasses import replace
+from math import inf
 from typing import Any
 from unittest.mock import patch
 
@@ -12,12 +13,15 @@ import hypercache.testing.few_slots  # noqa: F401 - must precede any import that
 from hypercache.changes.dispatcher import Changes
 from hypercache.cluster.control.control_plane import ControlPlane
 from hypercache.cluster.control.reconciler import Reconciler
+from hypercache.cluster.serving.majority_contact import MajorityContact
 from hypercache.cluster_state import elections
 from hypercache.cluster_state.state import Level
 from hypercache.persistence.stores.log import StoreLog
 from hypercache.replication.commits import Committer
 from hypercache.replication.sync.joining import Joining
+from hypercache.resp.wait.service import WaitService
 from hypercache.ring import View
+from hypercache.roles.wiring.sharding import ShardingWiring
 from hypercache.testing._swarm.faults.nemesis import SwarmNemesis
 from hypercache.testing._swarm.load import WORKLOADS
 from hypercache.testing._swarm.scenario import Memory, Step, StoreSpec, SwarmScenario
@@ -37,6 +41,7 @@ _LEVELS = (
 _FLUSHED = StoreSpec("db1", sharding="off", workloads=("Flushes",))
 _SWAPPED = (replace(_FLUSHED, workloads=("Swaps",)), StoreSpec("db2", sharding="off"))
 _PLAIN = SwarmScenario(stores=(StoreSpec("default", workloads=("Appends",)),))
+_ASYNC = SwarmScenario(stores=(StoreSpec("default", Level.ASYNC, sharding="off", workloads=("Appends",)),))
 
 WITHOUT_FAULTS = (
     SwarmScenario(proxies=1, persistence="log", has_standby=True, stores=(*_LEVELS, *_SWAPPED)),
@@ -91,7 +96,23 @@ def a_slot_waits_for_no_holder() -> list[Any]:
     return [patch.object(elections, "_begin_waits", lambda *_: None)]
 
 
+@mutant
+def a_lease_never_ends() -> list[Any]:
+    return [
+        patch.object(Committer, "_renew", lambda self: setattr(self.commits, "lease_until", inf)),
+        patch.object(MajorityContact, "until", lambda self, now: inf),
+        patch.object(ShardingWiring, "suspects_changed"),
+    ]
+
+
+@mutant
+def wait_asks_no_replica() -> list[Any]:
+    return [patch.object(WaitService, "count_if_known", lambda *_: 2)]
+
+
 SCENARIOS = {
+    "a_lease_never_ends": replace(_ASYNC, steps=(Step(0, "CutOff", 0.5, 5.0),)),
+    "wait_asks_no_replica": _ASYNC,
     "a_reply_does_not_wait_for_the_commit": _PLAIN,
     "one_ack_commits_a_write": replace(_PLAIN, steps=(Step(0, "SlowLinks", 0.5, 5.0),)),
     "a_replica_is_marked_without_joining": replace(_PLAIN, steps=(Step(0, "SlowLinks", 0.5, 5.5), Step(1, "Kill", 0.6, 0.2))),

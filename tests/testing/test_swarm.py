@@ -74,6 +74,8 @@ def test_small_scenarios_pass_unless_a_bug_is_planted() -> None:
     assert "a copy in sync lacks a write" in results["a_reply_does_not_wait_for_the_commit"][0]
     assert "a copy in sync lacks a write" in results["one_ack_commits_a_write"][0]
     assert "in sync too early" in results["a_replica_is_marked_without_joining"][0]
+    assert "(Appends, async)" in results["a_lease_never_ends"][0]
+    assert "WAIT counts too many" in results["wait_asks_no_replica"][0]
     assert "too few copies" in results["a_slot_is_served_with_too_few_replicas"][0]
     assert "lost (Appends, quorum)" in results["a_slot_waits_for_no_holder"][0]
 

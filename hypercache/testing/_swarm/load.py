@@ -36,6 +36,7 @@ _PAUSE_SECONDS: Final = 10.0
 _FILLERS_COUNT: Final = 25
 """So many fillers exceed the memory limit."""
 
+_FULL_SECONDS: Final = 9.0
 _FILLER_TTL_MS: Final = 10_000_000
 _FILLER_SECONDS: Final = 0.4
 
@@ -66,6 +67,7 @@ class Load:
         self._random = random.Random(f"load {world.seed}")
         self._active: list[Workload] = []
         self.is_running = False
+        self._full_until = 0.0
 
     def add_store(self, store: StoreSpec, version: int = 0) -> None:
         """Begin the workloads of a store. With a ``version``, use only the nodes that have applied that cluster state."""
@@ -98,6 +100,7 @@ class Load:
             self.write(group, self._any_machine())
         self._step()
         if self._losses.scenario.memory is not Memory.UNLIMITED:
+            self._full_until = self._world.clock.seconds() + _FULL_SECONDS
             self._fill(0)
 
     def stop(self) -> None:
@@ -125,7 +128,7 @@ class Load:
         """Send a write, in an ``async`` store usually with WAIT."""
         store = group.store
         group.writes.append(request := group.write(next(self.values)))
-        replicas = group.random.choice((0, 1, 1, store.replicas - 1)) if store.is_async else 0
+        replicas = group.random.choice((0, 1, 1, store.replicas - 1)) if store.is_async or store.is_switched else 0
         self.clients.send(machine, store, request, group.name, replicas=replicas, succeeded=partial(self.succeeded, group, request))
         return request
 
@@ -165,11 +168,11 @@ class Load:
         return self._random.choice(machines)
 
     def _fill(self, number: int) -> None:
-        """Keep the memory full with large keys in the first store. Without eviction, they expire by `Timeline.full_until`."""
+        """Keep the memory full with large keys in the first store. Without eviction, they expire in the first `_FULL_SECONDS`."""
         machine, scenario = self._any_machine(), self._losses.scenario
         ttl_ms = _FILLER_TTL_MS
         if scenario.memory is Memory.REFUSING:
-            ttl_ms = int(1000 * self._random.uniform(0.3, 1.0) * (self._losses.timeline.full_until - self._world.clock.seconds()))
+            ttl_ms = int(1000 * self._random.uniform(0.3, 1.0) * (self._full_until - self._world.clock.seconds()))
         command = ("SET", f"filler:{number}", "." * (MAXMEMORY_BYTES // _FILLERS_COUNT), "PX", ttl_ms)
         if self.is_running and ttl_ms > 0:
             if self.can_use(machine, scenario.stores[0]):

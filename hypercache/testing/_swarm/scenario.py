@@ -30,6 +30,7 @@ class StoreSpec:
     replicas: int = 3
     sharding: str = "on"
     is_resharded: bool = False  # whether the operator may change `sharding`
+    is_switched: bool = False  # whether the operator may change `level` between ``quorum`` and ``async``
     has_resolver: bool = False
     workloads: tuple[str, ...] = ()  # their class names
     incarnation: int = 0
@@ -85,6 +86,8 @@ class SwarmScenario:
     has_index: bool = False  # of the default store
     has_standby: bool = False
     is_held: bool = False  # whether the cluster starts at `LOWEST_LEVEL`, which has no ``quorum`` stores
+    is_planned: bool = False  # whether all steps are planned changes, which clients must not notice
+    has_subscribers: bool = False  # of keyspace events
     out_after: int = 0  # ``raft.out_after``; 0 for a time longer than the run
     skew: float = 0.0  # the maximum difference between two clocks, in seconds
     stores: tuple[StoreSpec, ...] = ()

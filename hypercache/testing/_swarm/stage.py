@@ -1,7 +1,6 @@
 """The cluster of a run, and everything that its faults and checks share."""
 
 from collections import Counter
-from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
@@ -13,9 +12,10 @@ from hypercache.plugin_loader import Plugins, load_plugins
 from hypercache.store import DEFAULT_STORE
 from hypercache.testing._swarm.checks.copies import CopyWatch
 from hypercache.testing._swarm.checks.losses import Losses
-from hypercache.testing._swarm.checks.timeline import Conditions, Timeline
+from hypercache.testing._swarm.checks.tails import TailWatch
+from hypercache.testing._swarm.health import Health
 from hypercache.testing._swarm.load import Load
-from hypercache.testing._swarm.scenario import SMALL_MAXMEMORY_BYTES, Memory
+from hypercache.testing._swarm.scenario import SMALL_MAXMEMORY_BYTES
 from hypercache.testing._swarm.workloads.registers import INDEX, SWAPPED_STORES
 from hypercache.testing.cluster._storage import add_storage_node
 from hypercache.testing.cluster._whole.world import WholeWorld
@@ -33,7 +33,6 @@ NUMBERED_STORES: Final = (DEFAULT_STORE, *SWAPPED_STORES)
 _VNODES_COUNT: Final = 64
 _STORAGE_NODES_COUNT: Final = 2
 _OBSERVE_SECONDS: Final = 0.1
-_FULL_SECONDS: Final = 9.0
 _START_SECONDS: Final = 0.6
 
 
@@ -60,18 +59,17 @@ class Stage:
             WholeWorld(seed, [_VNODES_COUNT], [0.0], scenario.standby_settings(), plugins, world) if scenario.has_standby else world
         )
         self.operator = Pair(world, standby)
-        self.timeline = Timeline(scenario.out_after or inf)
-        self.losses = Losses(scenario, self.timeline)
+        self.health = Health(world)
+        self.losses = Losses(scenario)
         self.load = Load(world, self.losses)
+        # It must learn of an exit before `copies`, which then knows that the history is no longer exact.
+        self._tails = TailWatch(self)
         self.copies = CopyWatch(self)
         self.cuts: Counter[tuple[int, int]] = Counter()  # how many faults block each link
-        self.stopped: set[int] = set()  # the nodes that are stopping or have stopped gracefully
-        self.slow: set[int] = set()  # the nodes whose acks may be so late that they are taken out of sync
         self.restored: set[int] = set()  # the nodes that may exit once, because they have an old data directory
         self.reserved_until = 0.0  # no step begins before this time
         self.has_mapping = False  # whether the operator has mapped a database number
-        self.elections: list[tuple[float, int, str]] = []  # the time, node and store of each slot election
-        world.started.subscribe(self._watch_elections, self._limit_memory)
+        world.started.subscribe(self._limit_memory)
 
     @property
     def now(self) -> float:
@@ -105,56 +103,24 @@ class Stage:
             operator.require(world, REMOTE, "ADD", NAME, *(each.address for each in operator.standby.hosts.values()))
         operator.run(_START_SECONDS)
         operator.await_settled(world)
-        if scenario.memory is Memory.REFUSING:
-            self.timeline.full_until = self.now + _FULL_SECONDS
-        # A founder begins with one.
-        self.elections.clear()
         self._observe_periodically()
         self.load.start()
-
-    def observe(self) -> None:
-        """Record the current faults in the timeline."""
-        hosts = self.hosts
-        nodes = frozenset(each.number for each in hosts)
-        conditions = Conditions(
-            nodes,
-            voters=frozenset(self.world.log.state.voters),
-            dead=frozenset(each.number for each in hosts if not each.alive) - self.stopped,
-            stopped=nodes & self.stopped,
-            paused=frozenset(each.number for each in hosts if each.is_asleep),
-            sick=frozenset(each.number for each in hosts if each.has_sick_disk),
-            slow=nodes & self.slow,
-            cut=frozenset(pair for pair in self.world.wires.cut if nodes.issuperset(pair)),
-        )
-        self.timeline.record(self.now, conditions)
-
-    def note_exit(self, host: WholeHost, *, loses_files: bool = False) -> None:
-        """Record what a node may have lost, now that its process has ended or begun to stop."""
-        self.observe()
-        outage = self.timeline.current
-        if outage is not None and (loses_files or self.scenario.persistence != "log"):
-            outage.emptied.add(host.number)
+        self._tails.poll()
 
     def restart(self, host: WholeHost) -> None:
         """Start a node unless it is up or has left."""
         if not host.alive and not host.left:
             self.world.trace(f"node {host.number} starts")
-            self.stopped.discard(host.number)
+            self.health.stopped.discard(host.number)
             host.start()
-            self.observe()
+            self.health.observe()
 
     def _limit_memory(self, host: Host) -> None:
         if self.scenario.has_small_node and host.number == 2 and host.node is not None:
             host.node.keyspace.maxmemory = SMALL_MAXMEMORY_BYTES
 
-    def _watch_elections(self, host: Host) -> None:
-        assert host.node is not None, "it has just started"
-        host.node.sharding.replication.copies.elected.subscribe(
-            lambda name, slots, empty: self.elections.append((self.now, host.number, name))
-        )
-
     def _observe_periodically(self) -> None:
-        self.observe()
+        self.health.observe()
         self.world.clock.schedule(_OBSERVE_SECONDS, self._observe_periodically)
 
 

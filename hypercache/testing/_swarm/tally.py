@@ -26,7 +26,7 @@ class WriteTally:
             for write in group.writes:
                 if write.is_acknowledged:
                     tally.writes += 1
-                    tally.excusable.update(each.value for each in islice(group.reasons_to_lose(write), 1))
+                    tally.excusable.update(each.reason.value for each in islice(group.losses_of(write), 1))
         return tally
 
     def __add__(self, other: WriteTally) -> WriteTally:

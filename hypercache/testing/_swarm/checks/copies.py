@@ -1,20 +1,18 @@
-"""Looks into the nodes' memory, to see which copies of a ``quorum`` store have the committed writes.
+"""Looks into the nodes' memory, to see which copies of a store on the ring have the committed writes.
 
 A copy is *complete* if a read of it could end the clients' history. The cluster state says who holds a slot and who claims to be in
-sync. That accuses a node, and excuses nothing.
+sync. That accuses a node, and permits no loss.
 """
 
 from math import inf
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 
-from hypercache.cluster_state.state import Level
 from hypercache.slots import slot_of
 from hypercache.store.replica import Record
-from hypercache.testing._swarm.checks.timeline import SYNC_SECONDS
 from hypercache.values.registry import decoded
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Collection, Iterator
 
     from hypercache.cluster_state.state import ControlState
     from hypercache.roles.wiring.persistence import LocalPersistence
@@ -25,6 +23,9 @@ if TYPE_CHECKING:
     from hypercache.testing._swarm.workloads.base import Workload
     from hypercache.testing.cluster._whole.host import WholeHost
     from hypercache.testing.cluster.node import SimulatedNode
+
+_SYNC_SECONDS: Final = 1.5
+"""A write must be on disk after so long."""
 
 
 class CopyWatch:
@@ -55,6 +56,9 @@ class CopyWatch:
             self._note_loss(group, copies, min(self._destroyed_at[each] for each in destroyed))
             return
         in_sync = {each for each in holders if self._in_sync_since.get(each, inf) < request.sent_at}
+        if self._stage.losses.may_be_async(group.store, request.sent_at):
+            self._check_wait(group, request, copies, is_disturbed=bool(destroyed))
+            return
         for number in sorted(filter(self._is_marked_boot, in_sync - complete)):
             detail = f"node {number} has {copies[number]!r:.100} at the reply to {request}"
             self.violations.append(group.violation("a copy in sync lacks a write", detail, request))
@@ -62,6 +66,14 @@ class CopyWatch:
         if request.value and self._ring_changed_at < request.sent_at and 2 * len(counted) < len(holders):
             detail = f"of the nodes {holders}, only {sorted(counted)} have {request}"
             self.violations.append(group.violation("too few copies", detail, request))
+
+    def _check_wait(self, group: Workload, write: Request, copies: dict[int, Any], *, is_disturbed: bool) -> None:
+        """Check that the primary and as many replicas as WAIT has counted have a write."""
+        if not (write.confirmed and write.value) or is_disturbed or self._ring_changed_at >= write.sent_at:
+            return
+        nodes = [node for node, copy in copies.items() if node and group.has_write(copy, write, self._stage.now)]
+        if len(nodes) <= write.confirmed and copies.keys() >= set(self._holders(group)):
+            self.violations.append(group.violation("WAIT counts too many", f"only the nodes {nodes} have {write}", write))
 
     def _committed(self, before: ControlState, state: ControlState) -> None:
         now = self._stage.now
@@ -76,12 +88,31 @@ class CopyWatch:
     def _check_joined(self, number: int) -> Iterator[Violation]:
         """Yield the groups that are complete only at other nodes in sync. While a slot waits for a holder, none of them may be."""
         for group in self._groups_of(number):
+            if self._stage.losses.may_be_async(group.store):
+                continue
             copies = {node: copy for node, copy in self._copies(group).items() if self._is_marked_boot(node)}
             if any(each != copies[number] for each in copies.values()) and group.exact_until() == inf:
                 complete = group.complete_among(copies, self._stage.now)
                 if complete and number not in complete:
                     detail = f"node {number} has {copies[number]!r:.100} at {self._stage.now:.3f}"
                     yield group.violation("in sync too early", detail, group.writes[-1])
+
+    def is_marked(self, number: int) -> bool:
+        """Return whether the cluster state has a node as in sync."""
+        member = self._world.log.state.members.get(number)
+        return member is not None and member.may_be_primary
+
+    def in_sync(self, group: Workload) -> list[int]:
+        """Return the holders of a group that the cluster state has as in sync."""
+        return list(filter(self.is_marked, self._holders(group)))
+
+    def copies_in_sync(self, group: Workload, also: Collection[int], without: int = 0) -> list[Any]:
+        """Return the copies in sync and those of some other nodes; none if they are too few to commit, or if one has ended."""
+        in_sync = self.in_sync(group)
+        numbers = sorted({*in_sync, *also} - {without})
+        if 2 * len(in_sync) < len(self._holders(group)) or not all(map(self._is_marked_boot, numbers)):
+            return []
+        return [self.read(group, self._world.hosts[each].node) for each in numbers]
 
     def _is_marked_boot(self, number: int) -> bool:
         """Return whether a node is in sync, and the process that has said so is still up."""
@@ -96,9 +127,11 @@ class CopyWatch:
         """Record what the files of a process have. Only a log or a last snapshot on a healthy disk keeps all its writes."""
         stage, number = self._stage, host.number
         if not _is_loading(node):
-            self._files[number] = {group: self._read(group, node) for group in self._groups_of(number)}
-        is_saved = stage.scenario.persistence == "log" or (stage.scenario.persistence == "snapshot" and number in stage.stopped)
-        was_sick = any(number in each.conditions.sick for each in stage.timeline.during(stage.now - SYNC_SECONDS, stage.now))
+            self._files[number] = {group: self.read(group, node) for group in self._groups_of(number)}
+        is_saved = stage.scenario.persistence == "log" or (
+            stage.scenario.persistence == "snapshot" and number in stage.health.stopped
+        )
+        was_sick = stage.health.sick_at.get(number, -inf) >= stage.now - _SYNC_SECONDS
         if was_sick or not (has_files and is_saved):
             self._destroy(number, list(self._files.get(number, ())))
 
@@ -106,7 +139,7 @@ class CopyWatch:
         """Destroy the copies that a node which has just died may not have synced."""
         if self._stage.scenario.fsync == "always":
             return
-        since = self._stage.now - SYNC_SECONDS
+        since = self._stage.now - _SYNC_SECONDS
         groups = list(self._files.get(number, ()))
         if self._in_sync_since.get(number, inf) < since:
             groups = [each for each in groups if any(since < one.ended_at for one in (*each.writes, *each.reads))]
@@ -118,6 +151,9 @@ class CopyWatch:
             destroyed = self._files[number].pop(group)
             if not self._is_watched(group):
                 continue
+            if self._stage.losses.may_be_async(group.store) and any(map(self._is_marked_boot, self._holders(group))):
+                # That copy lacks only the tail.
+                continue
             copies = self._copies(group)
             if destroyed in copies.values():
                 continue
@@ -125,7 +161,7 @@ class CopyWatch:
                 self._note_loss(group, copies, now)
 
     def _note_loss(self, group: Workload, copies: dict[int, Any], time: float) -> None:
-        """Excuse the writes that none of the remaining copies has."""
+        """Record the loss of the writes that none of the remaining copies has."""
         kept = max((group.writes_in(each, self._stage.now) for each in copies.values()), key=len, default=[])
         self._world.trace(f"[{group.name}] the last complete copy is destroyed; {len(kept)} writes remain")
         for write in group.writes:
@@ -135,7 +171,7 @@ class CopyWatch:
     # Reading a copy
 
     def _is_watched(self, group: Workload) -> bool:
-        return group.store.level is Level.QUORUM and group.store in self._stage.load.stores and bool(group.writes)
+        return group.store.is_on_ring and group.store in self._stage.load.stores and bool(group.writes)
 
     def _groups_of(self, number: int) -> list[Workload]:
         return [each for each in self._stage.load.groups if self._is_watched(each) and number in self._holders(each)]
@@ -146,16 +182,16 @@ class CopyWatch:
 
     def _copies(self, group: Workload) -> dict[int, Any]:
         """Return what a read would get from each holder's memory or intact files, and under 0 from the storage tier."""
-        copies = {0: self._read(group, None)} if self._stage.scenario.has_tier else {}
+        copies = {0: self.read(group, None)} if self._stage.scenario.has_tier else {}
         for number in self._holders(group):
             node = self._world.hosts[number].node
             if node is not None and not _is_loading(node):
-                copies[number] = self._read(group, node)
+                copies[number] = self.read(group, node)
             elif group in self._files.get(number, ()):
                 copies[number] = self._files[number][group]
         return copies
 
-    def _read(self, group: Workload, node: SimulatedNode | None) -> Any:
+    def read(self, group: Workload, node: SimulatedNode | None) -> Any:
         """Return the reply to a group's read, without the side effects of running it."""
         name = group.store.name
         store = None if node is None else node.keyspace.stores.get(name)

@@ -4,7 +4,7 @@ from itertools import cycle
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.testing._swarm.checks.base import Check
-from hypercache.testing._swarm.checks.timeline import RECOVERY_SECONDS
+from hypercache.testing._swarm.health import RECOVERY_SECONDS
 from hypercache.testing._swarm.history import Violation
 from hypercache.testing._swarm.workloads.counters import Counter
 from hypercache.testing._swarm.workloads.registers import SWAPPED_STORES
@@ -72,11 +72,12 @@ class MajorityServes(_Requests):
                 return
 
     def _has_data(self, store: StoreSpec, absent: set[int]) -> bool:
-        losses, outage = self._stage.losses, self._stage.timeline.current
         if not store.is_on_ring:
             return True
         # A slot needs half of its holders.
-        return 2 * len(absent) <= store.replicas and (outage is None or not losses.has_none_in_sync(store, outage))
+        return 2 * len(absent) <= store.replicas and self._stage.health.outages[-1] < min(
+            store.replicas, self._stage.scenario.nodes
+        )
 
 
 class ClusterRecovers(_Requests):
@@ -86,7 +87,7 @@ class ClusterRecovers(_Requests):
         """Repair the faults. No operator command follows."""
         stage = self._stage
         self._nemesis.repair()
-        if reason := self._wait(lambda: "a node does not stop" if stage.timeline.current else ""):
+        if reason := self._wait(lambda: "a node does not restart" if stage.health.failed else ""):
             yield Violation("no recovery", reason)
         yield from self._probe("the cluster does not serve", list(stage.load.stores), set())
         if reason := self._wait(stage.world.unsettled_reason):

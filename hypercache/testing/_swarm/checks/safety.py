@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class CommittedCopies(Check):
-    """In a ``quorum`` store, each copy in sync has each committed write, and so do half of the holders."""
+    """In a ``quorum`` store, each copy in sync has each committed write, and so do half of the holders. WAIT's counts are true."""
 
     def run(self) -> Iterator[Violation]:
         """Yield what was found during the run."""
@@ -31,7 +31,7 @@ class EqualCopies(Check):
             # Each node keeps its own part of the tier in memory.
             return
         stores = [each.store for each in stage.load.groups if each.store.is_on_ring]
-        may_be_held = any(stage.losses.has_none_in_sync(store, each) for store in stores for each in stage.timeline.outages)
+        may_be_held = any(max(stage.health.outages) >= min(each.replicas, stage.scenario.nodes) for each in stores)
         # A tombstone that only one replica has kept needs a repair round to reach the primary, and another for the others.
         extra_seconds = ReplicationSettings().repair_interval if stage.scenario.has_few_tombstones else 0.0
         if reason := self._wait(lambda: difference(world, world), extra_seconds):
@@ -64,26 +64,3 @@ class Index(Check):
             reply = stage.operator.ask(stage.world, "FT.SEARCH", INDEX, query, "NOCONTENT", "LIMIT", 0, len(reads))
             if not isinstance(reply, list) or (reply[0], set(reply[1:])) != (len(values), set(values)):
                 yield Violation("the index differs", f"{query} finds {reply}, but the documents are {values}")
-
-
-class MinorityFlushes(Check):
-    """A node that is cut off flushes no store."""
-
-    def run(self) -> Iterator[Violation]:
-        """Judge each FLUSHALL."""
-        losses = self._stage.losses
-        for flush in losses.flushes:
-            if flush.is_acknowledged and losses.must_be_refused(flush):
-                yield Violation("accepted by a minority (FLUSHALL)", str(flush), "all", flush.sent_at)
-
-
-class Elections(Check):
-    """No slot loses its history while a replica is in sync. Only a further fault would turn that into a loss."""
-
-    def run(self) -> Iterator[Violation]:
-        """Judge each slot election that a node has reported."""
-        stage = self._stage
-        stores = {each.name: each for each in stage.load.stores if each.is_on_ring and not each.incarnation}
-        for time, node, name in stage.elections:
-            if name in stores and not stage.losses.may_elect(stores[name], time):
-                yield Violation("needless slot election", f"node {node} in {name} at {time:.3f}", "none", time)

@@ -2,9 +2,9 @@
 
 from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.testing._swarm.checks.timeline import RECOVERY_SECONDS
 from hypercache.testing._swarm.faults.base import Fault
 from hypercache.testing._swarm.faults.network import CutOff
+from hypercache.testing._swarm.health import RECOVERY_SECONDS
 from hypercache.testing.cluster._device import DiskFault
 from hypercache.testing.cluster._whole.directory import DataDirectory
 
@@ -28,9 +28,9 @@ class Kill(Fault):
 
     def begin(self) -> None:
         """Kill the node."""
-        self._stage.stopped.discard(self.host.number)
+        self._stage.health.stopped.discard(self.host.number)
         self.host.die(durable=not self.loses_files)
-        self._stage.note_exit(self.host, loses_files=self.loses_files)
+        self._stage.health.observe()
 
     def end(self) -> None:
         """Start the node."""
@@ -67,14 +67,9 @@ class LostDirectory(LostFiles):
 
     def is_possible(self) -> bool:
         """Return whether the other nodes are a majority, and none of them is affected by a fault."""
-        moment = self._stage.timeline.moments[-1]
-        others = moment.conditions.voters - {self.host.number}
-        return (
-            self.host.alive
-            and 2 * len(others) > len(moment.conditions.voters)
-            and not moment.separated
-            and moment.behind <= {self.host.number}
-        )
+        health, voters = self._stage.health, set(self._world.log.state.voters)
+        is_calm = health.has_majority and not health.failed and health.recovering <= {self.host.number}
+        return self.host.alive and is_calm and 2 * len(voters - {self.host.number}) > len(voters)
 
     def begin(self) -> None:
         """Restart the node on another directory."""
@@ -189,8 +184,8 @@ class Stop(Pause):
 
     def begin(self) -> None:
         """Begin the shutdown."""
-        self._stage.stopped.add(self.host.number)
-        self._stage.note_exit(self.host)
+        self._stage.health.stopped.add(self.host.number)
+        self._stage.health.observe()
         self.host.stop()
 
     def end(self) -> None:

@@ -95,7 +95,7 @@ class SwarmNemesis:
             stage.world.trace(f"step {step.number} begins: {step.kind}, node {fault.host.number}")
             self.open[fault] = step
             fault.begin()
-            stage.observe()
+            stage.health.observe()
             stage.load.burst(fault.host, Burst.ONSET)
             if isinstance(fault, network.CutOff) and step.seconds > _NOTICED_SECONDS[0]:
                 self._clock.schedule(min(0.8 * step.seconds, _NOTICED_SECONDS[1]), stage.load.burst, fault.host, Burst.NOTICED)
@@ -118,7 +118,7 @@ class SwarmNemesis:
         step = self.open.pop(fault)
         self._stage.world.trace(f"step {step.number} ends")
         fault.end()
-        self._stage.observe()
+        self._stage.health.observe()
 
     def _exited(self, host: WholeHost, error: BaseException) -> None:
         """Start a node again that has refused its old data directory, as the guide says. Any other exit is a violation."""
@@ -126,7 +126,7 @@ class SwarmNemesis:
         stage.world.trace(f"node {host.number} exits: {error}")
         if host.number in stage.restored and "older than boot" in str(error):
             stage.restored.remove(host.number)
-            stage.note_exit(host, loses_files=True)
+            stage.health.observe()
             self._clock.schedule(_SUPERVISOR_SECONDS, stage.restart, host)
         else:
             stage.operator.violated(f"a node exits: node {host.number}: {error!r}")

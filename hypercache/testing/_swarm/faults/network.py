@@ -44,7 +44,7 @@ class CutOff(Fault):
         cuts = self._stage.cuts
         cuts.subtract(links)
         self._world.wires.heal_pairs([each for each in links if not cuts[each]])
-        self._stage.observe()
+        self._stage.health.observe()
 
 
 class PartialCut(CutOff):
@@ -123,16 +123,16 @@ class SlowReplica(SlowLinks):
         round_trip = self._random.uniform(*_LATE_ROUND_TRIP_SECONDS)
         self._world.trace(f"its round trip is {round_trip:.3f} s")
         self._world.wires.slow_down([self.host.number], self._world.machines, round_trip)
-        self._stage.slow.add(self.host.number)
+        self._stage.health.slow.add(self.host.number)
 
     def is_possible(self) -> bool:
         """Return whether it is not slow already."""
-        return self.host.number not in self._stage.slow
+        return self.host.number not in self._stage.health.slow
 
     def end(self) -> None:
         """Restore its links."""
         super().end()
-        self._stage.slow.remove(self.host.number)
+        self._stage.health.slow.remove(self.host.number)
 
 
 class StandbyLink(Fault):

@@ -1,6 +1,8 @@
 """Operator actions. They use the documented commands, which a cluster with faults may refuse."""
 
 from dataclasses import replace
+from functools import partial
+from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.testing._swarm.faults.base import Fault
@@ -21,6 +23,8 @@ _NODES_MIN_COUNT: Final = 3
 _NODES_MAX_COUNT: Final = 5
 _MAPPED_DATABASE: Final = 3
 _POLL_SECONDS: Final = 0.25
+_NOTICE_SECONDS: Final = 2.5
+"""A node must have noticed that it is cut off after so long."""
 
 
 class Action(Fault):
@@ -36,7 +40,7 @@ class Action(Fault):
             if not is_error(reply):
                 succeeded()
 
-        failed = self._stage.timeline.moments[-1].failed
+        failed = self._stage.health.failed
         hosts = [each for each in self._stage.hosts if each.alive and each.number not in failed]
         self._stage.operator.send(self._world, [command], on_reply, self._random.choice(hosts) if hosts else None)
 
@@ -92,7 +96,7 @@ class RollingRestart(Action):
         stage = self._stage
         if not hosts or not stage.load.is_running:
             return
-        if stage.timeline.current is None:
+        if stage.health.is_calm:
             stop = Stop(stage, hosts.pop(), self._random)
             if stop.is_possible():
                 self._world.trace(f"node {stop.host.number} stops")
@@ -194,7 +198,9 @@ class Recreate(StoreAction):
         """Send the commands. If one fails, the name is not used again."""
         old, load = self._store(), self._stage.load
         level = self._random.choice(self._stage.scenario.levels)
-        new = replace(old, level=level, replicas=3, has_resolver=False, is_resharded=False, incarnation=old.incarnation + 1)
+        new = replace(
+            old, level=level, replicas=3, has_resolver=False, is_resharded=False, is_switched=False, incarnation=old.incarnation + 1
+        )
         load.remove_store(old)
 
         def create() -> None:
@@ -204,18 +210,22 @@ class Recreate(StoreAction):
 
 
 class FlushAll(Action):
-    """FLUSHALL is sent to a node, if possible to one that has failed."""
+    """FLUSHALL is sent to a node, if possible to one that has failed. A node that has long been cut off must refuse it."""
 
     def is_possible(self) -> bool:
         """Return whether the node is up, and no better one is."""
-        failed = [each for each in self._stage.hosts if each.alive and each.number in self._stage.timeline.moments[-1].failed]
+        failed = [each for each in self._stage.hosts if each.alive and each.number in self._stage.health.failed]
         return self.host in failed if failed else self.host.alive
 
     def begin(self) -> None:
         """Send the command."""
         stage, request = self._stage, Request("FLUSHALL", [("FLUSHALL",)])
         stage.losses.flushes.append(request)
-        stage.load.clients.send(self.host, stage.scenario.stores[0], request, "all")
+        stage.load.clients.send(self.host, stage.scenario.stores[0], request, "all", succeeded=partial(self._check, request))
+
+    def _check(self, request: Request) -> None:
+        if self._stage.health.isolated_since.get(self.host.number, inf) < request.sent_at - _NOTICE_SECONDS:
+            self._stage.operator.violated(f"accepted by a minority: {request}")
 
 
 class AcceptLoss(LastCopy):

@@ -16,13 +16,13 @@ if TYPE_CHECKING:
     import random
     from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-    from hypercache.testing._swarm.checks.losses import Excuse, Losses
+    from hypercache.testing._swarm.checks.losses import Loss, Losses
     from hypercache.testing._swarm.history import Command
     from hypercache.testing._swarm.scenario import StoreSpec
     from hypercache.testing.checker.histories import Call
     from hypercache.testing.checker.registers import Model
 
-_TEARING: Final = (Reason.NONE_IN_SYNC, Reason.DESTROYED, Reason.RECOVERED, Reason.FLUSHED)
+_TEARING: Final = (Reason.DESTROYED, Reason.RECOVERED, Reason.FLUSHED)
 """The only reasons for which a part of a transaction may be lost."""
 
 _TICKS_PER_SECOND: Final = 10**9
@@ -32,7 +32,7 @@ _INSTANT_SECONDS: Final = 1e-6
 class Workload(ABC):
     """One group of keys, its requests, and the rule for its reads. ``name`` is unique, and part of each key.
 
-    Unless its store is ``async``, its history must also be linearizable, with the group as one object.
+    Until a write may be lost, its history must also be linearizable, with the group as one object.
     """
 
     groups = 3  # how many groups are written at a time
@@ -81,32 +81,21 @@ class Workload(ABC):
         """Like `judge`, for the rules that hold only if no part of a transaction may be lost."""
         return iter(())
 
-    def reasons_to_lose(self, write: Request) -> Iterator[Reason]:
-        """Yield the reasons for which a write may be missing at the end."""
-        return (each.reason for each in self.excuses(write))
-
-    def excuses(self, write: Request) -> Iterator[Excuse]:
-        """Yield the excuses for missing a write. By default it changes a value, and does not replace it."""
-        yield from self._losses.excuses(self.store, write)
-        yield from self._losses.conflicts(self.store, write, self.writes)
+    def losses_of(self, write: Request) -> Iterator[Loss]:
+        """Yield the events that may have taken a write."""
+        return self._losses.of(self.store, write)
 
     def violations(self) -> Iterator[Violation]:
-        """Judge the whole history. Call it after the run, because a later fault can excuse a write."""
-        losses, excuses = self._losses, {write: list(self.excuses(write)) for write in self.writes}
+        """Judge the whole history. Call it after the run, because a later fault can take a write."""
+        losses = {write: list(self.losses_of(write)) for write in self.writes}
         for each in (*self.writes, *self.reads):
             if each.is_acknowledged and not isinstance(each.reply, each.reply_type):
                 yield self.violation("wrong reply", f"{each} returns {each.reply!r:.100}", each)
                 return
-        for write in self.writes:
-            if write.is_acknowledged and write.reply and losses.must_be_refused(write):
-                yield self.violation("accepted by a minority", str(write), write)
         # The last read comes first, so that a report shows whether the damage is permanent.
         for read in reversed([each for each in self.reads if each.is_acknowledged]):
-            if losses.may_be_stale(self.store, read):
-                yield from self.judge(read, [])
-                continue
             reasons = {
-                write: [each.reason for each in excuses[write] if each.since <= read.ended_at]
+                write: [each.reason for each in losses[write] if each.since <= read.ended_at]
                 for write in self.writes
                 if write.may_precede(read)
             }
@@ -114,12 +103,13 @@ class Workload(ABC):
             if not any(reason in _TEARING for each in reasons.values() for reason in each):
                 yield from self.judge_atomicity(read, required)
             yield from self.judge(read, required)
-        if not self.store.is_async:
-            yield from self._judge_linearizability(self.exact_until())
+        yield from self._judge_linearizability(self.exact_until())
 
     def exact_until(self) -> float:
         """Return the time from which some write may be missing. The history before it is linearizable."""
-        return min((each.since for write in self.writes for each in self.excuses(write)), default=inf)
+        times = [each.since for write in self.writes for each in self.losses_of(write)]
+        # A write that WAIT has confirmed may have been seen, lost and resent.
+        return min([*times, *(self._losses.tails.get(each, inf) for each in self.writes)], default=inf)
 
     def _judge_linearizability(self, until: float) -> Iterator[Violation]:
         yield from self.judge_order([each for each in self.reads if each.is_acknowledged and each.ended_at < until])
@@ -162,13 +152,18 @@ class Workload(ABC):
         return [node for node, copy in copies.items() if is_complete(copy)]
 
     def writes_in(self, copy: Any, now: float) -> list[Request]:
-        """Return the oldest acknowledged writes without an excuse, as far as a copy reflects them."""
-        writes = [each for each in self.writes if each.is_acknowledged and not any(self.excuses(each))]
+        """Return the oldest acknowledged writes that may not be lost, as far as a copy reflects them."""
+        writes = [each for each in self.writes if each.is_acknowledged and not any(self.losses_of(each))]
         writes.sort(key=lambda each: each.ended_at)
         read = self._read_of(copy, now)
         while writes and not self._reflects(read, writes):
             writes.pop()
         return writes
+
+    def has_write(self, copy: Any, write: Request, now: float) -> bool:
+        """Return whether a copy reflects a write, and those that were acknowledged before it."""
+        earlier = [each for each in self.writes if each.is_acknowledged and each.ended_at < write.sent_at]
+        return self._reflects(self._read_of(copy, now), [*earlier, write])
 
     def _read_of(self, copy: Any, now: float) -> Request:
         time = now + _INSTANT_SECONDS

@@ -3,11 +3,9 @@
 from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.testing._swarm.checks.losses import Excuse
 from hypercache.testing._swarm.history import Request
 from hypercache.testing._swarm.scenario import Memory
 from hypercache.testing._swarm.workloads.base import Workload, transaction
-from hypercache.testing.checker.histories import Outcome
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -21,8 +19,7 @@ INDEX: Final = "documents"
 _LONG_TTL_SECONDS: Final = 10_000
 _SHORT_TTL_SECONDS: Final = 1
 _EXPIRY_MARGIN_SECONDS: Final = 0.5
-_STAMP_SECONDS: Final = 0.002
-"""Stamps do not order the writes of two nodes within so short a time."""
+_ROUNDING_SECONDS: Final = 0.002
 
 _RELOCATED_BYTES: Final = 9000
 """Replicas repeat the RENAME of so large a value."""
@@ -57,12 +54,6 @@ class Register(Workload):
         """Read the keys."""
         return Request("read", [("MGET", *self.keys)], reply_type=list)
 
-    def excuses(self, write: Request) -> Iterator[Excuse]:
-        """Yield the excuses. A conflict is none, because the last write wins."""
-        yield from self._losses.excuses(self.store, write)
-        # A value that returns after a deletion also undoes the writes in between.
-        yield from self._losses.revivals(self.store, write, self._deletions_from(write))
-
     def judge(self, read: Request, required: list[Request]) -> Iterator[Violation]:
         """Find the write that a read has seen, and check that no required write is later."""
         value = int(read.reply[0] or 0)
@@ -70,10 +61,9 @@ class Register(Workload):
         if value and not sources:
             yield self.violation("refused but applied", f"{read} has <{value}>", read)
         elif value or not self.is_evictable:
-            margin = self._losses.scenario.skew + _STAMP_SECONDS if self.store.is_async else 0.0
             written_at = max((each.ended_at for each in sources), default=-inf)
             for write in reversed(required):
-                if _replaces(write) and write.sent_at > written_at + margin:
+                if _replaces(write) and write.sent_at > written_at:
                     kind = "deleted key is back" if write.kind == "delete" else "lost"
                     yield self.violation(kind, f"{read} has {sources[0] if value else 'no value'} after {write}", write)
 
@@ -91,15 +81,12 @@ class Register(Workload):
 
     def background_calls(self) -> Iterator[tuple[float, Call]]:
         """Yield the removal of each value that may be evicted or may expire."""
-        lifetime = _SHORT_TTL_SECONDS - _STAMP_SECONDS - self._losses.scenario.skew
+        lifetime = _SHORT_TTL_SECONDS - _ROUNDING_SECONDS - self._losses.scenario.skew
         for write in self.writes:
             if write.kind == "set briefly":
                 yield write.sent_at + lifetime, ("cas", b"%d" % write.value, None)
             elif write.value and self.is_evictable:
                 yield write.sent_at, ("delete",)
-
-    def _deletions_from(self, write: Request) -> Iterator[Request]:
-        return (each for each in self.writes if _may_leave(each, 0) and each.ended_at >= write.sent_at)
 
     def judge_atomicity(self, read: Request, required: list[Request]) -> Iterator[Violation]:
         """Check that all keys have the same value."""
@@ -117,14 +104,6 @@ class Sessions(Register):
     def is_evictable(self) -> bool:
         """Whether the nodes evict keys with a TTL."""
         return self.store.is_on_ring and self._losses.scenario.memory is Memory.EVICTING
-
-    def excuses(self, write: Request) -> Iterator[Excuse]:
-        """Yield the excuses. With a resolver, a later EXPIRE may keep its node's value."""
-        earliest = write.sent_at - self._losses.scenario.skew
-        later = (each for each in self.writes if each.outcome is not Outcome.FAILED and earliest <= each.ended_at)
-        prolongs = [each for each in later if each.kind == "prolong"]
-        yield from self._losses.conflicts(self.store, write, [each for each in prolongs if each.reply != 0])
-        yield from super().excuses(write)
 
     def write(self, value: int) -> Request:
         """Fill, prolong or invalidate the entry."""
