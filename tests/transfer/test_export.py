@@ -53,14 +53,14 @@ def test_export_fails_for_each_kind_of_data_that_it_cannot_hold_until_that_is_ex
         "field-ttls": ("HSETEX", "fields", "PXAT", FAR, "FIELDS", 1, "f", "v"),
         "filters": ("BF.ADD", "filter", "a"),
     }
-    options = ["--for", "valkey-8.1", "--exclude", "json"]
+    options = ["--for", "valkey-8.1"]
     connect(port).execute_command("JSON.SET", "document", "$", "1")
     for kind, command in commands.items():
         connect(port).execute_command(*command)
         assert hypercache(port, "export", file, *options, status=1).endswith(f"add --exclude {kind}")
         assert not file.exists()
         options += ["--exclude", kind]
-    assert hypercache(port, "export", file, *options)["keys"] == 2
+    assert hypercache(port, "export", file, *options, "--exclude", "json")["keys"] == 2
     with redis_server(program("redis-server", "redis-server"), tmp_path) as loaded:
         assert sorted(connect(loaded).execute_command("KEYS", "*")) == [b"fields", b"tagged"]
 
