@@ -244,15 +244,20 @@ def _optional_path(args: list[bytes]) -> Path:
     return path_argument(args[2]) if len(args) > 2 else ROOT
 
 
+def _delete_key(session: Session, key: bytes) -> int:
+    """Return the number of deleted documents."""
+    if (blob := own_blob(session, key, TYPE_NAME)) is None:
+        return 0
+    blob.resize(0)
+    blob_changed(session, key, blob, "json.del")
+    return 1
+
+
 def _delete(session: Session, args: list[bytes]) -> bytes:
-    """Reply with the number of deleted values. Deleting the root deletes the key."""
+    """Reply with the number of deleted values. Deleting the root, or its last member or element, deletes the key."""
     key, path = args[1], _optional_path(args)
     if path.is_root:
-        if (blob := own_blob(session, key, TYPE_NAME)) is None:
-            return integer(0)
-        blob.resize(0)
-        blob_changed(session, key, blob, "json.del")
-        return integer(1)
+        return integer(_delete_key(session, key))
     edit = Edit(session, key)
     matches = outermost(edit.find(path)) if edit.text else []
     arrays, deleted = {}, object()
@@ -267,7 +272,10 @@ def _delete(session: Session, args: list[bytes]) -> bytes:
         elements[:] = [each for each in elements if each is not deleted]
     if matches:
         edit.encode()
-        edit.save("json.del")
+        if edit.text in (b"{}", b"[]"):
+            _delete_key(session, key)
+        else:
+            edit.save("json.del")
     return integer(len(matches))
 
 

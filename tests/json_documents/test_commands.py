@@ -116,6 +116,19 @@ SESSIONS = {
         DEL k => :1
         GET k => nil
     """,
+    "deleting the last value of the root deletes the key": """
+        SET k $ '{"a":{"b":1}}' => +OK
+        DEL k $.a.b => :1
+        DEL k $.a => :1
+        GET k => nil
+        SET k $ [1,2] => +OK
+        FORGET k $[*] => :2
+        GET k => nil
+        SET k $ [1] => +OK
+        CLEAR k => :1
+        DEL k $[0] => :0
+        GET k => ~[]
+    """,
     "numbers": """
         NUMINCRBY k $ 1 => NO_KEY
         SET k . '{"a":"b","b":[{"a":2},{"a":5},{"a":"c"}]}' => +OK
