@@ -78,7 +78,7 @@ DIFFERENCES = {
     "slowlog|get": "lists the commands that this node ran",
     "subscribe": "is confirmed when [all nodes know](../guide/clients.md#changes-that-concern-all-nodes) the subscription",
     "swapdb": "needs two `quorum` or `async` stores without a storage tier or loader. In a cluster both must be "
-    "[unsharded](../guide/stores.md#sharded-and-unsharded-stores), as it is by default; "
+    "[unsharded](../guide/stores.md#sharded-and-unsharded-stores), as they are by default; "
     "the Redis Cluster port refuses it",
     "wait": "returns the [number of replicas in sync](store-commands.md#wait). Only an `async` store needs it",
     "waitaof": "covers all earlier writes to the store, and [starts an fsync](../guide/persistence.md#waiting-for-the-disk) itself",
