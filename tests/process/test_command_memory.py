@@ -42,8 +42,8 @@ def test_a_copy_that_does_not_fit_is_refused_at_any_node(tmp_path: Path) -> None
         for node in nodes:
             with Connection(node) as connection:
                 refusal, exists = connection.run([[b"COPY", b"{k}", b"{k}copy"], [b"EXISTS", b"{k}", b"{k}copy"]])
+            assert_within_limit(nodes, 400, "COPY")
             assert (str(refusal)[:3], exists) == ("OOM", 1)
-        assert_within_limit(nodes, 400, "COPY")
 
 
 @pytest.mark.parametrize("level", ["quorum", "raft"])
