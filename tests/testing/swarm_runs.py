@@ -19,6 +19,7 @@ from hypercache.cluster_state.state import Level
 from hypercache.persistence.stores.log import StoreLog
 from hypercache.replication.commits import Committer
 from hypercache.replication.sync.joining import Joining
+from hypercache.resp.pubsub.held_messages import HeldMessages
 from hypercache.resp.wait.service import WaitService
 from hypercache.ring import View
 from hypercache.roles.wiring.sharding import ShardingWiring
@@ -26,6 +27,7 @@ from hypercache.testing._swarm.faults.nemesis import SwarmNemesis
 from hypercache.testing._swarm.load import WORKLOADS
 from hypercache.testing._swarm.scenario import Memory, Step, StoreSpec, SwarmScenario
 from hypercache.testing._swarm.simulation import simulate_swarm
+from hypercache.testing.cluster._storage import MemoryBackend
 from hypercache.testing.sim._reports import SimulationError
 from hypercache.testing.sim.seeds import prepare_process
 
@@ -110,7 +112,19 @@ def wait_asks_no_replica() -> list[Any]:
     return [patch.object(WaitService, "count_if_known", lambda *_: 2)]
 
 
+@mutant
+def events_wait_for_no_commit() -> list[Any]:
+    return [patch.object(HeldMessages, "add", lambda self, commits, position, *message: self._channels.publish(*message))]
+
+
+@mutant
+def the_tier_drops_writes() -> list[Any]:
+    return [patch.object(MemoryBackend, "_write")]
+
+
 SCENARIOS = {
+    "events_wait_for_no_commit": replace(_PLAIN, has_subscribers=True, steps=(Step(0, "CutOff", 0.5, 5.0),)),
+    "the_tier_drops_writes": replace(_PLAIN, persistence="storage"),
     "a_lease_never_ends": replace(_ASYNC, steps=(Step(0, "CutOff", 0.5, 5.0),)),
     "wait_asks_no_replica": _ASYNC,
     "a_reply_does_not_wait_for_the_commit": _PLAIN,
@@ -159,6 +173,7 @@ if __name__ == "__main__":
     prepare_process()
     results = {
         "tallies": [str(simulate_swarm(0, 5.0, each).tally) for each in WITHOUT_FAULTS],
+        "unplanned": failure_of(0, replace(_PLAIN, is_planned=True, steps=(Step(0, "CutOff", 0.5, 5.0),))),
         "transitions": transitions(),
         **{name: with_and_without(name) for name in MUTANTS},
     }

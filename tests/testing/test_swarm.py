@@ -25,6 +25,8 @@ def test_seeds_combine_each_fault_with_each_workload_and_level() -> None:
     pairs = [(step.kind, store) for each in scenarios for step in each.steps for store in each.stores]
     # A storage tier refuses SWAPDB and indexes.
     possible = set(product(FAULTS, WORKLOADS)) - {("StorageFailure", "Swaps"), ("StorageFailure", "Documents")}
+    # A clock step would change the lifetime of its keys.
+    possible.remove(("ClockStep", "Expiring"))
     assert {(kind, name) for kind, store in pairs for name in store.workloads} == possible
     # A held feature level has no quorum stores.
     assert {(kind, store.level) for kind, store in pairs} == set(product(FAULTS, Level)) - {("RaiseLevel", Level.QUORUM)}
@@ -66,6 +68,7 @@ def test_small_scenarios_pass_unless_a_bug_is_planted() -> None:
         assert int(tally.split()[0]) > 40
         assert tally.endswith(" 0.0 % excusable")
     assert set(results.pop("transitions")) == set(Transition)
+    assert "a planned change fails a request" in results.pop("unplanned")
     assert {without for _, without in results.values()} == {""}
     assert "lost (Appends, quorum)" in results["the_log_gets_no_changes"][0]
     assert "--swarm --steps=1 --seed" in results["the_log_gets_no_changes"][0]
@@ -76,6 +79,8 @@ def test_small_scenarios_pass_unless_a_bug_is_planted() -> None:
     assert "in sync too early" in results["a_replica_is_marked_without_joining"][0]
     assert "(Appends, async)" in results["a_lease_never_ends"][0]
     assert "WAIT counts too many" in results["wait_asks_no_replica"][0]
+    assert "an event without a write" in results["events_wait_for_no_commit"][0]
+    assert "the tier differs" in results["the_tier_drops_writes"][0]
     assert "too few copies" in results["a_slot_is_served_with_too_few_replicas"][0]
     assert "lost (Appends, quorum)" in results["a_slot_waits_for_no_holder"][0]
 

@@ -6,5 +6,5 @@ To extend it, add a class, which then meets all the others:
 - a `Fault`, or an `Action` for an operator's command, to ``FAULTS`` in `faults.nemesis`;
 - a `Check` to ``CHECKS`` in `simulation`.
 
-It does not cover CPU time, clock steps, slow commands, promotions or the equality of replicas with a storage tier.
+It does not cover CPU time or promotions.
 """

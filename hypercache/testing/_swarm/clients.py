@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from hypercache.testing._swarm.history import Command, Request
     from hypercache.testing._swarm.scenario import StoreSpec
     from hypercache.testing.cluster.machine import Machine
+    from hypercache.testing.cluster.process import SimulatedProcess
     from hypercache.testing.cluster.world import World
 
 _REFUSALS: Final = ("CLUSTERDOWN", "TRYAGAIN", "BUSY", "OOM", "LOADING", "READONLY", "EXECABORT")
@@ -47,7 +48,7 @@ class Clients:
     ) -> None:
         """Send a request to a machine that is up, and record the outcome in it. With ``replicas``, pipeline WAIT behind it."""
         request.machine, request.sent_at = machine.number, self._world.clock.seconds()
-        self.pending[request] = label
+        self.pending[request], node = label, machine.node
         commands = [*request.commands, *([("WAIT", replicas, _WAIT_TIMEOUT_MS)] if replicas else [])]
         idle = self._idle[machine.number, store]
         idle[:] = [each for each in idle if not each.is_closed]
@@ -55,7 +56,7 @@ class Clients:
         def on_selected(replies: list[Any]) -> None:
             if is_error(replies[0]):
                 client.close()
-                self._end(request, Outcome.FAILED, replies[0])
+                self._end(request, node, Outcome.FAILED, replies[0])
             else:
                 client.send(_encoded(commands), on_replies)
 
@@ -63,7 +64,7 @@ class Clients:
             reply = replies[len(request.commands) - 1]
             if replicas and isinstance(replies[-1], int):
                 request.confirmed = replies[-1]
-            self._end(request, outcome_of(request, reply, is_closed=client.is_closed), reply)
+            self._end(request, node, outcome_of(request, reply, is_closed=client.is_closed), reply)
             if request.is_acknowledged:
                 idle.append(client)
                 succeeded()
@@ -83,8 +84,9 @@ class Clients:
         mappings = host.node.control.state.databases if host is not None and host.node is not None else {}
         return next((number for number, name in mappings.items() if name == store.name), store.name)
 
-    def _end(self, request: Request, outcome: Outcome, reply: Any) -> None:
+    def _end(self, request: Request, node: SimulatedProcess | None, outcome: Outcome, reply: Any) -> None:
         request.outcome, request.reply = outcome, reply
+        request.is_at_stopping_node = node is None or node.is_stopping or node.env.ports.listening("resp") is None or node.has_ended
         if outcome is not Outcome.UNKNOWN:
             request.ended_at = self._world.clock.seconds()
         self.answered += request.is_acknowledged

@@ -27,6 +27,7 @@ _DURATIONS_SECONDS: Final = ((0.05, 0.3), (0.3, 2.5), (2.5, 5.0), (4.0, 6.0), (4
 _GAPS_SECONDS: Final = (0.1, 2.0, 5.0, 5.0)
 _MOVE_AIMS: Final = [Transition.PLAN_BEGUN, *[Transition.PLAN_ENDED] * 3]
 _RETURN_AIMS: Final = [Transition.MARKED_UP, *[Transition.CAUGHT_UP, Transition.HANDOVER_BEGUN] * 3]
+_PLANNED_STEPS_COUNT: Final = 4
 _NODE_CHOICES_COUNT: Final = 60
 """Divisible by each cluster size."""
 
@@ -35,7 +36,38 @@ def swarm_scenario_of(seed: int, seconds: float) -> SwarmScenario:
     """Return the scenario for a seed, with steps for ``seconds``."""
     scenario = _cluster(random.Random(f"cluster {seed}"))
     scenario = replace(scenario, stores=tuple(_stores(random.Random(f"stores {seed}"), scenario)))
-    return replace(scenario, steps=tuple(_steps(random.Random(f"steps {seed}"), scenario, seconds)))
+    scenario = replace(scenario, steps=tuple(_steps(random.Random(f"steps {seed}"), scenario, seconds)))
+    rng = random.Random(f"extras {seed}")
+    scenario = _with_extras(rng, scenario)
+    return _planned(rng, scenario, seconds) if rng.random() < 0.1 else scenario
+
+
+def _with_extras(rng: random.Random, scenario: SwarmScenario) -> SwarmScenario:
+    """Add subscribers, stores whose level changes, and extra steps near the other steps."""
+    stores = (
+        replace(each, is_switched=each.is_on_ring and not scenario.is_held and rng.random() < 0.1) for each in scenario.stores
+    )
+    scenario = replace(scenario, stores=tuple(stores), has_subscribers=rng.random() < 0.3)
+    steps = list(scenario.steps)
+    for kind in FAULTS.values():
+        if steps and kind.is_extra and kind.fits(scenario) and (kind.is_planned or rng.random() < 0.2):
+            near = rng.choice(scenario.steps)
+            at, seconds = near.at + rng.uniform(-1.0, 1.0), rng.uniform(*rng.choice(_DURATIONS_SECONDS))
+            steps.append(Step(len(steps), kind.__name__, at, seconds, rng.choice((near.node, rng.randrange(_NODE_CHOICES_COUNT)))))
+    return replace(scenario, steps=tuple(steps))
+
+
+def _planned(rng: random.Random, scenario: SwarmScenario, seconds: float) -> SwarmScenario:
+    """Replace the steps by planned changes."""
+    kinds = [each for each in FAULTS.values() if each.is_planned and each.fits(scenario)]
+    chosen = _weighted(rng, kinds, _PLANNED_STEPS_COUNT)
+    times = sorted(rng.uniform(_FIRST_STEP_SECONDS, max(seconds - 2.0, _FIRST_STEP_SECONDS)) for _ in chosen)
+    steps = (
+        Step(number, kind.__name__, at, rng.uniform(0.1, 5.0), rng.randrange(_NODE_CHOICES_COUNT))
+        for number, (kind, at) in enumerate(zip(chosen, times, strict=True))
+    )
+    # A full node may refuse writes.
+    return replace(scenario, is_planned=True, steps=tuple(steps), memory=Memory.UNLIMITED, has_small_node=False)
 
 
 def _cluster(rng: random.Random) -> SwarmScenario:
@@ -100,7 +132,7 @@ def _with_workloads(rng: random.Random, store: StoreSpec) -> StoreSpec:
 
 def _steps(rng: random.Random, scenario: SwarmScenario, seconds: float) -> list[Step]:
     """Each seed leaves out about half of the kinds of faults, so that the others meet more often."""
-    kinds = [each for each in FAULTS.values() if each.fits(scenario)]
+    kinds = [each for each in FAULTS.values() if each.fits(scenario) and not each.is_extra]
     actions: list[type[Fault]] = [each for each in kinds if issubclass(each, Action)]
     faults = [each for each in kinds if each not in actions and (rng.random() < 0.5 or each is CutOff)]
     steps: list[Step] = []

@@ -23,6 +23,7 @@ class Request:
     ended_at: float = inf  # when the client knew the outcome, and the reply of any WAIT
     outcome: Outcome = Outcome.UNKNOWN
     reply: Any = None
+    is_at_stopping_node: bool = False  # whether its machine has begun to stop, or has closed its client port, before the reply
     confirmed: int = 0  # the reply of the WAIT that was pipelined behind it
 
     @property

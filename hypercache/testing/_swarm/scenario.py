@@ -107,6 +107,7 @@ class SwarmScenario:
         """Return the settings of all nodes. The files are small, so that segments, snapshots and compactions are frequent."""
         settings = [
             "resp.databases=4",
+            "resp.debug_command=yes",
             "cluster.forward_timeout=2",
             "cluster.reconnect_max=0.5",
             "cluster.vnodes=64",
@@ -125,6 +126,7 @@ class SwarmScenario:
         optional = {
             f"memory.maxmemory={MAXMEMORY_BYTES}": self.memory is not Memory.UNLIMITED,
             "memory.policy=volatile-lru": self.memory is Memory.EVICTING,
+            "resp.notify_keyspace_events=KA": self.has_subscribers,
             "replication.outbox=12": self.has_small_outbox,
             "replication.tombstones_max=2": self.has_few_tombstones,
             "remote.listen=127.0.0.1:7381": self.has_standby,

@@ -6,7 +6,15 @@ from typing import TYPE_CHECKING, Final
 
 from hypercache.testing._runner import Preset, collecting_afterwards, run_preset
 from hypercache.testing._swarm.checks.liveness import ClusterRecovers, FinalReads, MajorityServes
-from hypercache.testing._swarm.checks.safety import CommittedCopies, EqualCopies, Histories, Index
+from hypercache.testing._swarm.checks.safety import (
+    CommittedCopies,
+    EqualCopies,
+    Histories,
+    Index,
+    KeyspaceEvents,
+    PlannedChanges,
+    Tier,
+)
 from hypercache.testing._swarm.draw import swarm_scenario_of
 from hypercache.testing._swarm.faults.nemesis import SwarmNemesis
 from hypercache.testing._swarm.history import Violation
@@ -33,6 +41,9 @@ CHECKS: Final[tuple[type[Check], ...]] = (
     Index,
     Histories,
     CommittedCopies,
+    KeyspaceEvents,
+    Tier,
+    PlannedChanges,
 )
 """In the order in which they run."""
 

@@ -16,6 +16,7 @@ from hypercache.testing._swarm.checks.tails import TailWatch
 from hypercache.testing._swarm.health import Health
 from hypercache.testing._swarm.load import Load
 from hypercache.testing._swarm.scenario import SMALL_MAXMEMORY_BYTES
+from hypercache.testing._swarm.subscribers import Subscribers
 from hypercache.testing._swarm.workloads.registers import INDEX, SWAPPED_STORES
 from hypercache.testing.cluster._storage import add_storage_node
 from hypercache.testing.cluster._whole.world import WholeWorld
@@ -65,6 +66,7 @@ class Stage:
         # It must learn of an exit before `copies`, which then knows that the history is no longer exact.
         self._tails = TailWatch(self)
         self.copies = CopyWatch(self)
+        self.subscribers = Subscribers(world)
         self.cuts: Counter[tuple[int, int]] = Counter()  # how many faults block each link
         self.restored: set[int] = set()  # the nodes that may exit once, because they have an old data directory
         self.reserved_until = 0.0  # no step begins before this time
@@ -106,6 +108,8 @@ class Stage:
         self._observe_periodically()
         self.load.start()
         self._tails.poll()
+        if scenario.has_subscribers:
+            self.subscribers.connect()
 
     def restart(self, host: WholeHost) -> None:
         """Start a node unless it is up or has left."""

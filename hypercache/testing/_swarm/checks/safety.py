@@ -1,13 +1,16 @@
 """The checks of the data."""
 
 from itertools import islice
+from math import inf
 from typing import TYPE_CHECKING
 
 from hypercache.config import ReplicationSettings
 from hypercache.testing._swarm.checks.base import Check
 from hypercache.testing._swarm.history import Violation
+from hypercache.testing._swarm.workloads.lists import Appends
 from hypercache.testing._swarm.workloads.registers import INDEX, Documents
 from hypercache.testing.cluster.standby.contents import difference
+from hypercache.testing.cluster.standby.pair import is_error
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -64,3 +67,50 @@ class Index(Check):
             reply = stage.operator.ask(stage.world, "FT.SEARCH", INDEX, query, "NOCONTENT", "LIMIT", 0, len(reads))
             if not isinstance(reply, list) or (reply[0], set(reply[1:])) != (len(values), set(values)):
                 yield Violation("the index differs", f"{query} finds {reply}, but the documents are {values}")
+
+
+class KeyspaceEvents(Check):
+    """A ``quorum`` or ``raft`` store publishes no keyspace event twice, and none for a write that never takes effect."""
+
+    def run(self) -> Iterator[Violation]:
+        """Compare the events of each list and counter with its final read."""
+        stage = self._stage
+        for group in stage.load.groups:
+            counts, read = stage.subscribers.counts.get(group.key), next(reversed(group.reads), None)
+            if not counts or read is None or not read.is_acknowledged or group.store not in stage.load.stores:
+                continue
+            writes_count = len(group.elements(read)) if isinstance(group, Appends) else int(read.reply or 0)
+            if max(counts.values()) > writes_count and not stage.losses.may_be_async(group.store) and group.exact_until() == inf:
+                yield group.violation("an event without a write", f"{dict(counts)} events by node, {writes_count} writes", read)
+
+
+class Tier(Check):
+    """The storage tier gets what the clients have read at the end, unless a write may have been lost."""
+
+    def run(self) -> Iterator[Violation]:
+        """Read the tier's records."""
+        stage = self._stage
+        if not stage.scenario.has_tier:
+            return
+        groups = [each for each in stage.load.groups if each.store.is_on_ring and each.store in stage.load.stores]
+        groups = [each for each in groups if each.writes and each.exact_until() == inf]
+
+        def complaint() -> str:
+            copies = {group: stage.copies.read(group, None) for group in groups}
+            groups[:] = [group for group, copy in copies.items() if not group.complete_among({0: copy}, stage.now)]
+            return f"it has {copies[groups[0]]!r:.100}" if groups else ""
+
+        if reason := self._wait(complaint):
+            yield groups[0].violation("the tier differs", reason, groups[0].writes[-1])
+
+
+class PlannedChanges(Check):
+    """Planned changes fail no request, except on the connections of a node that stops."""
+
+    def run(self) -> Iterator[Violation]:
+        """Judge each request."""
+        stage = self._stage
+        for group in stage.load.groups if stage.scenario.is_planned else ():
+            for request in (*group.writes, *group.reads):
+                if is_error(request.reply) and not request.is_at_stopping_node:
+                    yield group.violation("a planned change fails a request", f"{request}: {request.reply}", request)

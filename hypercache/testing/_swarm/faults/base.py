@@ -16,6 +16,8 @@ class Fault(ABC):
 
     weight = 1.0  # its relative frequency
     moves_slots = False  # whether it starts a plan
+    is_planned = False  # whether clients must not notice it
+    is_extra = False  # whether it is drawn from separate random numbers, which leave the other steps of a seed as they are
     may_stay = False  # whether it affects only `host`, so that it can last while the majority must serve
 
     def __init__(self, stage: Stage, host: WholeHost, rng: random.Random) -> None:

@@ -5,14 +5,17 @@ from typing import TYPE_CHECKING, Any, Final
 from hypercache.testing._swarm.faults.base import Fault
 from hypercache.testing._swarm.faults.network import CutOff
 from hypercache.testing._swarm.health import RECOVERY_SECONDS
+from hypercache.testing._swarm.scenario import Memory
 from hypercache.testing.cluster._device import DiskFault
 from hypercache.testing.cluster._whole.directory import DataDirectory
+from hypercache.testing.cluster.faults import CLOCK_STEPS_SECONDS
 
 if TYPE_CHECKING:
     from hypercache.testing._swarm.scenario import SwarmScenario
     from hypercache.testing.cluster.machine import Machine
 
 _POLL_SECONDS: Final = 0.1
+_SLOW_COMMAND_SECONDS: Final = (0.2, 4.0)
 
 
 class Kill(Fault):
@@ -212,6 +215,43 @@ class SickDisk(Pause):
     def end(self) -> None:
         """Repair the disks."""
         self.host.set_disk_faults()
+
+
+class SlowCommand(Pause):
+    """A node runs one command for seconds, and reports that it is busy. No other step begins meanwhile."""
+
+    is_extra = True
+    may_stay = False
+
+    def is_possible(self) -> bool:
+        """Return whether the node runs, and no other one is in a slow command."""
+        return self.host.is_running and not self.host.is_stopping and not any(each.is_blocked for each in self._stage.hosts)
+
+    def begin(self) -> None:
+        """Send the command."""
+        stage, seconds = self._stage, self._random.uniform(*_SLOW_COMMAND_SECONDS)
+        stage.reserved_until = stage.now + seconds + _POLL_SECONDS
+        self._world.trace(f"the command takes {seconds:.3f} s")
+        stage.operator.send(self._world, [("DEBUG", "SLEEP", f"{seconds:.3f}")], bool, self.host)
+
+    def end(self) -> None:
+        """Do nothing."""
+
+
+class ClockStep(Fault):
+    """All wall clocks step back or forward, at about the same time."""
+
+    is_extra = True
+
+    @classmethod
+    def fits(cls, scenario: SwarmScenario) -> bool:
+        """Return whether no key has a short TTL, and no standby has clocks of its own."""
+        has_short_ttls = scenario.memory is Memory.REFUSING or any("Expiring" in each.workloads for each in scenario.stores)
+        return not (has_short_ttls or scenario.has_standby)
+
+    def begin(self) -> None:
+        """Step the clocks."""
+        self._world.step_clocks(self._random.choice(CLOCK_STEPS_SECONDS), self._random.choice((0.0, 0.3)))
 
 
 class ProxyFailure(Fault):

@@ -18,7 +18,7 @@ _KINDS: Final[tuple[type[Fault], ...]] = (
     *(network.SlowLinks, network.SlowReplica),
     *(machines.Kill, machines.PowerLoss, machines.Blackout, machines.Pause, machines.Stop, machines.SickDisk),
     *(machines.LostFiles, machines.LostDirectory, machines.OldDirectory, machines.RestartWhileCutOff, machines.LastCopy),
-    *(machines.ProxyFailure, machines.StorageFailure),
+    *(machines.ProxyFailure, machines.StorageFailure, machines.SlowCommand, machines.ClockStep, operator.SwitchLevel),
     *(operator.Join, operator.Remove, operator.Drain, operator.RollingRestart, operator.RaiseLevel),
     *(operator.SentinelFailover, operator.Reshard, operator.MapStore, operator.Recreate, operator.FlushAll, operator.AcceptLoss),
 )

@@ -5,6 +5,7 @@ from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
+from hypercache.cluster_state.state import Level
 from hypercache.testing._swarm.faults.base import Fault
 from hypercache.testing._swarm.faults.machines import LastCopy, Stop
 from hypercache.testing._swarm.history import Request
@@ -51,6 +52,7 @@ class Action(Fault):
 class Join(Action):
     """A new node joins."""
 
+    is_planned = True
     moves_slots = True
 
     def is_possible(self) -> bool:
@@ -65,6 +67,7 @@ class Join(Action):
 class Remove(Action):
     """A node is removed."""
 
+    is_planned = True
     moves_slots = True
     subcommand = "REMOVE"
 
@@ -88,6 +91,8 @@ class Drain(Remove):
 class RollingRestart(Action):
     """The nodes restart in turn, each once the one before has had the time to recover."""
 
+    is_planned = True
+
     def begin(self) -> None:
         """Restart the first node."""
         self._continue(self._stage.hosts)
@@ -108,6 +113,7 @@ class RollingRestart(Action):
 class RaiseLevel(Action):
     """The held feature level is raised."""
 
+    is_planned = True
     weight = 4.0
 
     @classmethod
@@ -147,6 +153,7 @@ class StoreAction(Action):
 class SentinelFailover(StoreAction):
     """An unsharded store gets another primary."""
 
+    is_planned = True
     moves_slots = True
 
     @classmethod
@@ -162,6 +169,7 @@ class SentinelFailover(StoreAction):
 class Reshard(StoreAction):
     """A store is sharded or unsharded."""
 
+    is_planned = True
     weight = 3.0
     moves_slots = True
 
@@ -174,6 +182,27 @@ class Reshard(StoreAction):
         """Send the command."""
         name = self._store().name
         self._send((STORE, "SET", name, "SHARDING", "on" if name in self._world.log.state.layout.unsharded else "off"))
+
+
+class SwitchLevel(StoreAction):
+    """A ``quorum`` store becomes ``async``, or the reverse, and returns to its level at the end."""
+
+    is_planned = is_extra = True
+
+    @classmethod
+    def suits(cls, store: StoreSpec) -> bool:
+        """Return whether the checks follow the store's level."""
+        return store.is_switched
+
+    def begin(self) -> None:
+        """Send the command."""
+        self._switched = store = self._store()
+        self._send((STORE, "SET", store.name, "LEVEL", Level.QUORUM if store.is_async else Level.ASYNC))
+
+    def end(self) -> None:
+        """Send the reverse command, unless the store has been dropped."""
+        if self._switched in self._stage.load.stores:
+            self._send((STORE, "SET", self._switched.name, "LEVEL", self._switched.level))
 
 
 class MapStore(StoreAction):
