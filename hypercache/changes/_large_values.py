@@ -25,7 +25,7 @@ class LargeValues:
 
     def __init__(self, free: Callable[[Any], None]) -> None:
         self._free = free
-        self._steps: list[Iterator[None]] = []
+        self._steps: list[Iterator[int]] = []
 
     def add(self, data: bytes) -> Any:
         """Return what stands for a serialized value that is not a plain string: its `DecodedAhead`, or itself."""
@@ -35,12 +35,12 @@ class LargeValues:
         self._steps.append(value.steps(_compiled))
         return value
 
-    def steps(self) -> Iterator[None] | None:
+    def steps(self) -> Iterator[int] | None:
         """Return the steps that decode the values, or None if there are none."""
         return chain(*self._steps) if self._steps else None
 
 
-def prepare(keyspace: Keyspace, message: Message) -> tuple[Message, Iterator[None] | None]:
+def prepare(keyspace: Keyspace, message: Message) -> tuple[Message, Iterator[int] | None]:
     """Return a message to handle instead of a member's, and the steps that must run first, if any."""
     values = LargeValues(keyspace.free_later)
     if isinstance(message, ReplicateData) and message.operation in _SETS_TYPED:

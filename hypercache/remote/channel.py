@@ -30,6 +30,8 @@ if TYPE_CHECKING:
     from hypercache.remote._buffers import Buffers
     from hypercache.replication.sync.rate_limit import RateLimit
 
+NO_MEMORY: Final = "the other cluster lacks the free memory for a request; raise its memory.limit"
+
 _FIRST: Final = 1
 _LAST: Final = 2
 _ALONE: Final = 4
@@ -139,6 +141,11 @@ class Responder:
         self._serve = serve
         self._buffers: WeakKeyDictionary[PeerLink, bytearray] = WeakKeyDictionary()
 
+    @property
+    def held_bytes(self) -> int:
+        """The size of the incomplete requests."""
+        return sum(map(len, self._buffers.values()))
+
     def handle(self, context: PeerContext, message: RemoteRequest) -> RemoteResponse | Deferred[RemoteResponse]:
         """Handle one piece."""
         link = context.link
@@ -149,6 +156,9 @@ class Responder:
         if data is None or len(data) + len(message.piece) > self._limit():
             reason = f"the other cluster accepts no request above {self._limit():,} bytes; check its memory.maxmemory"
             return RemoteResponse(msgspec.msgpack.encode(Refusal(reason, FULL)))
+        # Decoding copies the request. One that has a single piece always runs, so that a full standby can be promoted.
+        if data and not link.factory.memory.fits(len(data) + 2 * len(message.piece)):
+            return RemoteResponse(msgspec.msgpack.encode(Refusal(NO_MEMORY, FULL)))
         data += message.piece
         if not message.place & (_LAST | _ALONE):
             self._buffers[link] = data

@@ -36,6 +36,13 @@ _COPIED_MIN_BYTES: Final = 4 * MIB
 _OBJECTS_STEP_BYTES: Final = 64 * KIB
 """The input of one step that creates a Python object for each element."""
 
+_INDEX_BYTES: Final = 22
+"""The most memory per element of a hash table, which the compiled core allocates at once."""
+
+_POINTER_BYTES: Final = 8
+"""Any step may copy the array of the elements so far, which has this much for each."""
+
+_INDEXED_WIDTHS: Final = {SET.code: 1, HASH.code: 2, SORTED_SET.code: 2}
 _ARRAY_HEAD_MAX_BYTES: Final = 5
 _SCORE_BYTES: Final = 9
 
@@ -83,18 +90,22 @@ class DecodedAhead:
         """The tags of the value."""
         return split_tags(Encoded(self.data[: value_offset(self.data) + 1]))[1]
 
-    def steps(self, core: Any, rest: deque[bytes] | None = None) -> Iterator[None]:
+    def steps(self, core: Any, rest: deque[bytes] | None = None) -> Iterator[int]:
         """Decode the value, with the module of the compiled core. An error only ends the steps; storing the value reports it.
 
+        It yields the bytes that the next step may allocate, or 0 if that is little.
         If `is_collection` holds for `data`, it may be only the first chunk. The others are then removed from ``rest`` one by one.
         """
         offset = value_offset(self.data)
         code, reader = self.data[offset], _Reader(self.data, offset + 1, core, rest or deque())
         decode = _STEPS.get(code, _COLLECTION_STEPS.get(code) if rest else None)
         try:
+            if not decode and code in _INDEXED_WIDTHS:
+                count = _Reader(self.data, offset + 1, core, deque()).array()
+                yield _INDEX_BYTES * min(count, len(self.data)) // _INDEXED_WIDTHS[code]
             for value in decode(reader) if decode else core.decode_large_in_steps(self.data, offset):
                 self._value = value
-                yield None
+                yield _POINTER_BYTES * len(value) if code in _INDEXED_WIDTHS else 0
         except MalformedMessageError, msgspec.MsgspecError, LookupError, ValueError, OverflowError, MemoryError:
             return
         self._is_complete = True

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from hypercache.limits import MIB
-from tests.conftest import wait_until
+from tests.conftest import free_port, wait_until
 from tests.harness.processes import Member, ProcessCluster
 from tests.process.memory_load import Connection, peak_mib, reset_peak
 
@@ -77,6 +77,24 @@ def test_a_value_that_fills_a_node_is_saved_and_loaded(tmp_path: Path, command: 
         with cluster.node(1).client() as client:
             assert client.memory_usage("k") > 170 * MIB
         assert_within_limit([cluster.node(1)], 400, "loading")
+
+
+@pytest.mark.parametrize("kind", ["string", "set"])
+def test_a_standby_refuses_a_value_that_does_not_fit(tmp_path: Path, kind: str) -> None:
+    port = free_port()
+    with (
+        ProcessCluster(tmp_path / "source", f"remote.listen={free_port()}") as source,
+        ProcessCluster(tmp_path / "standby", f"remote.listen={port}", "memory.limit=200mb") as standby,
+        Connection(source.add()) as connection,
+    ):
+        node = standby.add()
+        if kind == "string":
+            fill(connection, "SET k", [(bytes(55 * MIB),)])
+        else:
+            fill(connection, "SADD k", ((b"%d" % number,) for number in range(2_500_000)), 5000)
+        assert source.ask(1, "HYPERCACHE.REMOTE", "ADD", "dr", f"127.0.0.1:{port}") == b"OK"
+        wait_until(lambda: peak_mib(node) >= 200 or "memory.limit" in str(source.ask(1, "HYPERCACHE.REMOTE", "STATUS")))
+        assert_within_limit([node], 200, kind)
 
 
 CASES = {

@@ -8,6 +8,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
 from hypercache.errors import LinkLostError, RemoteError
+from hypercache.memory_share import MemoryShare
 from hypercache.remote._limits import REMOTE_PIECE_BYTES, REMOTE_PIECES_PER_STEP_COUNT
 from hypercache.remote.channel import Channel, Responder
 from hypercache.remote.messages import Done
@@ -17,6 +18,7 @@ from hypercache.replication.sync.rate_limit import RateLimit
 class Link:
     def __init__(self, frame_bytes=1 << 26):
         self.longest = [frame_bytes] * 256
+        self.factory = SimpleNamespace(memory=MemoryShare())
         self.in_flight = deque()
         self.served = []
         self.responder = Responder(bytes, self.serve)
@@ -104,3 +106,13 @@ def test_request_above_the_limit_is_refused_and_not_kept() -> None:
     send(channel, bytes(REMOTE_PIECE_BYTES))
     link.deliver(clock)
     assert link.served == [bytes(REMOTE_PIECE_BYTES)]
+
+
+def test_request_whose_copy_does_not_fit_is_refused_unless_it_has_one_piece() -> None:
+    link, clock = Link(), Clock()
+    link.factory.memory.fits = lambda size: False
+    channel = Channel(link, clock, 100 * REMOTE_PIECE_BYTES)
+    _, refused = send(channel, bytes(4 * REMOTE_PIECE_BYTES))
+    send(channel, b"small")
+    link.deliver(clock)
+    assert (refused[0].value.state, link.responder.held_bytes, link.served) == ("full", 0, [b"small"])

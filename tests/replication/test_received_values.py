@@ -30,10 +30,10 @@ def at_a_step(monkeypatch, number, action):
     steps = DecodedAhead.steps
 
     def interrupted(self, core):
-        for index, _ in enumerate(steps(self, core), 1):
+        for index, size in enumerate(steps(self, core), 1):
             if index == number and action:
                 action.pop()()
-            yield None
+            yield size
 
     monkeypatch.setattr(DecodedAhead, "steps", interrupted)
 
@@ -102,5 +102,37 @@ def test_a_standby_decodes_a_large_value_in_steps(slow_work):
     source, standby = regions(1, 1, settings=(LISTEN,))
     ask(source, "RPUSH", "k", *ITEMS)
     assert remote(source, "ADD", "dr", *standby.addresses) == b"OK"
+    catch_up(source)
+    assert (copies(standby), slow_work) == (copies(source), [])
+
+
+def exhaust_memory_at_a_step(monkeypatch, node):
+    """Return a list that holds True from the second step of a decoding on, until the caller clears it."""
+    is_exhausted = []
+    monkeypatch.setattr(node.parts.cluster.port.peers.memory, "fits", lambda size: not is_exhausted)
+    at_a_step(monkeypatch, 2, [lambda: is_exhausted.append(True)])
+    return is_exhausted
+
+
+def test_a_value_that_exhausts_the_memory_during_its_steps_is_sent_again(slow_work, monkeypatch):
+    cluster = SimulatedCluster(2, "cluster.sharding=off")
+    primary = cluster.primary()
+    is_exhausted = exhaust_memory_at_a_step(monkeypatch, cluster.node(3 - primary))
+    cluster.client(primary).send("SADD", "k", *ITEMS)
+    cluster.run(0.5)
+    assert sorted(cluster.counts()) == [0, 1]
+    is_exhausted.clear()
+    assert (bool(wait_until_equal(cluster)), slow_work) == (True, [])
+
+
+def test_a_value_that_exhausts_the_memory_of_a_standby_is_sent_again(slow_work, monkeypatch):
+    source, standby = regions(1, 1, settings=(LISTEN,))
+    assert remote(source, "ADD", "dr", *standby.addresses) == b"OK"
+    catch_up(source)
+    is_exhausted = exhaust_memory_at_a_step(monkeypatch, standby.node(standby.running()[0]))
+    ask(source, "RPUSH", "k", *ITEMS)
+    source.run(1.0)
+    assert (is_exhausted, copies(standby)) == ([True], [None])
+    is_exhausted.clear()
     catch_up(source)
     assert (copies(standby), slow_work) == (copies(source), [])

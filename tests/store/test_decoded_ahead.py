@@ -64,6 +64,11 @@ def test_a_collection_is_decoded_from_chunks_of_any_size(kind, tags, size):
     assert content(received(value).session.store) == content(received(data).session.store)
 
 
+def test_the_first_step_announces_the_hash_table():
+    data = content(create("set").session.store)
+    assert next(DecodedAhead(data, [].append).steps(_compiled)) >= 8 * 2048
+
+
 @pytest.mark.parametrize("command", ["RPUSH", "SADD", "HSET", "ZADD"])
 @pytest.mark.parametrize(("count", "size", "steps_min"), [(40_000, 1, 3), (300, 4000, 4)])
 def test_a_step_is_limited_by_elements_and_by_bytes(command, count, size, steps_min):

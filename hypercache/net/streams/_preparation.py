@@ -4,32 +4,36 @@ Other frames overtake fragments anyway, so to its sender and its handler the mes
 """
 
 from functools import partial
-from itertools import takewhile
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from hypercache._tasks import WorkQueue, scheduler_of
+from hypercache.net.peers.protocol_errors import FrameError
+from hypercache.wire import ErrorCode
 from hypercache.wire.events import Extended
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterable, Iterator
 
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.wire import Message
 
-    Prepare = Callable[[Message], tuple[Message, Iterator[None] | None]]
+    Prepare = Callable[[Message], tuple[Message, Iterator[int] | None]]
+
+_NO_MEMORY: Final = "a value does not fit into the free memory (memory.limit)"
 
 
 class PreparedMessages:
     """The reassembled messages of one link that wait for their steps, or for those of an earlier one.
 
-    They count towards the reassembly budget.
+    They count towards the reassembly budget. If the steps exhaust the memory, the sender must retry the message later.
     """
 
-    __slots__ = ("_link", "_queue")
+    __slots__ = ("_lacks_memory", "_link", "_queue")
 
     def __init__(self, link: PeerLink) -> None:
         self._link = link
         self._queue = WorkQueue(scheduler_of(link.factory.clock), "replication")
+        self._lacks_memory = False  # whether that has ended the steps of the first message
 
     def __len__(self) -> int:
         return len(self._queue)
@@ -42,11 +46,23 @@ class PreparedMessages:
         message, steps = factory.prepare(event.message)
         if steps is None and not self._queue:
             return False
-        link, prepared = self._link, Extended(message, event.extension, event.size)
-        self._queue.add(takewhile(lambda _: not link.ended, steps or ()), partial(self._deliver, prepared))
+        prepared = Extended(message, event.extension, event.size)
+        self._queue.add(self._while_possible(steps or ()), partial(self._deliver, prepared))
         factory.parts.held += event.size
         return True
 
+    def _while_possible(self, steps: Iterable[int]) -> Iterator[None]:
+        """Run steps, each of which yields what the next one allocates at once."""
+        for size in steps:
+            self._lacks_memory = not self._link.factory.memory.fits(size)
+            if self._lacks_memory or self._link.ended:
+                return
+            yield
+
     def _deliver(self, event: Extended) -> None:
-        self._link.factory.parts.held -= event.size
-        self._link.receive_prepared(event)
+        link, lacks_memory, self._lacks_memory = self._link, self._lacks_memory, False
+        link.factory.parts.held -= event.size
+        if not lacks_memory:
+            link.receive_prepared(event)
+        elif not link.ended:
+            link.responder.refuse(FrameError(event.message.TYPE, ErrorCode.RATE_LIMITED, _NO_MEMORY), event.extension)

@@ -597,5 +597,6 @@ class _Parts(msgspec.Struct):
             if is_string or not is_slow_to_decode(data):
                 return data
         ahead = DecodedAhead(data, free=lambda _: None)
-        yield from ahead.steps(_compiled, chunks)
+        for _ in ahead.steps(_compiled, chunks):
+            yield
         return ahead

@@ -18,6 +18,7 @@ from hypercache.cluster_state.remotes import covers, hold_reason, store_identity
 from hypercache.cluster_state.state import Role
 from hypercache.errors import RemoteError
 from hypercache.remote._limits import REMOTE_REPLICAS_SECONDS
+from hypercache.remote.channel import NO_MEMORY
 from hypercache.remote.local_cluster import require_pair
 from hypercache.remote.messages import Finding, Receipt, stamp_bytes
 from hypercache.remote.standby.findings import answer_query, note_conflicts
@@ -26,7 +27,7 @@ from hypercache.wire import Extension, More, Operation
 from hypercache.wire.messages import DONE, ReplicateData
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
     from hypercache.cluster_state.state import Remote
     from hypercache.remote.local_cluster import LocalCluster
@@ -78,6 +79,7 @@ class Receiver:
         scripts: Scripts,
         *,
         skew_max_seconds: float,
+        fits: Callable[[int], bool],
     ) -> None:
         self.partial_ms = 0
         self._cluster = cluster
@@ -85,6 +87,7 @@ class Receiver:
         self._applier = applier
         self._acks = acks
         self._scripts = scripts
+        self._fits = fits  # whether the process may allocate some bytes
         self._skew_max_ms = skew_max_seconds * 1000
         self._source = 0, 0, 0  # the pair, the epoch and `Remote.resumes`. Within those, the source's ring version only increases
         self._ring_version = 0  # the source's highest so far. A replaced primary has a lower one
@@ -99,15 +102,28 @@ class Receiver:
         values = LargeValues(self._cluster.keyspace.free_later)
         changes = [(section, list(_changes_of(section, values))) for section in part.unit.sections]
         turn.addCallback(lambda _: self._apply(part, changes))
-        self._waiting.append((part, self._cluster.clock.seconds(), values.steps() or iter(()), turn))
+        self._waiting.append((part, self._cluster.clock.seconds(), self._within_budget(values), turn))
         if len(self._waiting) == 1:
             self._task.run_now()
         return turn
 
+    def _within_budget(self, values: LargeValues) -> Iterator[None]:
+        for size in values.steps() or ():
+            if not self._fits(size):
+                raise RemoteError(NO_MEMORY, FULL)
+            yield
+
     def _apply_waiting(self) -> None:
         while self._waiting:
             part, arrived_at, steps, turn = self._waiting[0]
-            if not self._task.exhaust(steps):
+            try:
+                is_decoded = self._task.exhaust(steps)
+            except RemoteError as error:
+                # The traceback refers to the values.
+                turn.errback(error.with_traceback(None))
+                self._waiting.popleft()
+                continue
+            if not is_decoded:
                 self._task.schedule()
                 return
             if self._scripts.suspended:

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from hypercache.resp.pubsub.held_messages import HeldMessages
     from hypercache.resp.snapshots import Snapshots
     from hypercache.roles.wiring.persistence import LocalPersistence
+    from hypercache.roles.wiring.remote import RemotePort
 
 _log = Logger()
 
@@ -64,6 +65,13 @@ def of_links(peers: PeerFactory) -> Iterator[Consumer]:
             yield Consumer(CLIENTS, size, partial(link.cut, _REASON), link.partial_bytes)
         if size := (table := link.reply_keeper.table).size:
             yield Consumer(REPLICATION, size, table.discard_replies if table.reply_bytes else None)
+
+
+def of_remote_port(port: RemotePort | None) -> Iterator[Consumer]:
+    """Yield the links to other clusters, and their incomplete requests."""
+    if port is not None:
+        yield from of_links(port.peers)
+        yield Consumer(REPLICATION, port.responder.held_bytes, None)
 
 
 def of_streams(peers: PeerFactory) -> Iterator[Consumer]:

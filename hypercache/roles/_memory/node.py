@@ -36,6 +36,7 @@ class NodeMemory:
             partial(consumers.of_held_messages, clients.server.channels.held),
             partial(consumers.of_backups, snapshots),
             partial(consumers.of_feeds, parts.feeds),
+            partial(consumers.of_remote_port, parts.remote_port),
             consumers.RunningScript(clients.server),
             partial(consumers.of_save, persistence),
             partial(consumers.of_raft_log, self._control, self._raft_log_max_bytes),
@@ -47,6 +48,8 @@ class NodeMemory:
         parts.cluster.consensus.gateway.memory = clients.server.admission.memory
         self.service = MemoryService(context, keyspace, parts.cluster.port.peers, clients, sources, self.reclaimer, reserved_bytes)
         clients.server.channels.held.memory = self.service.budget
+        if parts.remote_port is not None:
+            parts.remote_port.peers.memory = self.service.budget
         self.service.budget.checked_near.subscribe(self._shrink_raft_log)
         tick.subscribe(self.reclaimer.tick, self.service.poll)
         if getattr(context.reactor, "alone", False):

@@ -50,10 +50,11 @@ class RemotePort:
         limit: Callable[[], int] = lambda: REMOTE_REQUEST_MAX_BYTES,
     ) -> None:
         self._env = env
+        self.responder = Responder(ExternalRequest, serve, limit)
         self._context = LinkContext(
             remote_link_settings(env.settings),
             SCHEMA,
-            {RemoteRequest: Responder(ExternalRequest, serve, limit).handle},
+            {RemoteRequest: self.responder.handle},
             reactor=env.reactor,
             rng=env.rng,
             wall=env.wall,
@@ -150,7 +151,13 @@ class RemoteWiring:
             wall=env.wall,
         )
         self._receiver = Receiver(
-            cluster, replication, sharding.applier, acks, server.scheduler, skew_max_seconds=settings.replication.clock_skew_max
+            cluster,
+            replication,
+            sharding.applier,
+            acks,
+            server.scheduler,
+            skew_max_seconds=settings.replication.clock_skew_max,
+            fits=lambda size: cluster_port.peers.memory.fits(size),
         )
         pace = RateLimit(settings.remote.rate, env.reactor.seconds())
         new_access = partial(SourceAccess, env.endpoint_for, env.reactor, server.sentinel.announce)
