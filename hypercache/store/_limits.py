@@ -22,12 +22,10 @@ JOINT_DIGESTS_MAX_COUNT: Final = 256
 # For how long the tombstones prove to a new primary that a watched key has stayed missing. Later, EXEC aborts.
 WATCH_HANDOVER_SECONDS: Final = TOMBSTONE_SETTLE_SECONDS / 2
 
-# How many `expired` events of a store a replica keeps for a primary that has not published them, and for how long.
-EXPIRY_EVENTS_MAX_COUNT: Final = 1_000_000
-EXPIRY_EVENTS_MAX_SECONDS: Final = 300.0
-# How many of them a node publishes in one step when it gains slots, and before it passes slots to a node that was no replica.
-EXPIRY_EVENTS_AT_ONCE_COUNT: Final = 10_000
-EXPIRY_EVENTS_LEAVING_COUNT: Final = 100_000
+# A replica removes an expired key by itself after this time, if the primary's deletion has not arrived. It exceeds any clock skew.
+EXPIRY_GRACE_SECONDS: Final = 300.0
+# The same while a primary may run release 0.7.0, which sends no such deletions. The keys take memory for that long.
+OLD_EXPIRY_GRACE_SECONDS: Final = 5.0
 
 EVICTION_STEPS_PER_MS_COUNT: Final = 250
 

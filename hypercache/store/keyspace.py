@@ -7,7 +7,12 @@ from typing import TYPE_CHECKING, Any, Final
 from hypercache.levels import QUORUM
 from hypercache.limits import DATABASES_COUNT, EVICTION_SAMPLES_COUNT, STORES_MAX_COUNT, TOMBSTONES_MAX_COUNT
 from hypercache.listeners import Listeners
-from hypercache.store._limits import EVICTION_STEPS_PER_MS_COUNT, OPERATION_LOGS_MAX_BYTES
+from hypercache.store._limits import (
+    EVICTION_STEPS_PER_MS_COUNT,
+    EXPIRY_GRACE_SECONDS,
+    OLD_EXPIRY_GRACE_SECONDS,
+    OPERATION_LOGS_MAX_BYTES,
+)
 from hypercache.store._memory_limits import MemoryLimits
 from hypercache.store.defragmenter import Defragmenter
 from hypercache.store.eviction import NO_EVICTION, EvictionPolicy
@@ -68,7 +73,7 @@ class Keyspace(MemoryLimits):
         # Called by `advance`, so before either engine runs or stamps a command at a later time.
         self.before_advance: Listeners[[]] = Listeners()
         self.adjust_time: Callable[[int], int] = int  # lets `advance` replace the time of a wrong clock
-        self._shares_expiry_events = False
+        self._expiry_grace_ms = 0
         self._origin = origin
         self._tombstones_max = tombstones_max
         self._tombstone_ttl_ms = tombstone_ttl_ms
@@ -112,7 +117,7 @@ class Keyspace(MemoryLimits):
             store.owned = self._owned_of(store)
         store.log = self._loading
         store.events = self._events
-        store.expiry_events.is_enabled = self._shares_expiry_events
+        store.expiry_grace_ms = self._expiry_grace_ms
         if self._loading is None:
             store.advance(self.now_ms)
         self._start_journal(store)
@@ -351,7 +356,6 @@ class Keyspace(MemoryLimits):
         for store in self.kept():
             store.owned = owned_of(store)
             store.leases.retain(store.owned)
-            store.expiry_events.take_over(store)
 
     def may_evict_any_key(self, store: Store) -> bool:
         """Return whether a store is a cache, in which any key may be missing at any time."""
@@ -385,11 +389,14 @@ class Keyspace(MemoryLimits):
         for store in self.kept():
             store.importing = importing
 
-    def share_expiry_events(self) -> None:
-        """Begin to replicate ``expired`` events (`ExpiryEvents.is_enabled`)."""
-        self._shares_expiry_events = True
+    def await_expiries(self, *, are_all_sent: bool) -> None:
+        """Let the replicas of all stores keep expired keys for the primary's deletion (`Store.expiry_grace_ms`).
+
+        Call it once the node has a cluster state. ``are_all_sent`` is false while a primary may run release 0.7.0.
+        """
+        self._expiry_grace_ms = int(1000 * (EXPIRY_GRACE_SECONDS if are_all_sent else OLD_EXPIRY_GRACE_SECONDS))
         for store in self.kept():
-            store.expiry_events.is_enabled = True
+            store.expiry_grace_ms = self._expiry_grace_ms
 
     def advance(self, now_ms: int) -> None:
         """Set the current time, in Unix milliseconds."""

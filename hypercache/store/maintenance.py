@@ -1,6 +1,9 @@
 """Store maintenance: active expiry, lazy freeing, tombstone collection and eviction.
 
 Each step does a limited amount of work, independent of the number of keys.
+
+In a store with replicas, a key's primary removes it when it has expired, and replicates that as a deletion. The other nodes only
+hide the key until then, or until `Store.removal_ms`.
 """
 
 import sys
@@ -10,7 +13,6 @@ from typing import TYPE_CHECKING, Final
 from hypercache.limits import KIB
 from hypercache.slots import slot_of
 from hypercache.store import field_expiry
-from hypercache.store._limits import EXPIRY_EVENTS_LEAVING_COUNT
 from hypercache.store.eviction import S3FIFO_CODE, Candidate
 from hypercache.store.replica import MS_SHIFT, note_removal
 
@@ -94,13 +96,13 @@ def evict_among(store: Store, slots: Sequence[int], count: int, size: int = sys.
 
 
 def _evict_in_core(store: Store, slots: Sequence[int], count: int, size: int) -> int:
-    removed: list[tuple[bytes, int | None]] = []
+    removed: list[tuple[bytes, bool]] = []
     evicted = store.table.evict_among(slots, count, size, None if store._events is None else removed)
-    for key, expired_stamp in removed:
-        if expired_stamp is None:
-            store._events.happened(store, "e", "evicted", key)
+    for key, has_expired in removed:
+        if has_expired:
+            notify_expired(store, key)
         else:
-            notify_expired(store, key, expired_stamp)
+            store._events.happened(store, "e", "evicted", key)
     return evicted
 
 
@@ -154,13 +156,6 @@ def expire_due(store: Store) -> None:
         pass
 
 
-def expire_before_leaving(store: Store, slots: Sequence[int]) -> None:
-    """Publish the expired keys of primary slots that move to a node which was no replica. It was not sent those keys."""
-    if store.expiry_events.is_shared(store) and not store.table.settles:
-        for key in store.table.due(EXPIRY_EVENTS_LEAVING_COUNT, slots):
-            drop_expired(store, key)
-
-
 def release_one(store: Store) -> bool:
     """Free some memory of flushed or dropped records. Returns False if there is none left."""
     return store.table.release(_RELEASE_STEP_COUNT) or (store._due is not None and store._due.release(field_expiry.STEP_COUNT))
@@ -177,7 +172,6 @@ def maintain(store: Store, out_of_time: Callable[[], bool], *, expires: bool = T
     while store.release_one():
         if out_of_time():
             return
-    store.expiry_events.maintain(store, out_of_time)
     if store._tombstones.removals:
         max_bytes = max(store.table.used_bytes // _REMOVALS_SHARE, _REMOVALS_MIN_BYTES)
         store._tombstones.age_removals(store.now_ms, max_bytes, expects_more=store.is_full_cache)
@@ -201,35 +195,47 @@ def restart_ages(store: Store) -> None:
 
 
 def drop_expired(store: Store, key: bytes) -> bool:
-    """Remove an expired key. Returns False if it counts as live, because an importer asks."""
+    """Remove an expired key, unless this node may only hide it. Returns False if it counts as live, because an importer asks."""
     if store.table.importing:
         return not store.shows_expired
-    if store.keeps_expired:
+    if store.keeps_expired or (not _is_primary(store, key) and (store.table.deadline(key) or 0) > store.removal_ms):
         return True
     stamp = store.table.stamp_of(key)
     store.table.delete(key)
-    _remember_expired(store, key, stamp)
+    _record_expiry(store, key, stamp)
     store.expired += 1
-    notify_expired(store, key, stamp)
+    notify_expired(store, key)
     return True
 
 
-def notify_expired(store: Store, key: bytes, stamp: int) -> None:
+def notify_expired(store: Store, key: bytes) -> None:
     """Report an expired key. Of all its replicas, only the primary publishes the keyspace event."""
     if store.table.invalidated is not None:
         store.table.invalidated[key] = 0
-    if store._events is None:
-        return
-    if store.expiry_events.is_shared(store):
-        store.expiry_events.expired(store, key, stamp)
-    elif store.owned is None or store.owned[slot_of(key)]:
+    if store._events is not None and _is_primary(store, key):
         store._events.happened(store, "x", "expired", key)
 
 
-def _remember_expired(store: Store, key: bytes, stamp: int) -> None:
-    """Keep the record's stamp as a tombstone, so that an older copy on another node cannot resurrect the key."""
-    if store.dirty is not None and not store.alone:
-        note_removal(store, key, stamp, had_deadline=True)
+def _is_primary(store: Store, key: bytes) -> bool:
+    return store.owned is None or bool(store.owned[slot_of(key)])
+
+
+def _record_expiry(store: Store, key: bytes, stamp: int) -> None:
+    """Leave a tombstone for a removed record, so that an older copy cannot resurrect the key. A primary also replicates it.
+
+    That deletion is a revision of the record (`hypercache.store.replica.REVISIONS_COUNT`), so that it never wins over a write in a
+    merge. A version vector cannot express that, and gets a new version instead.
+    """
+    if store.dirty is None or store.alone:
+        return
+    if store.replicates_expiry and _is_primary(store, key):
+        if store._histories is None:
+            stamp += 1
+        else:
+            previous, stamp = stamp, store.next_stamp()
+            store._histories.succeed(slot_of(key), key, previous, stamp, store.now_ms)
+        store.dirty[key] = -stamp
+    note_removal(store, key, stamp, had_deadline=True)
 
 
 def _evict(store: Store, key: bytes) -> None:
@@ -256,10 +262,10 @@ def _expire_some(store: Store) -> tuple[int, int]:
         return checked, checked
     has_listener = store._events is not None or store.table.invalidated is not None
     need_keys = has_listener or (store.dirty is not None and not store.alone)
-    checked, dropped, expired = store.table.expire(_EXPIRY_STEP_COUNT, need_keys)
+    checked, dropped, expired = store.table.expire(_EXPIRY_STEP_COUNT, need_keys, store.owned, store.removal_ms)
     for key, stamp in expired or ():
-        _remember_expired(store, key, stamp)
-        notify_expired(store, key, stamp)
+        _record_expiry(store, key, stamp)
+        notify_expired(store, key)
     store.expired += dropped
     return checked, dropped
 
@@ -284,7 +290,7 @@ def _is_evictable(store: Store, key: bytes) -> bool:
     deadline = store.table.deadline(key)
     if deadline is None or (store._policy.volatile_only and not deadline):
         return False
-    return store.owned is None or bool(store.owned[slot_of(key)])
+    return _is_primary(store, key)
 
 
 def _evict_s3fifo_victim(store: Store, slots: Sequence[int] | None) -> bool:

@@ -118,8 +118,7 @@ def is_later(store: Store, key: bytes, stamp: int) -> bool:
 def apply_put(store: Store, key: bytes, value: Any, deadline: int, stamp: int, *, relay: bool = False) -> bool:
     """Apply a record from another node if it is newer than the local state. Returns whether it was applied.
 
-    If nodes expire keys independently, an expired record leaves a tombstone. ``relay`` replicates the record to this node's
-    peers.
+    A record that has expired by `Store.removal_ms` leaves a tombstone. ``relay`` replicates the record to this node's peers.
     """
     if not store.is_later(key, stamp):
         return False
@@ -137,7 +136,7 @@ def apply_reload(store: Store, key: bytes, value: Any, deadline: int, stamp: int
     It never replaces a record, a deletion or a floor (consistency.md, rule 11), but an eviction does not count as a deletion.
     An expired record is ignored, and one with a tag that was invalidated after it was written is deleted.
     """
-    if deadline and deadline <= store.removal_ms:
+    if deadline and deadline <= store.now_ms and not store.importing:
         return False
     tombstones = store._tombstones
     if tombstones.evicted and key in tombstones.evicted and stamp > store.floor:
@@ -192,7 +191,7 @@ def apply_deadline(store: Store, key: bytes, deadline: int, stamp: int, follows:
         return None
     store.observe(stamp)
     if deadline and deadline <= store.removal_ms:
-        _bury_expired(store, key, stamp)
+        bury(store, key, stamp)
     else:
         store.table.retime(key, deadline, stamp)
     if store.received is not None:
@@ -297,7 +296,7 @@ class Arrival(NamedTuple):
 
 
 def put_received(store: Store, key: bytes, value: Any, deadline: int, stamp: int) -> None:
-    """Store a remote record. If nodes expire keys independently, an expired record leaves only a tombstone."""
+    """Store a remote record. One that has expired by `Store.removal_ms` leaves only a tombstone."""
     if type(value) is DecodedAhead:
         value = _taken(store, key, value, deadline, stamp)
     if type(value) is Encoded:
@@ -308,7 +307,7 @@ def put_received(store: Store, key: bytes, value: Any, deadline: int, stamp: int
         value = with_tags(value, tag_list)
     store.table.observe(stamp)
     if deadline and deadline <= store.removal_ms:
-        _bury_expired(store, key, stamp)
+        bury(store, key, stamp)
         return
     store.table.put(key, value, deadline, stamp)
     if store._tombstones.count or store._tombstones.removals:
@@ -355,12 +354,6 @@ def keep_removals(store: Store, after: int, is_wanted: Callable[[int], bool]) ->
     for key, stamp in store._tombstones.removals_after(after):
         if is_wanted(stamp):
             store._tombstones.bury(slot_of(key), key, stamp)
-
-
-def _bury_expired(store: Store, key: bytes, stamp: int) -> None:
-    bury(store, key, stamp)
-    if store.expiry_events.is_shared(store):
-        store.expiry_events.keep(store, key, stamp)
 
 
 def _patched(store: Store, key: bytes, patches: Sequence[tuple[int, bytes]]) -> bytes:

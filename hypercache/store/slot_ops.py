@@ -83,9 +83,8 @@ def slot_summary(store: Store, slot: int) -> list[tuple[int, int]]:
 def slot_digest(store: Store, slot: int) -> int:
     """Return a digest of the keys and stamps of a slot's live records.
 
-    It is the sum, modulo 2^64, of xxh64 (seed 0) of each record's stamp (16 bytes, big endian) followed by its key. If nodes
-    expire keys independently, expired records are excluded (consistency.md, rule 9). Tombstones and the store's floor are
-    always excluded.
+    It is the sum, modulo 2^64, of xxh64 (seed 0) of each record's stamp (16 bytes, big endian) followed by its key. It excludes
+    the records that have expired by `Store.removal_ms` (consistency.md, rule 9), tombstones and the store's floor.
     """
     if table := _running_digests(store):
         return sum_digests(table, (slot,), store.removal_ms, sys.maxsize) or 0

@@ -37,7 +37,6 @@ from hypercache.store import (
 from hypercache.store._limits import WATCH_HANDOVER_SECONDS
 from hypercache.store._open_snapshots import OpenSnapshots
 from hypercache.store.eviction import NO_EVICTION, EvictionPolicy, code_of
-from hypercache.store.expiry_events import ExpiryEvents
 from hypercache.store.fill_leases import FillLeases
 from hypercache.store.histories import Histories
 from hypercache.store.missing_keys import MissingKeys, parse_token
@@ -173,6 +172,7 @@ class Store:
         owned: 1 for each slot whose primary is this node; None for all slots. Only keys of these slots are evicted.
         alone: no other node holds this data, so no tombstones are kept.
         forgets: whether old tombstones are collected. False while a node that may lack them is offline.
+        expiry_grace_ms: if it `replicates_expiry`, for how long a replica keeps an expired key that the primary has not deleted.
         keeps_expired: set while clients are paused. Expired keys are then reported as missing, but not removed.
         shows_expired: set while a command of an importer runs. Expired keys and fields then count as live.
         received: the journal of keys changed by other nodes, like `dirty`; None if it has no consumer.
@@ -234,7 +234,7 @@ class Store:
         "creation_floor",
         "exchanges",
         "expired_fields",
-        "expiry_events",
+        "expiry_grace_ms",
         "floor",
         "forgets",
         "instance",
@@ -292,7 +292,7 @@ class Store:
         self._events: Any = None
         self._histories: Histories | None = None  # version vectors; None in a last-writer-wins store
         self.leases = FillLeases(self.table)
-        self.expiry_events = ExpiryEvents()
+        self.expiry_grace_ms = 0
         self._missing: MissingKeys | None = None  # None until a missing key is watched
         self._invalidated_tags: InvalidatedTags | None = None
         self._due: Table | None = None  # field expiry index: each key with its earliest field deadline; created on first use
@@ -514,9 +514,16 @@ class Store:
         return 0 if self.shows_expired else self.table.now_ms
 
     @property
+    def replicates_expiry(self) -> bool:
+        """Whether the primary deletes the expired keys on all replicas. The nodes of a read-only store use their own clocks."""
+        return self.table.commits is not None and self._keeps_tombstones and not self.write_refusal
+
+    @property
     def removal_ms(self) -> int:
         """The latest deadline of the records that replicas drop on their own, in Unix milliseconds; 0 if they wait for a write."""
-        return 0 if self.table.importing else self.table.now_ms
+        if self.table.importing:
+            return 0
+        return self.table.now_ms - (self.expiry_grace_ms if self.replicates_expiry else 0)
 
     @property
     def soonest(self) -> int:
@@ -564,10 +571,10 @@ class Store:
     def record(self, key: bytes, *, packed: bool = False) -> Record | None:
         """Return the live record of a key, or None.
 
-        While the store is `importing`, an expired record is returned until a write removes it.
+        On a replica, and while the store is `importing`, an expired record is returned until it is removed.
         With ``packed``, `Record.held` may be serialized already, which saves time if only `Record.value` is needed.
         """
-        if self._expires_now(key) and not self.importing:
+        if self._expires_now(key) and not (self.importing or self.replicates_expiry):
             return None
         found = self.table.packed_record(key) if packed else self.table.record(key)
         if found is None:
@@ -1029,7 +1036,6 @@ class Store:
     victims = maintenance.victims
     typical_victim = maintenance.typical_victim
     expire_due = maintenance.expire_due
-    expire_before_leaving = maintenance.expire_before_leaving
     release_one = maintenance.release_one
     release_all = maintenance.release_all
     maintain = maintenance.maintain
@@ -1104,7 +1110,7 @@ class Store:
         histories.succeed(slot, key, self._stamp_of(slot, key), self.table.stamp + STAMP_STEP, self.now_ms)
 
     def _expires_now(self, key: bytes) -> bool:
-        """Return True if the key has expired and this node may expire it, removing it as a side effect."""
+        """Return True if the key has expired. If this node may remove it, that is a side effect."""
         table = self.table
         if table.soonest > table.now_ms:
             return False

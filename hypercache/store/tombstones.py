@@ -13,7 +13,6 @@ removals*, which give a deletion its stamp in the log and in a unit, and stop an
 not listed, saved or counted as used memory.
 """
 
-from collections import OrderedDict
 from itertools import count, islice
 from typing import TYPE_CHECKING, Any, Final
 
@@ -81,7 +80,6 @@ class Tombstones:
         "raises_floors",
         "removals",
         "ttl_ms",
-        "unpublished",
         "used_bytes",
     )
 
@@ -102,9 +100,6 @@ class Tombstones:
         self.is_pinned = False  # whether only `settle` and a flush remove tombstones, and neither their age nor a limit
         self.is_needed: Callable[[bytes], bool] | None = None  # returns whether a tombstone stays even beyond the limits
         self.evicted: set[bytes] = set()  # keys that were evicted rather than deleted; the storage tier has them
-        # Expired keys whose event the primary may not have published (`hypercache.store.expiry_events`): the record's stamp, and
-        # when to forget it in Unix milliseconds. A later deletion removes the entry at once, because its tombstone may not last.
-        self.unpublished: OrderedDict[bytes, tuple[int, int]] = OrderedDict()
         self._near = limit - limit // _NEAR_SHARE
         # By slot, the stamp up to which all its replicas are in sync. It is empty until the first one. A dict would need 2 MB.
         self._synced: list[int] = []
@@ -133,7 +128,6 @@ class Tombstones:
 
     def add_removal(self, key: bytes, stamp: int) -> None:
         """Remember for a short time that a key without a tombstone was removed."""
-        self._end_unpublished(key, stamp)
         if self.removals[0].__sizeof__() >= RECENT_REMOVALS_MAX_BYTES:
             self._begin_generation()
         self.removals[0][key] = stamp
@@ -161,10 +155,6 @@ class Tombstones:
             if key in generation:
                 del generation[key]
 
-    def _end_unpublished(self, key: bytes, stamp: int) -> None:
-        if key in self.unpublished and stamp > self.unpublished[key][0]:
-            del self.unpublished[key]
-
     def of_slot(self, slot: int) -> dict[bytes, int]:
         """Return the deleted keys of a slot and their stamps."""
         return dict(self.by_slot.get(slot, _EMPTY).items())
@@ -182,8 +172,6 @@ class Tombstones:
 
     def bury(self, slot: int, key: bytes, stamp: int, *, evicted: bool = False) -> None:
         """Add a tombstone for a deleted or evicted key, replacing any older one."""
-        if self.unpublished:
-            self._end_unpublished(key, stamp)
         if self.removals:
             self.discard_removal(key)
         if evicted:

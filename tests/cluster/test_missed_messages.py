@@ -196,7 +196,7 @@ def test_a_crash_disconnects_only_the_subscribers_of_a_primarys_events(killed: s
     expired = stage.subscribe(stage.third, "SUBSCRIBE", "__keyevent@0__:expired")
     stage.cluster.kill(getattr(stage, killed))
     stage.cluster.run(SETTLE_SECONDS)
-    assert closed(*subscribers, expired) == [False, False, False, killed == "primary", False]
+    assert closed(*subscribers, expired) == [False, False, False, killed == "primary", killed == "primary"]
 
 
 def test_a_publisher_that_dies_during_the_freeze_of_the_subscribers_node_disconnects_it() -> None:

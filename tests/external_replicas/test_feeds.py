@@ -104,7 +104,7 @@ def test_node_that_learns_of_an_old_flush_during_its_handover_causes_no_full_cop
     assert replica.full_copies == 1
 
 
-def test_key_that_only_the_new_primary_has_expired_is_deleted():
+def test_key_that_the_old_primary_has_not_expired_is_deleted():
     cluster = sharded(3)
     replica, key = following(cluster), cluster.key_of(2)
     cluster.node(2).keyspace.expires_actively = False
@@ -112,7 +112,8 @@ def test_key_that_only_the_new_primary_has_expired_is_deleted():
     cluster.run(0.5)
     assert replica.get(key)
     cluster.stop(2)
-    assert (replica.get(key), replica.full_copies) == (None, 1)
+    cluster.wait(lambda: replica.get(key) is None, 0.5)
+    assert replica.full_copies == 1
 
 
 @pytest.mark.medium

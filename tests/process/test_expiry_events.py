@@ -1,4 +1,4 @@
-"""Real nodes publish an ``expired`` event for every key, although its primary changes while it expires."""
+"""Real nodes publish an ``expired`` event for every key, although a planned change moves it while it expires."""
 
 import time
 
@@ -12,7 +12,7 @@ pytestmark = [pytest.mark.process, pytest.mark.trial]
 COUNT = 6000
 
 
-@pytest.mark.parametrize("change", ["kill", "stop", "switch"])
+@pytest.mark.parametrize("change", ["stop", "switch"])
 def test_no_expired_event_is_lost(cluster: ProcessCluster, change: str) -> None:
     first, _, last = start_three(cluster)
     with first.client() as client, client.pubsub(ignore_subscribe_messages=True) as subscriber:
@@ -24,9 +24,7 @@ def test_no_expired_event_is_lost(cluster: ProcessCluster, change: str) -> None:
             pipeline.set(f"k{number}", "v", pxat=int(begin * 1000) + number // 3)
         pipeline.execute_command("WAIT", 2, int(PATIENCE_SECONDS * 1000)).execute()
         time.sleep(max(0.0, begin + 0.5 - time.time()))
-        if change == "kill":
-            last.kill()
-        elif change == "stop":
+        if change == "stop":
             last.process.terminate()
         else:
             client.execute_command("HYPERCACHE.STORE", "SET", 0, "SHARDING", "off")

@@ -34,7 +34,7 @@ class Loss(IntEnum):
 
     CHANNEL = 0
     SHARD = 2
-    WRITE_EVENTS = 3  # keyspace events except `expired`, which a new primary takes over
+    WRITE_EVENTS = 3  # only from release 0.7.0; it counts as `EVENTS`
     EVENTS = 4  # with the name of a store; without one, those of all stores
     ALL = 5
     END = 6  # follows the report and the subscriptions that a new link starts with

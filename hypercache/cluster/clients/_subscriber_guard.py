@@ -106,7 +106,7 @@ class SubscriberGuard:
             # The peer may take a report for delivered that has not arrived.
             self.disconnect(Loss.ALL, among=self._earlier.pop(link, ()))
             if link.greeting is not None and link.greeting.node_type == NodeType.CACHE:
-                self._close(self._subscribers_of_events(Loss.WRITE_EVENTS, lambda store: self._is_primary(node, store)))
+                self._close(self._subscribers_of_events(lambda store: self._is_primary(node, store)))
         if node not in self._gaps:
             gap = self._gaps[node] = _Gap(link, self._is_responsive(link))
             self._clock.callLater(DIED_WITH_LINK_SECONDS, self._check_death, gap)
@@ -157,17 +157,15 @@ class SubscriberGuard:
         elif loss == Loss.ALL:
             groups = [sessions for (_, text), sessions in channels.subscribers.items() if text not in _OWN_CHANNELS]
         else:
-            groups = self._subscribers_of_events(loss, lambda store: channel in (b"", store.encode()))
+            groups = self._subscribers_of_events(lambda store: channel in (b"", store.encode()))
         self._close(groups, among)
 
-    def _subscribers_of_events(self, loss: int, is_affected: Callable[[str], bool]) -> list[dict[Session, None]]:
+    def _subscribers_of_events(self, is_affected: Callable[[str], bool]) -> list[dict[Session, None]]:
         keyspace, groups = self._server.keyspace, []
         for name, sessions in self._server.channels.subscribers.items():
             text = name[1]
             # A pattern such as `*` matches the channels of events even if none are enabled.
             if not may_match_key_events(name) or (keyspace.events is None and not text.startswith(b"__key")):
-                continue
-            if loss == Loss.WRITE_EVENTS and text.startswith(b"__keyevent@") and text.endswith(b"__:expired"):
                 continue
             database = _ONE_DATABASE.match(text)
             if database is None or is_affected(self._store_of(database[1])):

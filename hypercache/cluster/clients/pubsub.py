@@ -107,7 +107,7 @@ class ClusterPubSub:
         self.losses = LossReports(channels, self._send_losses)
         # By new link, the link that it has replaced. Its subscriptions count until those of the new one have arrived.
         self._replaced: dict[PeerLink, PeerLink] = {}
-        self._dropped: set[Loss] = set()
+        self._has_dropped_events = False
         self.loss_reported: Listeners[[PeerLink, int, bytes]] = Listeners()
         self.events_dropped: Listeners[[Loss]] = Listeners()
         channels.held.events_dropped.subscribe(self._on_events_dropped)
@@ -232,15 +232,15 @@ class ClusterPubSub:
         write_gathered(link)
         send_interests([link], [((LOSS, channel), loss) for loss, channel in losses])
 
-    def _on_events_dropped(self, has_expired: bool) -> None:
-        if not self._dropped:
+    def _on_events_dropped(self) -> None:
+        if not self._has_dropped_events:
+            self._has_dropped_events = True
             self._clock.callLater(0, self._report_dropped)
-        self._dropped.add(Loss.EVENTS if has_expired else Loss.WRITE_EVENTS)
 
     def _report_dropped(self) -> None:
-        loss, self._dropped = max(self._dropped), set()
-        self.losses.report_to_all(loss)
-        self.events_dropped(loss)
+        self._has_dropped_events = False
+        self.losses.report_to_all(Loss.EVENTS)
+        self.events_dropped(Loss.EVENTS)
 
     # Waivers
 

@@ -382,9 +382,9 @@ cdef int evict_with_events(Engine engine, Table table) except -1:
         count = evict(table, table.owned, EVICTED_MAX_COUNT)
     finally:
         table.victims = None
-    for key, expired_stamp in victims:
-        if expired_stamp is not None:
-            store_of(engine, table).notify_expired(key, expired_stamp)
+    for key, has_expired in victims:
+        if has_expired:
+            store_of(engine, table).notify_expired(key)
         elif table.event_classes & EVICTED_EVENTS and engine.core.fan_out.key_event_names:
             view_bytes(key, &name)
             publish_table_event(engine.core, store_of(engine, table), table, EVICTED_EVENTS, b"evicted", &name)

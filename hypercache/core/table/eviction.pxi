@@ -181,14 +181,14 @@ cdef int evict_victim(Table table, Victim* found) except -1:
     table.expired += expired
     table.evicted += not expired
     if table.victims is not None:
-        table.victims.append((key_of(record), boxed_stamp(stamp) if expired else None))
+        table.victims.append((key_of(record), expired))
     if expired and table.invalidated is not None:
         table.invalidated[key_of(record)] = 0
     if table.dirty is None:
         return unlink_victim(table, found)
     key = key_of(record)
     unlink_victim(table, found)
-    if not expired:
+    if not expired or table.commits is not None:
         table.clock += 1
         stamp = Stamp(table.clock, table.own)
         table.dirty[key] = 0

@@ -9,15 +9,26 @@ cdef class Expiry:
     cdef int limit, left, seen, removed
     cdef list removed_keys
     cdef RunningDigest* digest  # of the current slot
+    cdef bytes owned  # None for all slots
+    cdef int64_t others_ms
 
-    def __cinit__(self, Table table, int limit, bint named):
+    def __cinit__(self, Table table, int limit, bint named, owned, int64_t others_ms):
         self.table = table
+        self.owned = None if owned is None else bytes(owned)
+        self.others_ms = others_ms
         self.limit = self.left = limit
         self.removed_keys = [] if named else None
+
+    cdef inline int64_t latest_in(self, uint32_t slot) noexcept:
+        """Return the latest deadline of the records to remove from a slot."""
+        if self.owned is None or (slot < PyBytes_GET_SIZE(self.owned) and PyBytes_AS_STRING(self.owned)[slot]):
+            return self.table.now
+        return self.others_ms
 
     cdef void expire_below(self, Node* node, int depth, uint32_t slot, Py_ssize_t* used):
         """Remove the expired records below a node and update its earliest deadline."""
         cdef int which, before = self.removed
+        cdef uint32_t below
         cdef int64_t due = NEVER
         if depth == SLOT_DEPTH:
             self.digest = running_digest(self.table, slot, node)
@@ -25,8 +36,9 @@ cdef class Expiry:
             self.expire_leaf(node, slot, used)
         else:
             for which in range(fanout(depth)):
-                if self.left > 0 and child_at(node, which).due <= self.table.now:
-                    self.expire_below(child_at(node, which), depth + 1, slot | which if depth == 1 else slot, used)
+                below = slot | which if depth == 1 else slot
+                if self.left > 0 and child_at(node, which).due <= self.latest_in(below):
+                    self.expire_below(child_at(node, which), depth + 1, below, used)
                 due = min(due, child_at(node, which).due)
             node.count -= self.removed - before
             node.expiring -= self.removed - before
@@ -47,7 +59,7 @@ cdef class Expiry:
         cdef uint64_t* entries = <uint64_t*>leaf.ptr
         cdef Record* record
         cdef uint32_t pos = 0
-        cdef int64_t deadline, due = NEVER
+        cdef int64_t deadline, due = NEVER, latest = self.latest_in(slot)
         cdef bint needed = False
         while pos < leaf.size:
             if not entries[pos]:
@@ -59,7 +71,7 @@ cdef class Expiry:
                 prefetch(<char*>record_in(entries[pos + PREFETCH_DISTANCE]) + 64)
             self.seen += 1
             deadline = deadline_of(record)
-            if not deadline or deadline > table.now:
+            if not deadline or deadline > latest:
                 if deadline:
                     due = min(due, deadline)
                 pos += 1

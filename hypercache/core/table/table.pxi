@@ -117,7 +117,7 @@ cdef class Table:
     cdef public int source_needs, event_classes
     cdef public object origin
     cdef public int64_t refresh_window_ms, ttl_ms
-    # While evictions have keyspace events: each removed key, with its stamp if it had expired. Otherwise None.
+    # While evictions have keyspace events: each removed key, and whether it had expired. Otherwise None.
     cdef list victims
     cdef public dict pinned
     # Number of open snapshots. While there are any, objects must not be changed in place.
@@ -425,7 +425,7 @@ cdef class Table:
     def evict_among(self, slots, int count, Py_ssize_t size, list victims):
         """Evict from the flagged slots until `count` keys or `size` bytes are gone. Return the number of keys.
 
-        Unless it is None, `victims` gets each key, with its stamp if it had expired.
+        Unless it is None, `victims` gets each key, and whether it had expired.
         """
         cdef Py_ssize_t before = self.bytes_used
         cdef int evicted = 0, some = 1
@@ -600,18 +600,20 @@ cdef class Table:
 
     # Expiry
 
-    def expire(self, int limit, bint named):
+    def expire(self, int limit, bint named, owned=None, int64_t others_ms=0):
         """Remove expired records, slot by slot, continuing from the previous call.
 
         Args:
             limit: stop after removing this many records, or after examining 10 times as many.
             named: whether to return the removed keys.
+            owned: 1 for each slot in which all expired records are removed; None for all slots.
+            others_ms: the latest deadline of the records to remove from the other slots.
 
         Returns:
             The number examined, the number removed and, if `named`, (key, stamp) of each removed record. If none was examined, none
             has expired.
         """
-        cdef Expiry work = Expiry(self, limit, named)
+        cdef Expiry work = Expiry(self, limit, named, owned, others_ms)
         cdef Py_ssize_t used = 0
         cdef int which, step
         restore_all(self)

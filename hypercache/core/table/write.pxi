@@ -58,7 +58,7 @@ cdef inline int note_removal(Table table, uint32_t slot, const char* key, size_t
     cdef Py_ssize_t before
     if table.forgets_any or (table.forgets_volatile and had_deadline):
         latest = table.removals[0]
-        if latest.entries.bytes_used < _REMOVALS_MAX_BYTES and not table.deleted.unpublished:
+        if latest.entries.bytes_used < _REMOVALS_MAX_BYTES:
             return latest.put(key, size, stamp)
         table.deleted.add_removal(PyBytes_FromStringAndSize(key, size), boxed_stamp(stamp))
         return 0

@@ -1,7 +1,6 @@
 """One store of an outbound feed: its changed keys, and the slots that the feed answers for.
 
-In a handover, the old primary removes its expired keys before its last change set, and the new primary sends the keys that it has
-expired or evicted while it waited.
+In a handover, the new primary also sends the keys that it has expired or evicted while it waited.
 """
 
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -134,8 +133,6 @@ class FollowedStore:
 
     def take(self, now: float) -> list[bytes]:
         """Return and forget the changed keys of the claimed slots. This may start a generation."""
-        for _, slots in self._losses:
-            self._expire(slots)
         changed, store = self._recorder.take(), self.store
         keys = self._put_off_unclaimed(changed or ()) if self._gains or self._early_keys else list(changed or ())
         count = 0 if store is None else store.count
@@ -168,12 +165,6 @@ class FollowedStore:
             self._claimed = without(self._claimed, slots)
             self._follow_slots()
         return moves
-
-    def _expire(self, slots: int) -> None:
-        """Remove the expired keys of slots that leave. Their next primary may have removed its copies already."""
-        if self.store is not None:
-            for key in self.store.table.due(FEED_UNIT_KEYS_COUNT, slots.to_bytes(SLOTS)):
-                self.store.contains(key)
 
     def _move(self, ring_version: int, slots: int, *, is_claim: bool) -> Move:
         floor = 0 if self.store is None else self.store.floor

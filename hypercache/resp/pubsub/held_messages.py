@@ -51,8 +51,8 @@ class HeldMessages:
         self._channels = channels
         self._batches: list[_Batch] = []
         self._size = 0
-        # Called when keyspace events are dropped, with whether any may be an `expired` event. A command may be running.
-        self.events_dropped: Listeners[[bool]] = Listeners()
+        # Called when keyspace events are dropped. A command may be running.
+        self.events_dropped: Listeners[[]] = Listeners()
 
     @property
     def is_full(self) -> bool:
@@ -71,7 +71,7 @@ class HeldMessages:
     def add(self, commits: Commits, position: int, kind: int, channel: bytes, message: bytes) -> None:
         """Publish a message on all nodes once a position is committed. Drop it at `HELD_EVENTS_MAX_BYTES`, or without memory."""
         if self._size >= HELD_EVENTS_MAX_BYTES or (self.memory.is_exhausted and self._size >= 2 * self.memory.buffer_bytes):
-            self.events_dropped(True)
+            self.events_dropped()
             return
         batches, channels = self._batches, self._channels
         if not batches or batches[-1].position != position or batches[-1].is_given_up:
@@ -105,5 +105,5 @@ class HeldMessages:
         if is_committed:
             for each in batch.messages:
                 self._channels.publish(*each)
-        elif events := [channel for _, channel, _ in batch.messages if channel.startswith(KEY_EVENT_PREFIXES)]:
-            self.events_dropped(any(each.endswith(b"__:expired") for each in events))
+        elif any(channel.startswith(KEY_EVENT_PREFIXES) for _, channel, _ in batch.messages):
+            self.events_dropped()

@@ -29,7 +29,7 @@ from hypercache.raft_stores.read_sets import ReadSetCheck
 from hypercache.raft_stores.start_hold import StartHold
 from hypercache.raft_stores.stores import RaftStores
 from hypercache.raft_stores.users import ClusterUsers
-from hypercache.releases import FEATURE_LEVEL
+from hypercache.releases import COMMITS_LEVEL, FEATURE_LEVEL
 from hypercache.replication.resolvers import ConflictResolvers
 from hypercache.roles.process.tuning import report_failure
 from hypercache.roles.settings.users_file_watch import UsersFileWatch
@@ -230,7 +230,7 @@ class RaftWiring:
     def _update_features(self, before: ControlState, after: ControlState) -> None:
         if before.feature_level != after.feature_level:
             self.features.update(after)
-            self._keyspace.share_expiry_events()
+            self._keyspace.await_expiries(are_all_sent=after.feature_level >= COMMITS_LEVEL)
 
     def _is_replayed(self, state: ControlState) -> bool:
         own = state.members.get(self._identity.node_id)

@@ -29,7 +29,6 @@ from hypercache.routing.command_handler import CommandHandler
 from hypercache.routing.router import Router
 from hypercache.routing.scatter_gather import FlushOptions
 from hypercache.serving import Event, Request, StoreKind
-from hypercache.slots import SLOTS
 from hypercache.wire.messages import Invalidate
 
 if TYPE_CHECKING:
@@ -205,7 +204,6 @@ class RoutingWiring:
         ring.changed.subscribe(self._ring_changed)
         handover.changed.subscribe(self._own_slots, self.router.wake, self._recheck_blocked)
         self._keyspace.before_advance.subscribe(self.view_monitor.check)
-        ring.changing.subscribe(self._expire_before_leaving)
         self._sharding.serving.changed.subscribe(self._follow_contact)
         self._ring_changed(ring.view, ring.view)
 
@@ -263,17 +261,6 @@ class RoutingWiring:
             self._near.invalidate_all()
         if event in (Event.CUT_OFF, Event.RECONNECTED):
             self._sharding.handover.publish()
-
-    def _expire_before_leaving(self, old: View, new: View) -> None:
-        """At the end of a plan, publish the expired keys of the slots that this node still serves but is about to lose."""
-        if old.pending is None or new.pending is not None or self._server.scheduler.suspended:
-            return
-        for store in self._keyspace.stores.values():
-            count = self.router.count_of(store)
-            before, after = old.of(store.name), new.of(store.name)
-            if len(after.table.members) > count or before.table.members != after.table.members:
-                lost = int.from_bytes(store.owned or b"\1" * SLOTS) & ~int.from_bytes(after.owned_by(count))
-                store.expire_before_leaving(lost.to_bytes(SLOTS))
 
     def _own_slots(self) -> None:
         keyspace = self._keyspace

@@ -54,6 +54,8 @@ def _write(session: Session, key: bytes, value: bytes | None, version: WriteVers
     store: Any = session.store
     before = store.record(key)
     deadline = deadline_of(version.ttl, version.stamp) or (store.ttl_ms and store.now_ms + store.ttl_ms)
+    if 0 < deadline <= store.now_ms and not store.importing:
+        value = None
     if store.conflict_resolver is not None:
         if store.conflict_resolver.lacks_resolver:
             raise CommandError("TRYAGAIN the key's primary lacks the store's conflict resolver")
