@@ -34,16 +34,15 @@ if TYPE_CHECKING:
     from hypercache.proxy.forwarding import ProxyForwarding
     from hypercache.proxy.router import ProxyRouter, _ChangeToken
     from hypercache.raft_stores.gateway import _StoreLog
-    from hypercache.replication._copies.copies import Copies
     from hypercache.replication.ring_view import RingView
     from hypercache.replication.stream._begun_requests import BegunRequests
     from hypercache.replication.stream.feed import Sent
     from hypercache.replication.stream.handler import ReplicateHandler
-    from hypercache.replication.stream.inbound import InboundStream, InboundStreams
+    from hypercache.replication.stream.inbound import InboundStream
     from hypercache.replication.stream.peer_feed import PeerFeed
     from hypercache.replication.stream.replicator import RingReplicator
     from hypercache.replication.stream.unit_feed import UnitFeed
-    from hypercache.replication.sync.groups import SyncGroups
+    from hypercache.replication.takeover.waiting_slots import WaitingSlots
     from hypercache.replication.wait import ReplicaAcks
     from hypercache.resp.acl.account import Account
     from hypercache.resp.acl.permissions import Grants, Permissions
@@ -155,9 +154,7 @@ if TYPE_CHECKING:
     server: list[contracts.ServerLike[Store, Session, Command]] = [cast("ServerContext", ...)]
     client_protocol: list[contracts.ClientProtocolLike] = [cast("ClientProtocol", ...)]
     ring: list[contracts.RingLike] = [cast("RingView", ...)]
-    handover: list[contracts.HandoverLike] = [cast("SyncGroups", ...), cast("_ChangeToken", ...)]
-    inbound_streams: list[contracts.InboundStreamsLike] = [cast("InboundStreams", ...)]
-    copies: list[contracts.CopiesLike] = [cast("Copies", ...)]
+    handover: list[contracts.HandoverLike] = [cast("WaitingSlots", ...), cast("_ChangeToken", ...)]
     router: list[contracts.RouterLike[Store, Session]] = [cast("Router", ...), cast("ProxyRouter", ...)]
     forwarding: list[contracts.ForwardingLike[Session]] = [cast("Forwarding", ...), cast("ProxyForwarding", ...)]
     bundles: list[contracts.BundlesLike[Session, Command, Message]] = [cast("Bundles", ...)]

@@ -16,7 +16,7 @@ from hypercache.wire import ErrorCode, Operation, Status
 from hypercache.wire.messages import DONE, ReplicateData, ReplicateResponse, SlotRecords
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Collection, Mapping
 
     from hypercache.store.replica import Replay
     from hypercache.wire import Extension
@@ -43,6 +43,10 @@ class TargetStore(VersionedStore, Protocol):
     floor: int
     level: str
     dirty: dict[bytes, int] | None
+
+    def is_later(self, key: bytes, stamp: int) -> bool:
+        """Return True if a stamp is later than the local state of a key."""
+        ...
 
     def apply_put(self, key: bytes, value: bytes, deadline: int, stamp: int) -> bool:
         """Apply a record if it is newer than the local state."""
@@ -108,11 +112,15 @@ class Applier:
         replay: ``replay(key, value, commands)`` runs a delta on a value and returns the result, or None if it cannot run here. If
             unset, peers must send full values.
         free_memory: called when memory is full. It returns True if the primary must retry without evicting.
+        forget_keys: drops a store's versions of some keys (`hypercache.changes.dispatcher.Changes.forget_keys`).
+        is_merging: returns whether a conflict resolver decides between a received version and the local one.
     """
 
     def __init__(self, keyspace: TargetKeyspace, *, replay: Replay | None = None) -> None:
         self.keyspace = keyspace
         self.free_memory: Callable[[], bool] = bool
+        self.forget_keys: Callable[[Any, Collection[bytes]], None] = lambda store, keys: store.forget_keys(keys, store.next_stamp())
+        self.is_merging: Callable[[], bool] = bool
         self.replay = replay
 
     def apply(self, message: ReplicateData, extension: Extension, now_ms: int, *, reserved: bool = False) -> ReplicateResponse:
@@ -228,7 +236,7 @@ class Applier:
         # The TTL counts from the stamp and is never recomputed (rule 9).
         deadline = deadline_of(message.ttl, stamp)
         if operation != _APPLY and (store.conflict_resolver is not None or _has_vector(extension)):
-            return _apply_versioned(store, message, extension, deadline)
+            return _apply_versioned(store, message, extension, deadline, merges=self.is_merging())
         if operation in SETS:
             if store.apply_put(key, value_set(message), deadline, stamp):
                 _require_full_record(store, key)
@@ -273,8 +281,10 @@ def _has_vector(extension: Extension) -> bool:
     return extension.more is not None and extension.more.version_vector is not None
 
 
-def _apply_versioned(store: TargetStore, message: ReplicateData, extension: Extension, deadline: int) -> ReplicateResponse:
-    """Apply a change to a store that keeps version vectors."""
+def _apply_versioned(
+    store: TargetStore, message: ReplicateData, extension: Extension, deadline: int, *, merges: bool
+) -> ReplicateResponse:
+    """Apply a change with a version vector. The primary has resolved its conflicts, unless this node ``merges`` copies."""
     operation, more = message.operation, extension.more
     if store.conflict_resolver is None or operation == _EXPIRE:
         # Either this node lacks the store's definition so far, or it needs the full record, which the retry carries.
@@ -285,7 +295,10 @@ def _apply_versioned(store: TargetStore, message: ReplicateData, extension: Exte
     value: Any = value_set(message) if operation != _DELETE else None
     if type(value) is DecodedAhead:
         value = Encoded(value.data)
-    receive(store, message.key, Version(value, deadline, extension.stamp, vector), relay=False)
+    if merges:
+        receive(store, message.key, Version(value, deadline, extension.stamp, vector), relay=False)
+    elif store.is_later(message.key, extension.stamp):
+        store.apply_version(message.key, value, deadline, extension.stamp, vector)
     return DONE
 
 

@@ -6,6 +6,7 @@ from hypercache.changes._forecast import Forecast, move_in, swap_in
 from hypercache.changes._relocation_codec import MOVE, SWAP
 from hypercache.changes.apply import NO_STORE, REFUSED, RETRY_LATER
 from hypercache.changes.record_codec import SETS, value_in
+from hypercache.changes.units import FORGET
 from hypercache.errors import MalformedMessageError
 from hypercache.wire import Operation
 from hypercache.wire.messages import DONE, ReplicateResponse, SlotRecords
@@ -56,14 +57,17 @@ def apply_unit(applier: Applier, parts: Sequence[Part], now_ms: int) -> Replicat
     for part in _in_order(parts):
         if part.message.operation in (MOVE, SWAP):
             _relocate(applier.keyspace, part)
+        elif part.message.operation == FORGET:
+            keys = [each.key for each in SlotRecords.decode_payload(part.message.value).records]
+            applier.forget_keys(applier.keyspace.by_name(part.message.store), keys)
         elif (response := applier.apply(*part, now_ms, reserved=True)) is not DONE:
             return response
     return DONE
 
 
 def _in_order(parts: Sequence[Part]) -> list[Part]:
-    """Put relocations, floors and deltas first, as they were sent. Only a delta can still fail, if its commands do not run here."""
-    return sorted(parts, key=lambda part: part.message.operation not in (_APPLY, MOVE, SWAP))
+    """Put all but plain records first, as they were sent. Only a delta can still fail, if its commands do not run here."""
+    return sorted(parts, key=lambda part: part.message.operation not in (FORGET, _APPLY, MOVE, SWAP))
 
 
 def _relocate(keyspace: Any, part: Part) -> None:
@@ -85,6 +89,8 @@ def _is_applicable(applier: Applier, store: Any, part: Part, forecast: Forecast)
     message, extension = part
     operation, more = message.operation, extension.more
     keyspace: Any = applier.keyspace
+    if operation == FORGET:
+        return bool(SlotRecords.decode_payload(message.value).records)
     if operation == MOVE:
         return (move := move_in(keyspace, part)) is not None and forecast.move(move)
     if operation == SWAP:

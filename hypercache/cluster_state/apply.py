@@ -50,6 +50,7 @@ from hypercache.cluster_state.commands import (
     RecordUse,
     RemoveMember,
     ReportAnySlot,
+    ReportCopies,
     ReportDatabases,
     ReportKeys,
     ReportPlugins,
@@ -63,7 +64,6 @@ from hypercache.cluster_state.commands import (
     SetStoreLimits,
     SetUser,
     SetWeight,
-    StartEmpty,
     UpdateMember,
     decode_command,
 )
@@ -92,7 +92,7 @@ def apply(state: ControlState, command: Command, index: int, when_ms: int) -> Ap
     """Apply a command. ``index`` is the entry's log index, and ``when_ms`` the leader's timestamp in Unix milliseconds."""
     refusal = remotes.standby_refusal(state, command) or auto_sharding.refusal(state, command) or old_quorum.refusal(state, command)
     effect = refusal or _RULES[type(command)](state, command, index, when_ms)
-    applied = _versioned(state, effect, index)
+    applied = _versioned(state, msgspec.structs.replace(effect, state=elections.decide(state, effect.state)), index)
     after = failovers.track(state, former_rings.track(state, rings.track_sync(state, applied.state), command), command)
     after = old_quorum.track(state, after, command)
     return msgspec.structs.replace(applied, state=losses.track(state, after, command, when_ms, index))
@@ -178,6 +178,6 @@ _RULES: Final[Mapping[type, Callable[[ControlState, Any, int, int], Effect]]] = 
     ForgetRings: lambda state, command, index, when_ms: former_rings.forget(state, command),
     ReportAnySlot: lambda state, command, index, when_ms: former_rings.report_any_slot(state, command),
     ReportKeys: lambda state, command, index, when_ms: losses.report_keys(state, command),
-    StartEmpty: lambda state, command, index, when_ms: elections.start_empty(state, command),
+    ReportCopies: lambda state, command, index, when_ms: elections.report(state, command),
     RecordImport: _imports.record,
 }

@@ -231,12 +231,13 @@ class AcceptLoss(_Command, frozen=True):
     name: str
 
 
-class StartEmpty(_Command, frozen=True):
-    """End the wait of some slots of a cache, which their primary has emptied. From feature level 8 on."""
+class ReportCopies(_Command, frozen=True):
+    """Report a holder's copies of waiting slots (`hypercache.cluster_state.elections`). From feature level 8 on."""
 
-    name: str
-    slots: bytes  # one bit per slot
-    version: int  # the ring version in which they were empty; the command is refused in any other
+    node_id: int
+    copies: tuple[Loss, ...]  # their stores, slots and ranks
+    version: int  # the command is refused in any other ring version
+    is_emptied: bool = False  # whether they are caches that the holder has emptied, so that they need no other copy
 
 
 class EmptyStore(_Command, frozen=True):
@@ -408,7 +409,7 @@ Command = (
     | ReportKeys
     | RecordImport
     | SetStoreLimits
-    | StartEmpty
+    | ReportCopies
     | SetLevel
 )
 

@@ -1,12 +1,11 @@
-"""Decides which slots must wait for a holder, after all their holders have ceased to be in sync (docs/internals/replication.md).
+"""Chooses the copy of a slot that counts, after all its holders have ceased to be in sync (docs/internals/replication.md).
 
-The entry that takes the mark from a slot's last holder records that the slot waits for each of its holders. So the wait begins
-before any of them can get in sync again. The holders then merge their copies as usual. Each one's record ends when it is in sync.
+The entry that takes the mark from a slot's last holder records that the slot waits for each of its holders. Each of them reports
+the rank of its copy when it is up. A slot is served only while half of its holders are in sync, so the half that has left last has
+every committed write. The first of these that is still intact wins. Otherwise the highest rank wins when all have reported.
 
-A slot is served only while half of its holders are in sync. So the half that has left last has every committed write. If one of
-these returns *intact*, with all the data that it had, the whole wait ends. If the wait ends in any other way, writes may be lost.
-
-A wait that is ended early *abandons* the copies of the remaining holders. They are replaced, and not merged, when they return.
+The other holders then replace their copies by the winner's, and the wait ends when any holder is in sync. While a slot waits only
+for holders that are down, a node gets in sync without it. Such a node loses its mark again if another one wins.
 """
 
 from collections import defaultdict
@@ -16,23 +15,44 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from hypercache.cluster_state._holders import by_holders, ring_stores_in_use, tables_of
-from hypercache.cluster_state.commands import Code, MemberLevel
+from hypercache.cluster_state._holders import Holders, by_holders, in_sync, ring_stores_in_use, tables_of
+from hypercache.cluster_state.commands import Code
 from hypercache.cluster_state.effects import Effect, refused
-from hypercache.cluster_state.state import Loss, LossKind
-from hypercache.slots import ALL_SLOTS, from_bitmap, to_bitmap, without
+from hypercache.cluster_state.state import Claim, Loss, LossKind
+from hypercache.slots import from_bitmap, to_bitmap, without
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Mapping
 
-    from hypercache.cluster_state._holders import Holders
-    from hypercache.cluster_state.commands import Command, StartEmpty
-    from hypercache.cluster_state.state import Absence, ControlState
+    from hypercache.cluster_state.commands import ReportCopies
+    from hypercache.cluster_state.state import Absence, ControlState, Rank
 
-ELECTION_KINDS: Final = (LossKind.WAITING, LossKind.ABANDONED)
+_LOSSES: Final = {Claim.EMPTY: LossKind.TOTAL, Claim.DATED: LossKind.PARTIAL}
+"""What is recorded if the winner has such a claim. Undated copies are merged."""
 
 _Records = dict[Loss, int]
-"""The records of one store: each without its stores and slots, and those slots as a slot set."""
+"""The waits of one store: each without its stores and slots, and those slots as a slot set."""
+
+
+# Queries
+
+
+def winners(state: ControlState) -> dict[str, dict[int, int]]:
+    """Return, by store and holder, the waiting slots whose election the holder has won."""
+    return {name: _by_holder(_won(records)) for name, records in _by_store(state).items()}
+
+
+def awaited(state: ControlState) -> dict[str, dict[int, int]]:
+    """Return, by store and holder, the slots that wait for the holder: for its report, or for its copy if it has won."""
+    return {name: _by_holder(_won(records) | _unreported(records)) for name, records in _by_store(state).items()}
+
+
+def due_reports(state: ControlState, node_id: int) -> list[tuple[str, int, int]]:
+    """Return what a holder has yet to report: each store, its slots, and their `Loss.intact_boot`."""
+    if not any(each.kind is LossKind.WAITING and each.holder == node_id and each.rank is None for each in state.awaited_copies):
+        return []
+    unreported = ((name, *each) for name, records in _by_store(state).items() for each in _unreported(records).items())
+    return [(name, slots, key.intact_boot) for name, key, slots in unreported if key.holder == node_id]
 
 
 def awaited_holders(state: ControlState, may_start_empty: Callable[[str], bool]) -> set[int]:
@@ -41,63 +61,109 @@ def awaited_holders(state: ControlState, may_start_empty: Callable[[str], bool])
     return {each.holder for each in waits if not all(map(may_start_empty, each.stores))}
 
 
-def end_wait(state: ControlState, store: str, slots: int = ALL_SLOTS) -> Effect | None:
-    """Let some slots of a store be served without the holders that they wait for. Return None if none of them waits."""
-    by_store = _by_store(state.awaited_copies)
-    records = by_store[store]
-    if not _waiting(records) & slots:
-        return None
-    for key, waiting in list(records.items()):
-        if key.kind is LossKind.WAITING:
-            records[key] = without(waiting, slots)
-            _add(records, Loss(LossKind.ABANDONED, (), holder=key.holder, version=state.ring_version), waiting & slots)
+def _won(records: _Records) -> _Records:
+    """Return the records of the winners, each with the slots that it has won."""
+    unreported, taken, won = _union(slots for key, slots in records.items() if key.rank is None), 0, {}
+    for rank, _, key in sorted(((key.rank, key.holder, key) for key in records if key.rank is not None), key=_order, reverse=True):
+        if slots := without(records[key], taken if rank.claim is Claim.INTACT else taken | unreported):
+            won[key] = slots
+        taken |= records[key]
+    return won
+
+
+def _order(entry: tuple[Rank, int, Loss]) -> tuple[Rank, int]:
+    return entry[0], entry[1]
+
+
+def _unreported(records: _Records) -> _Records:
+    """Return the records without a report, each with its slots that have no winner."""
+    decided = _union(_won(records).values())
+    return {key: some for key, slots in records.items() if key.rank is None and (some := without(slots, decided))}
+
+
+# Commands
+
+
+def report(state: ControlState, command: ReportCopies) -> Effect:
+    """Record the ranks of a holder's copies."""
+    if command.version != state.ring_version:
+        return refused(state, Code.STALE, f"ring version {command.version} is outdated")
+    by_store = _by_store(state)
+    for each in command.copies:
+        for records in (by_store[name] for name in each.stores):
+            slots = from_bitmap(each.slots) & _union(_unreported(records).values())
+            if command.is_emptied:
+                records |= {key: without(some, slots) for key, some in records.items()}
+                _add(records, Loss(LossKind.WAITING, (), holder=command.node_id, rank=each.rank), slots)
+                continue
+            for key in [key for key in records if key.holder == command.node_id and key.rank is None]:
+                _move(records, key, replace(key, rank=each.rank), slots)
     return Effect(replace(_with_records(state, by_store), ring_version=state.ring_version + 1))
 
 
-def start_empty(state: ControlState, command: StartEmpty) -> Effect:
-    """End the wait of slots that their primary has emptied."""
-    ended = end_wait(state, command.name, from_bitmap(command.slots)) if command.version == state.ring_version else None
-    return ended or refused(state, Code.STALE, f"ring version {command.version} is outdated")
+def end_wait(state: ControlState, store: str) -> Effect | None:
+    """Let a store's election end without the holders that are down. Return None if none of its slots waits for one."""
+    by_store = _by_store(state)
+    records = by_store[store]
+    absent = {key: slots for key, slots in _unreported(records).items() if not state.members[key.holder].is_alive}
+    if not absent:
+        return None
+    records |= {key: without(records[key], slots) for key, slots in absent.items()}
+    return Effect(replace(_with_records(state, by_store), ring_version=state.ring_version + 1))
 
 
-def follow(before: ControlState, after: ControlState, command: Command) -> tuple[ControlState, list[Loss]]:
-    """Return the state with its waits updated after a change of the absences, and the possible losses of those that have ended."""
-    by_store, existing, lost = _by_store(after.awaited_copies), ring_stores_in_use(after), {}
-    holders = {each.holder for each in after.awaited_copies if each.kind in ELECTION_KINDS}
-    returned = {node_id for node_id in holders if _has_returned(before, after, node_id)}
-    intact = {node_id for node_id in returned if _is_intact(before, after, command, node_id)}
-    for name, earlier in _by_store(before.awaited_copies).items():
-        complete = _union(slots for key, slots in earlier.items() if key.is_latest and key.holder in intact)
-        by_store[name] = {
-            key: without(slots, complete) if key.kind is LossKind.WAITING else slots
-            for key, slots in by_store[name].items()
-            if key.holder not in returned
-        }
-        if name in existing:
-            lost[name] = {Loss(LossKind.PARTIAL, ()): without(_waiting(earlier), complete | _waiting(by_store[name]))}
-    _begin_waits(by_store, after, after.absences.keys() - before.absences.keys())
+# The steps of each entry
+
+
+def decide(before: ControlState, after: ControlState) -> ControlState:
+    """Return the state after a command, without outdated reports, and without the marks of the holders that have just lost."""
+    if after is before or not any(each.kind is LossKind.WAITING for each in after.awaited_copies):
+        return after
+    by_store, earlier = _by_store(after), winners(before)
     for records in by_store.values():
-        # A slot that is served lacks no committed write of an absent holder, or its loss is recorded.
-        waiting = _waiting(records)
-        records |= {key: slots & waiting for key, slots in records.items() if key.kind is LossKind.BEHIND}
+        _follow_members(records, before, after)
+    table_of, marked, losers = tables_of(after), in_sync(after), set()
+    for name, records in by_store.items():
+        for winner, slots in _by_holder(_won(records)).items():
+            if new := without(slots, earlier.get(name, {}).get(winner, 0)):
+                table, count = table_of(name), after.replicas_of(name)
+                losers |= {node_id for node_id in marked - {winner} if new & table.slots_with(node_id, count)}
+    members = {node_id: replace(each, synced_boot=0) if node_id in losers else each for node_id, each in after.members.items()}
+    return replace(_with_records(after, by_store), members=members)
+
+
+def _follow_members(records: _Records, before: ControlState, after: ControlState) -> None:
+    """Drop the records of the holders that have left. If one that has reported fails, all holders of its slots report again."""
+    void = 0
+    for key in list(records):
+        old, new = before.members.get(key.holder), after.members.get(key.holder)
+        has_left = new is None or not (new.is_alive or after.in_ring(key.holder))
+        is_readmitted = old is not None and new is not None and old.since_index != new.since_index
+        if key.rank is not None and (old is None or new is None or is_readmitted or not new.is_alive or new.boot != old.boot):
+            void |= records[key]
+        if has_left:
+            del records[key]
+        elif is_readmitted:
+            # It may reuse boot numbers.
+            _move(records, key, replace(key, intact_boot=0), records[key])
+    for key in [key for key in records if key.rank is not None and void]:
+        _move(records, key, replace(key, rank=None), void)
+
+
+def follow(before: ControlState, after: ControlState) -> tuple[ControlState, list[Loss]]:
+    """Return the state with its waits updated after a change of the absences, and the possible losses of those that have ended."""
+    by_store, earlier, lost = _by_store(after), _by_store(before), {}
+    if earlier:
+        table_of, marked, existing = tables_of(after), in_sync(after), ring_stores_in_use(after)
+        for name in sorted(earlier.keys() & existing):
+            records, served = by_store[name], Holders(table_of(name), after.replicas_of(name)).held_by(marked)
+            lost[name] = {Loss(LossKind.PARTIAL, ()): without(_union(earlier[name].values()), _union(records.values()))}
+            for winner, slots in _won(records).items():
+                records |= {key: without(some, slots & served) for key, some in records.items()}
+                if winner.rank is not None and (kind := _LOSSES.get(winner.rank.claim)):
+                    _add(lost[name], Loss(kind, ()), slots & served)
+    _begin_waits(by_store, after, after.absences.keys() - before.absences.keys())
     return _with_records(after, by_store), _as_losses(lost)
-
-
-def _has_returned(before: ControlState, after: ControlState, node_id: int) -> bool:
-    """Return True if a holder has nothing more to give: it is in sync, has handed its slots over, or was removed."""
-    if node_id not in after.members:
-        return True
-    if after.in_ring(node_id):
-        return node_id not in after.absences
-    return before.in_ring(node_id) and after.members[node_id].is_alive
-
-
-def _is_intact(before: ControlState, after: ControlState, command: Command, node_id: int) -> bool:
-    """Return True if a holder that has just returned has kept the data of the boot in which it was last in sync."""
-    if node_id not in before.absences or node_id not in after.members:
-        return False
-    data_since = command.data_since if isinstance(command, MemberLevel) and command.node_id == node_id else 0
-    return (data_since or after.members[node_id].boot) <= before.absences[node_id].boot
 
 
 def _begin_waits(by_store: defaultdict[str, _Records], state: ControlState, left: Collection[int]) -> None:
@@ -108,17 +174,15 @@ def _begin_waits(by_store: defaultdict[str, _Records], state: ControlState, left
     for holders, stores in by_holders(state, names, tables_of(state)).items():
         found = _orphaned(holders, state.absences, left)
         for records in (by_store[name] for name in stores):
-            # The holders that were in sync during a wait never had its missing writes.
-            incomplete = _waiting(records)
-            for (node_id, is_latest), slots in found.items() if found else ():
-                abandoned = (some for key, some in records.items() if (key.kind, key.holder) == (LossKind.ABANDONED, node_id))
-                awaited = without(slots, _union(abandoned)) if node_id in state.members else 0
-                _add(records, Loss(LossKind.WAITING, (), holder=node_id), awaited & incomplete)
-                _add(records, Loss(LossKind.WAITING, (), holder=node_id, is_latest=is_latest), without(awaited, incomplete))
+            # The holders that were in sync during a wait have never had those slots.
+            waiting = _union(records.values())
+            for (node_id, is_latest), slots in found.items():
+                key = Loss(LossKind.WAITING, (), holder=node_id, intact_boot=state.absences[node_id].boot if is_latest else 0)
+                _add(records, key, without(slots, waiting) if node_id in state.members else 0)
 
 
 def _orphaned(holders: Holders, absences: Mapping[int, Absence], left: Collection[int]) -> dict[tuple[int, bool], int]:
-    """Return the slots that have just lost their last holder in sync, by each holder and its `Loss.is_latest`."""
+    """Return the slots that have just lost their last holder in sync, by each holder and whether it is in the last half."""
     orders = holders.table.orders
     chosen: dict[tuple[int, bool], list[bool]] = defaultdict(lambda: [False] * len(orders))
     for number, order in enumerate(orders):
@@ -133,18 +197,19 @@ def _orphaned(holders: Holders, absences: Mapping[int, Absence], left: Collectio
 # The records by store
 
 
-def _by_store(losses: Iterable[Loss]) -> defaultdict[str, _Records]:
+def _by_store(state: ControlState) -> defaultdict[str, _Records]:
     by_store: defaultdict[str, _Records] = defaultdict(dict)
-    for each in losses:
-        key, slots = replace(each, stores=(), slots=b""), from_bitmap(each.slots)
-        for name in each.stores if slots else ():
-            _add(by_store[name], key, slots)
+    for each in state.awaited_copies:
+        if each.kind is LossKind.WAITING:
+            key, slots = replace(each, stores=(), slots=b""), from_bitmap(each.slots)
+            for name in each.stores:
+                _add(by_store[name], key, slots)
     return by_store
 
 
 def _with_records(state: ControlState, by_store: Mapping[str, _Records]) -> ControlState:
-    unchecked = (each for each in state.awaited_copies if not each.slots)
-    return replace(state, awaited_copies=(*unchecked, *_as_losses(by_store)))
+    others = (each for each in state.awaited_copies if each.kind is not LossKind.WAITING)
+    return replace(state, awaited_copies=(*others, *_as_losses(by_store)))
 
 
 def _as_losses(by_store: Mapping[str, _Records]) -> list[Loss]:
@@ -157,12 +222,22 @@ def _as_losses(by_store: Mapping[str, _Records]) -> list[Loss]:
     return [replace(key, stores=tuple(stores), slots=to_bitmap(slots)) for (key, slots), stores in names.items()]
 
 
+def _by_holder(records: _Records) -> dict[int, int]:
+    found: dict[int, int] = {}
+    for key, slots in records.items():
+        found[key.holder] = found.get(key.holder, 0) | slots
+    return found
+
+
+def _move(records: _Records, old: Loss, new: Loss, slots: int) -> None:
+    """Give those of some slots that have one record another one."""
+    moved = records[old] & slots
+    records[old] ^= moved
+    _add(records, new, moved)
+
+
 def _add(records: _Records, key: Loss, slots: int) -> None:
     records[key] = records.get(key, 0) | slots
-
-
-def _waiting(records: _Records) -> int:
-    return _union(slots for key, slots in records.items() if key.kind is LossKind.WAITING)
 
 
 def _union(slot_sets: Iterable[int]) -> int:

@@ -80,7 +80,7 @@ def unconfirmed_sources(state: ControlState, running: Iterable[tuple[int, int]])
 
 def _is_back(state: ControlState, awaited: Loss) -> bool:
     member = state.members.get(awaited.holder)
-    return awaited.kind is not LossKind.ABANDONED and member is not None and member.is_alive and not member.is_in_sync
+    return member is not None and member.is_alive and not member.is_in_sync
 
 
 def _is_database(state: ControlState, name: str) -> bool:
@@ -163,8 +163,8 @@ def _with_losses(before: ControlState, state: ControlState, command: Command, wh
     if isinstance(command, AcceptLoss) and state.awaited_copies == before.awaited_copies:
         return _counted(state, (command.name,))
     found: list[tuple[Loss, int]] = []  # each with the index from which an earlier record of its slots is of the same event
-    waits = [each for each in state.awaited_copies if each.kind in elections.ELECTION_KINDS]
-    awaited = [each for each in state.awaited_copies if each.kind not in elections.ELECTION_KINDS]
+    waits = [each for each in state.awaited_copies if each.kind is LossKind.WAITING]
+    awaited = [each for each in state.awaited_copies if each.kind is not LossKind.WAITING]
     if isinstance(command, MemberLevel) and command.level:
         since = before.absences[command.node_id].index if command.node_id in before.absences else index
         found += [(each, since) for each in command.findings if not each.holder]
@@ -187,7 +187,7 @@ def _with_losses(before: ControlState, state: ControlState, command: Command, wh
         awaited_copies=(*_joined(each for each in awaited if state.in_ring(each.holder)), *waits),
     )
     if state.feature_level >= WAITING_SLOTS_LEVEL:
-        state, lost = elections.follow(before, state, command)
+        state, lost = elections.follow(before, state)
         since = max((each.index for each in before.absences.values() if _is_awaited(before, each.node_id)), default=index)
         found = [each for each in found if each[0].kind is not LossKind.PARTIAL] + [(each, since) for each in lost]
     stores = {

@@ -270,9 +270,29 @@ class LossKind(StrEnum):
     UNCHECKED = "unchecked"
     """A holder that failed together with the others has yet to report whether it still has its data."""
     WAITING = "waiting"
-    """They are not served until a holder is in sync, because it may have committed writes. From feature level 8 on."""
-    ABANDONED = "abandoned"
-    """They no longer wait for a holder, and its copy is replaced when it returns. From feature level 8 on."""
+    """They are not served until an election has chosen a copy. From feature level 8 on."""
+
+
+class Claim(IntEnum):
+    """What a holder knows about its copy of some slots. A higher one wins an election."""
+
+    EMPTY = 0
+    """It has lost all data."""
+    UNDATED = 1
+    """It has data without a standing: the files of an earlier release, or the queue of a storage tier."""
+    DATED = 2
+    """It was in sync in `Rank.epoch`, but may lack committed writes."""
+    INTACT = 3
+    """It has every committed write."""
+
+
+class Rank(msgspec.Struct, frozen=True, order=True, array_like=True):
+    """How good a copy of some slots is (`hypercache.cluster_state.elections`)."""
+
+    claim: Claim = Claim.EMPTY
+    epoch: int = 0  # the last ring version in which the copy was in sync
+    is_whole: bool = False  # False if a comparison has changed it since
+    position: int = 0  # the latest clock value in the holder's files
 
 
 class Loss(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -283,8 +303,9 @@ class Loss(msgspec.Struct, frozen=True, omit_defaults=True):
     slots: bytes = b""  # one bit per slot; empty for `LossKind.UNCHECKED`
     holder: int = 0  # the member that is awaited
     is_empty: bool = False  # whether the holders that are not awaited had no copy at all
-    is_latest: bool = False  # for `LossKind.WAITING`: whether the holder had every committed write when it ceased to be in sync
-    version: int = 0  # for `LossKind.ABANDONED`: the last ring version in which the slots have waited
+    # For `LossKind.WAITING`: the boot in which the holder had every committed write, or 0; and its report, if it has made one.
+    intact_boot: int = 0
+    rank: Rank | None = None
     # `LossKind.TOTAL` and `LossKind.PARTIAL` have these fields instead.
     index: int = 0  # the entry that first recorded it
     when_ms: int = 0  # the Unix time of its last report

@@ -776,20 +776,6 @@ class HandoverLike(Protocol):
     def waiting(self) -> object: ...
 
 
-class InboundStreamsLike(Protocol):
-    """An input of the slots that a READONLY client may read at the local replica."""
-
-    @property
-    def torn_changes(self) -> int: ...
-
-
-class CopiesLike(Protocol):
-    """Another input of these slots."""
-
-    @property
-    def is_settled(self) -> bool: ...
-
-
 class RouterLike(Protocol[StoreT_contra, SessionT_contra]):
     """Routes commands to the nodes that own their keys."""
 
@@ -799,8 +785,6 @@ class RouterLike(Protocol[StoreT_contra, SessionT_contra]):
     def forward_queue(self) -> ForwardQueue | None: ...
     @property
     def ownership_inputs(self) -> tuple[RingLike, HandoverLike | None]: ...
-    @property
-    def consistency_inputs(self) -> tuple[InboundStreamsLike, CopiesLike] | None: ...
     def owned(self, store: StoreT_contra) -> bytearray | None: ...
     def replica_slots(self, store: StoreT_contra) -> bytes | None: ...
     def is_unsharded(self, store: StoreT_contra) -> bool: ...

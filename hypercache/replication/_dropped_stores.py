@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from twisted.python.failure import Failure
 
     from hypercache.net.peers.protocol import PeerLink
+    from hypercache.replication.commits import Committer
     from hypercache.replication.stream.inbound import InboundStreams
     from hypercache.replication.stream.replicator import RingReplicator
 
@@ -26,7 +27,10 @@ _BARRIER_SECONDS: Final = 2.5
 class DroppedStores:
     """Knows which members have applied the drops of ``quorum`` and ``async`` stores."""
 
-    def __init__(self, replicator: RingReplicator, inbound: InboundStreams, state: Callable[[], ControlState]) -> None:
+    def __init__(
+        self, replicator: RingReplicator, committer: Committer, inbound: InboundStreams, state: Callable[[], ControlState]
+    ) -> None:
+        self._committer = committer
         self._replicator = replicator
         self._inbound = inbound
         self._state = state
@@ -78,9 +82,9 @@ class DroppedStores:
         before = self._version_of(link)
         self._passed[link.node_id] = link.boot, version
         view = self._replicator.ring.view
-        if {link.node_id, view.own_id} <= view.live and any(self._dropped.get(name, 0) > before for name in self._state().stores):
-            # The member may have dropped records of the new store together with the old one, and has no reason to catch up.
-            self._replicator.on_sync_needed(link.node_id, True)
+        recreated = [name for name in self._state().stores if self._dropped.get(name, 0) > before]
+        if link.node_id in view.live and any(self._replicator.has_written(name) for name in recreated):
+            self._committer.drop(link.node_id, "may have dropped the records of a new store together with the old one")
         self._check(link)
 
     def _on_failed(self, failure: Failure, link: PeerLink) -> None:

@@ -18,11 +18,11 @@ MEMORY_REPORT_SECONDS: Final = 1.0
 MEMORY_ROUND_SECONDS: Final = 0.1
 # It asks for this much more than it lacks, unless its headroom is smaller, and for at most four times as much in all.
 MEMORY_STEP_MAX_BYTES: Final = 2 * MIB
-# To discard a swap, a primary loads this many keys of the storage tier at once.
-FLOOR_REWRITE_SLICE_COUNT: Final = 64
 
-ANTI_ENTROPY_RETRY_FIRST_SECONDS: Final = 0.2
-HANDOVER_MAX_SECONDS: Final = 3.0
+# A successor waits at least this long for a member's response, before it goes on without that member.
+TAKEOVER_SILENCE_SECONDS: Final = 3.0
+# It waits this many times the lease of a primary that has not resigned, which tolerates clock rates within 4 % of the true rate.
+LEASE_MARGIN: Final = 1.1
 # A failed member is marked down within so many times `cluster.failover_after`, also after an election.
 MARK_DOWN_SUSPICIONS_COUNT: Final = 2.5
 

@@ -15,8 +15,5 @@ class LocalLog(Protocol):
     def data_since(self) -> int:
         """Return the first boot whose data this node has kept through all restarts, with each write that it has acknowledged."""
 
-    def set_incomplete(self, *, is_incomplete: bool) -> None:
-        """Record whether the stores lack keys that they had, so that no later boot takes its data for intact."""
-
     def sync(self, done: Callable[[bool], None]) -> None:
         """Make all changes so far durable. ``done`` gets False if there is no log, or the disk is full."""

@@ -3,24 +3,19 @@
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from hypercache.replication.stream.peer_feed import AckWatch
-    from hypercache.replication.sync.anti_entropy import AntiEntropy
+    from hypercache.replication.stream.replicator import RingReplicator
 
 
 class ReplicaAcks:
     """Requests the acknowledgements of all changes so far. No command may be in progress."""
 
-    def __init__(self, anti_entropy: AntiEntropy) -> None:
-        self._anti_entropy = anti_entropy
-        self._replicator = anti_entropy.replicator
+    def __init__(self, replicator: RingReplicator) -> None:
+        self._replicator = replicator
         self._watches = self._replicator.watch_acks()
 
     def missing(self) -> set[int]:
         """Return the members in sync that have not acknowledged the changes yet."""
         # Each watch must be called every time, because it records the requests in flight.
-        self._watches = [each for each in self._watches if not each.is_in_sync() or self._lacks_changes(each)]
+        self._watches = [each for each in self._watches if not each.is_in_sync() or each.peer.feed.overflowed]
         peers, live = self._replicator.peers, self._replicator.ring.view.live
         return {each.peer.node_id for each in self._watches if peers.get(each.peer.node_id) is each.peer} & live
-
-    def _lacks_changes(self, watch: AckWatch) -> bool:
-        return self._anti_entropy.lacks_changes(watch.peer.node_id)

@@ -4,7 +4,7 @@ The *awaited* members are the replicas in sync, and those that are about to be m
 of them has acknowledged all changes that it was due up to that position. Only a ring change ends the wait for a member.
 
 The lease is a commit in which every awaited replica of this node's slots has taken part, if only with an empty unit. A replica
-that has begun this node's failover acknowledges no unit, and serves only when such a lease has ended.
+that has closed this node's epoch acknowledges no unit, and serves only when such a lease has ended.
 """
 
 from collections import deque
@@ -26,9 +26,9 @@ if TYPE_CHECKING:
 
     from twisted.internet.interfaces import IReactorTime
 
-    from hypercache.replication.sync.anti_entropy import AntiEntropy
+    from hypercache.replication.stream.replicator import RingReplicator
     from hypercache.ring import View
-    from hypercache.store import Store
+    from hypercache.store import Keyspace, Store
 
 _log = Logger()
 
@@ -57,17 +57,24 @@ class Committer:
     Attributes:
         commits: where output asks what it must wait for, and waits.
         late: the awaited members that must cease to be in sync, because they delay the commit.
-        late_found: called when `late` is no longer empty.
+        late_found: called when `late` has grown.
+        stuck: called periodically with each awaited member that is late.
+        awaited: the members that a commit waits for.
         lessors: the awaited members that hold a slot of this primary.
         grace_period: returns by how many seconds busy members postpone the timeout of a commit.
     """
 
     def __init__(
-        self, anti_entropy: AntiEntropy, timeouts: Timeouts, *, clock: IReactorTime, boot_of: Callable[[int], int | None]
+        self,
+        keyspace: Keyspace,
+        replicator: RingReplicator,
+        timeouts: Timeouts,
+        *,
+        clock: IReactorTime,
+        boot_of: Callable[[int], int | None],
     ) -> None:
-        self._anti_entropy = anti_entropy
-        self._replicator = replicator = anti_entropy.replicator
-        self._stores = anti_entropy.keyspace.stores
+        self._replicator = replicator
+        self._stores = keyspace.stores
         self._timeouts = timeouts
         self._clock = clock
         self._boot_of = boot_of
@@ -77,9 +84,11 @@ class Committer:
         )
         self.late: frozenset[int] = frozenset()
         self.late_found: Listeners[[]] = Listeners()
+        self.stuck: Listeners[[int]] = Listeners()
+        self._dropped: set[int] = set()  # the members in `late` that stay there until the ring changes
         self.lessors: frozenset[int] = frozenset()
         self.grace_period: Callable[[], float] = float
-        self._awaited: frozenset[int] = frozenset()
+        self.awaited: frozenset[int] = frozenset()
         self._sample = _Send(0, clock.seconds())  # kept until all awaited members have acknowledged it, whether output waits or not
         self._lease_number = 0  # counts the leases that have ended early, so that their renewals are ignored
         self._required: dict[int, int] = {}  # by member, a position that it must acknowledge even if it gets no change
@@ -87,19 +96,18 @@ class Committer:
         self._maintained_at: float = clock.seconds()
         self._is_waiting = False  # whether the replicator's acks wake `_on_progress`
         self._is_send_put_off = False  # whether changes wait for the commit of the earlier ones, to share a unit
-        self._failures = 0  # `_count_failures` when this node was last in sync, or last gave up its writes
-        replicator.commits = self.commits
+        replicator.commits, replicator.commit_position = self.commits, self._commit_position
         replicator.ring.changed.subscribe(self._ring_changed)
-        anti_entropy.keyspace.created.subscribe(self._store_created)
-        anti_entropy.keyspace.defined.subscribe(self.refresh)
+        keyspace.created.subscribe(self._store_created)
+        keyspace.defined.subscribe(self.refresh)
 
     # Members and stores
 
     def refresh(self) -> None:
         """End the lease, and find whom the stores wait for. Call it if this node may serve other slots than before."""
         view = self._replicator.ring.view
-        self._awaited = (view.live | self._replicator.joining).intersection(view.other_nodes())
-        self._required = {node_id: position for node_id, position in self._required.items() if node_id in self._awaited}
+        self.awaited = (view.live | self._replicator.joining).intersection(view.other_nodes())
+        self._required = {node_id: position for node_id, position in self._required.items() if node_id in self.awaited}
         unheld = [store.table for store in self._stores.values() if not store.table.awaits_commit]
         self.lessors = self._prepare(self._stores.values())
         if any(table.awaits_commit for table in unheld):
@@ -116,10 +124,16 @@ class Committer:
 
     def after_commit(self, done: Callable[[bool], None]) -> None:
         """Call ``done`` with True once the changes so far are committed, in the stores of any level."""
-        if self.lessors:
-            self.commits.hold(self._require(self.lessors), done)
-        else:
-            done(True)
+        self._replicator.queue_changes()
+        self.commits.hold(self._require(()), done)
+
+    def drop(self, node_id: int, reason: str) -> None:
+        """Take a member out of sync, even if slots are then not served until it has caught up."""
+        if node_id not in self._dropped:
+            _log.warn("node {id} {reason}; it must catch up", id=node_id, reason=reason)
+            self._dropped.add(node_id)
+            self.late |= self._dropped
+            self.late_found()
 
     def _store_created(self, store: Store) -> None:
         lessors = self._prepare((store,))
@@ -141,7 +155,7 @@ class Committer:
             node_id
             for view, count in placements
             if (served := view.served_by((view.own_id,), count))
-            for node_id in self._awaited
+            for node_id in self.awaited
             if served & view.shared_with(node_id, count)
         )
 
@@ -152,23 +166,10 @@ class Committer:
         if new.version != old.version:
             # Only a new version voids the mark that a joining replica may have proposed.
             self._replicator.joining.clear()
-        self.late = frozenset()
+        self.late, self._dropped = frozenset(), set()
         self.refresh()
-        if new.own_id in old.live:
-            self._failures = self._count_failures()
-        if self._may_be_replaced(old, new) or self._loses_replicas(old, new):
+        if new.version > old.version + 1 or self._loses_replicas(old, new):
             self.discard()
-
-    def _may_be_replaced(self, old: View, new: View) -> bool:
-        """Return whether an ack after a ring change may no longer mean that the replica has kept the writes."""
-        if new.version > old.version + 1 or new.own_id not in new.live | new.syncing:
-            return True
-        if new.own_id in new.live:
-            return False
-        # It has stepped down, and hands its writes over. Units that follow a refusal may reach a replica after a failover.
-        awaited = old.live.intersection(old.other_nodes())
-        is_interrupted = any(self._acknowledged(each) is not None and not self._is_streaming(each) for each in awaited)
-        return is_interrupted or not awaited <= self._awaited
 
     def _loses_replicas(self, old: View, new: View) -> bool:
         """Return whether a slot of this primary no longer has enough replicas in sync."""
@@ -243,10 +244,6 @@ class Committer:
 
     def _release(self) -> None:
         """Release the output whose position is committed, and follow the acks while other output waits."""
-        view = self._replicator.ring.view
-        if self.commits.held and view.own_id not in view.live and self._count_failures() != self._failures:
-            self.discard()
-            return
         callbacks = self.commits.advance(self._commit_position())
         while self._sends and self._sends[0].position <= self.commits.committed:
             self._sends.popleft()
@@ -266,7 +263,6 @@ class Committer:
     def _give_up(self) -> None:
         """Fail the output that waits. Its writes may still take effect."""
         self._sends.clear()
-        self._failures = self._count_failures()
         # A renewal may be among the callbacks.
         self.commits.renew_at = self.commits.lease_until
         if callbacks := self.commits.discard():
@@ -283,7 +279,7 @@ class Committer:
 
     def _commit_position(self) -> int:
         position = self._replicator.position.last
-        for node_id in self._awaited:
+        for node_id in self.awaited:
             if (acknowledged := self._acknowledged(node_id)) is not None and acknowledged < position:
                 position = acknowledged
         return max(position, self.commits.committed)
@@ -293,24 +289,13 @@ class Committer:
         peer = self._replicator.peers.get(node_id)
         if peer is None or not isinstance(feed := peer.feed, UnitFeed):
             return 0 if node_id in self._required else None
-        if feed.overflowed or self._anti_entropy.has_overflowed(node_id):
-            return 0
-        if feed.rejected and any(self._stores[name].log is None for name in feed.rejected):
-            # The changes to a store that has been dropped may be refused for ever.
+        if feed.overflowed:
             return 0
         if peer.boot and self._boot_of(node_id) not in (None, peer.boot):
             # It has restarted, and may lack earlier units.
             return 0
         confirmed = feed.window.last_confirmed
         return None if feed.is_confirmed and confirmed >= self._required.get(node_id, 0) else confirmed
-
-    def _is_streaming(self, node_id: int) -> bool:
-        """Return whether a member's next unit builds on the one before."""
-        feed = self._replicator.unit_feed(node_id)
-        return feed is not None and bool(feed.window.last_sent)
-
-    def _count_failures(self) -> int:
-        return sum(peer.feed.failures for node_id, peer in self._replicator.peers.items() if node_id in self._awaited)
 
     # Late members
 
@@ -325,15 +310,24 @@ class Committer:
             self._sample = _Send(self._replicator.position.last, self._clock.seconds())
         self._send()
         late = self._find_late()
-        for node_id in late:
-            self._anti_entropy.repair_stream(node_id)
         if late and self._is_overdue(late, self._timeouts.commit + self.grace_period()):
             self._give_up()
-        # If too many are late, this node is probably the one that is cut off.
-        dropped = late if late and self._keeps_replicas(late) and not self.needs_replicas() else frozenset()
-        is_new, self.late = dropped > self.late, dropped
-        if is_new:
-            _log.warn("node {ids} does not acknowledge writes in time; it must catch up", ids=", ".join(map(str, sorted(dropped))))
+        for node_id in sorted(late):
+            self.stuck(node_id)
+        view = self._replicator.ring.view
+        if view.own_id in view.live or not self._replicator.is_resigning:
+            self._drop_late(late)
+
+    def _drop_late(self, late: frozenset[int]) -> None:
+        for node_id, feed in self._replicator.feeds.items():
+            if feed.overflowed and node_id in self.awaited:
+                self.drop(node_id, "has missed too many writes")
+        # If too many are late, this node is probably the one that is cut off. But a member that joins can replace them.
+        is_replaceable = bool(late) and (self._keeps_replicas(late) or bool(self._replicator.joining - late))
+        dropped = late if is_replaceable and not self.needs_replicas() else frozenset()
+        new, self.late = dropped - self.late, dropped | self._dropped
+        if new:
+            _log.warn("node {ids} does not acknowledge writes in time; it must catch up", ids=", ".join(map(str, sorted(new))))
             self.late_found()
 
     def _discount_stall(self) -> None:
@@ -357,9 +351,7 @@ class Committer:
 
     def _owing(self, position: int) -> list[int]:
         """Return the awaited members that have yet to acknowledge a position."""
-        return [
-            each for each in self._awaited if (acknowledged := self._acknowledged(each)) is not None and acknowledged < position
-        ]
+        return [each for each in self.awaited if (acknowledged := self._acknowledged(each)) is not None and acknowledged < position]
 
     def _is_overdue(self, members: Iterable[int], seconds: float) -> bool:
         """Return whether the oldest send has taken more than some seconds, and the time that large units need."""

@@ -3,7 +3,7 @@
 A replica acknowledges units in order. So one that cannot sync its log, or keeps refusing a unit, acknowledges no renewal either.
 If it cannot leave, the primary asks all replicas for its lease outside the units.
 
-A replica confirms only in the primary's ring version, in which it has not begun that primary's failover. A later failover counts
+A replica confirms only in the primary's ring version, in which it has not closed that primary's epoch. A later takeover counts
 the lease from the last traffic, which is the request at the earliest.
 """
 
@@ -11,9 +11,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import HyperCacheError
+from hypercache.replication._requests import NOT_YET, in_version
 from hypercache.replication.stream.feed import is_success
-from hypercache.wire import ErrorCode, Extension, More
-from hypercache.wire.messages import DONE, ConfirmLease, GenericError
+from hypercache.wire.messages import DONE, ConfirmLease
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -23,9 +23,8 @@ if TYPE_CHECKING:
     from hypercache.errors import RequestError
     from hypercache.replication.commits import Committer
     from hypercache.replication.stream.replicator import RingReplicator
-    from hypercache.wire import Message
+    from hypercache.wire import Extension, Message
 
-_REFUSAL: Final = GenericError(ErrorCode.STALE_RING, 0, "this node has another ring version, or one of the two is not in sync")
 _ROUNDS_PER_LEASE: Final = 3
 
 
@@ -52,7 +51,7 @@ class LeaseConfirmation:
         if not self._is_running:
             return
         extend = self._committer.lease_extension()
-        extension = Extension(more=More(view=self._replicator.ring.view.version))
+        extension = in_version(self._replicator.ring.view.version)
         for node_id in sorted(missing):
             if not self._ask(node_id, extension, partial(self._on_response, missing, extend, node_id)):
                 self._fail(missing)
@@ -91,4 +90,4 @@ class LeaseConfirmation:
     def respond(self, node_id: int, version: int | None) -> Message:
         """Confirm a member's lease. A node that is not in sync may have restarted, and have forgotten a later ring version."""
         view = self._replicator.ring.view
-        return DONE if version == view.version and {node_id, view.own_id} <= view.live else _REFUSAL
+        return DONE if version == view.version and {node_id, view.own_id} <= view.live else NOT_YET

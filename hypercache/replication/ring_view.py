@@ -9,6 +9,7 @@ from functools import reduce
 from operator import or_
 from typing import TYPE_CHECKING, Final
 
+from hypercache.cluster_state import elections
 from hypercache.cluster_state._holders import ring_stores_in_use
 from hypercache.cluster_state.plans import target_layout_of, target_of
 from hypercache.cluster_state.sharding import anchor_slot, is_ring_store
@@ -16,7 +17,7 @@ from hypercache.cluster_state.state import Layout, Loss, LossKind
 from hypercache.limits import VNODES_COUNT
 from hypercache.listeners import Listeners
 from hypercache.ring import RingMember, SlotTable, View, Wait, changed_slots
-from hypercache.slots import SLOTS, from_bitmap, slots_in
+from hypercache.slots import SLOTS, slots_in
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
@@ -133,7 +134,8 @@ class RingView:
             before=before,
             stores=stores,
             synced_until=self._synced_until,
-            waits=_waits_by_store(state, waits),
+            waits=_waits_by_store(state, self.own_id) if waits else None,
+            winners=elections.winners(state) if waits else None,
         )
         if (stores or before.stores) and (after.version != before.version + 1 or not after.has_same_primaries(before)):
             self._stores_moved = after.version
@@ -246,10 +248,12 @@ class RingView:
                     self._numbers[slot] = version
 
 
-def _waits_by_store(state: ControlState, records: list[Loss]) -> dict[str, list[Wait]]:
+def _waits_by_store(state: ControlState, own_id: int) -> dict[str, list[Wait]]:
+    """Return the holders that the slots wait for. A slot's only holder does not wait for itself."""
     waits: dict[str, list[Wait]] = {}
-    for each in records:
-        wait = Wait(each.holder, state.name_of(each.holder), from_bitmap(each.slots).to_bytes(SLOTS))
-        for name in each.stores:
-            waits.setdefault(name, []).append(wait)
+    for name, by_holder in elections.awaited(state).items():
+        is_alone = min(state.replicas_of(name), len(state.ring)) == 1
+        for node_id, slots in by_holder.items():
+            if not (is_alone and node_id == own_id):
+                waits.setdefault(name, []).append(Wait(node_id, state.name_of(node_id), slots.to_bytes(SLOTS)))
     return waits

@@ -1,18 +1,14 @@
-"""Assembles replication: change dispatch, the replication stream, anti-entropy, handover and repair."""
+"""Assembles replication: change dispatch, the stream of units, commits, takeover, catch-up and repair."""
 
 from functools import partial
 from typing import TYPE_CHECKING
 
+from hypercache.changes.apply import RETRY_LATER
 from hypercache.changes.dispatcher import Changes
 from hypercache.limits import FAILOVER_AFTER_SECONDS, FORWARD_TIMEOUT_SECONDS
+from hypercache.listeners import Listeners
 from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.releases import COMMITS_LEVEL
-from hypercache.replication._copies.copies import Copies
-from hypercache.replication._copies.gate import CopyGate
-from hypercache.replication._copies.leftovers import Leftovers
-from hypercache.replication._copies.relay import Relay
-from hypercache.replication._copies.replace_handler import ReplaceHandler
-from hypercache.replication._copies.replacement import Replacement
 from hypercache.replication._dropped_stores import DroppedStores
 from hypercache.replication._memory.caches import FullCaches
 from hypercache.replication._memory.primary import FullReplicas
@@ -21,20 +17,37 @@ from hypercache.replication.commits import Committer, Timeouts
 from hypercache.replication.full_mesh import FullMesh, standalone_state
 from hypercache.replication.lease_confirmation import LeaseConfirmation
 from hypercache.replication.stream.batched_acks import BatchedAcks, handle_batched_acks
+from hypercache.replication.stream.epochs import Epochs
 from hypercache.replication.stream.feed import Feed
 from hypercache.replication.stream.handler import ReplicateHandler
 from hypercache.replication.stream.inbound import InboundStreams
 from hypercache.replication.stream.replicator import RingReplicator
 from hypercache.replication.stream.unit_feed import UnitFeed
-from hypercache.replication.sync._lost_writes import LostWrites
+from hypercache.replication.sync._packed_pull import PackedPull
 from hypercache.replication.sync.anti_entropy import AntiEntropy
-from hypercache.replication.sync.failover import Failover
-from hypercache.replication.sync.groups import SyncGroups
-from hypercache.replication.sync.handlers import SyncHandler, ring_version_of, sync_handlers
-from hypercache.replication.sync.handover_source import HandoverSource
+from hypercache.replication.sync.catch_up import CatchUp
+from hypercache.replication.sync.gate import Gate
+from hypercache.replication.sync.handlers import SyncHandler, ring_version_of
 from hypercache.replication.sync.joining import Joining
+from hypercache.replication.sync.record_packer import PackedRecords
 from hypercache.replication.sync.repair import Repair
-from hypercache.wire.messages import AwaitReplica, ConfirmLease, CopyReport, MemoryReport, RecordsTaken, ReplaceRequest
+from hypercache.replication.sync.standings import Standings
+from hypercache.replication.takeover.lost_writes import LostWrites
+from hypercache.replication.takeover.resignation import Resignation
+from hypercache.replication.takeover.successor import Successor
+from hypercache.replication.takeover.tails import tail_response
+from hypercache.replication.takeover.waiting_slots import WaitingSlots
+from hypercache.wire.messages import (
+    AwaitReplica,
+    ConfirmLease,
+    DigestRequest,
+    HandoverLagRequest,
+    JointDigest,
+    MemoryReport,
+    RecordsTaken,
+    TailRequest,
+    TailResponse,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -44,11 +57,13 @@ if TYPE_CHECKING:
     from hypercache.changes.apply import Applier
     from hypercache.cluster_state.state import ControlState
     from hypercache.config import ReplicationSettings
+    from hypercache.net.peers.factory import PeerContext
     from hypercache.net.tracing import Tracer
     from hypercache.replication.stream.handler import OutsideHandler, Sync
     from hypercache.replication.stream.recipient import Recipient
     from hypercache.replication.stream.replicator import Ring
     from hypercache.store import Keyspace
+    from hypercache.wire import Message
 
 
 class Replication:
@@ -60,7 +75,6 @@ class Replication:
         tracer: tracks which changes are traced; None if tracing is off.
         boot: this node's boot number.
         state: returns the applied cluster state; None without a control plane.
-        feature_level: the one that the data directory records.
         failover_after: this node's ``cluster.failover_after``, in seconds.
         commit_timeout: for how long output waits for a commit, in seconds.
         sync: as in `ReplicateHandler`.
@@ -69,14 +83,15 @@ class Replication:
         changes: dispatches the stores' changes.
         replicator: sends them to the members.
         committer: releases the output that waits for their acks.
-        joining: makes the primaries wait for a replica that has caught up.
-        anti_entropy: syncs this node with members.
-        inbound: the units received from them.
-        failover: agrees with the other replicas on the last changes of a member that has failed.
-        copies: the histories of this node's copies, which decide what becomes of that member's other changes.
-        gate: applies that decision.
-        groups: the slots that this node still has to sync, or to take over from their old primaries.
-        catching_up, handover: the parts of ``groups`` for the sharded stores.
+        inbound: the units received from the members.
+        epochs: decides from which of them this node takes units.
+        slots: those that this node does not serve yet.
+        successor: takes them over.
+        changed_primary: called when `is_changing_primary` may have become false.
+        anti_entropy: answers the members' comparisons.
+        catch_up: replaces this node's copies by those of their sources.
+        standings: how recent those copies are.
+        is_former_self: returns whether the applied state is one in which an earlier node with this id and boot number was in sync.
         repair: the background comparison.
     """
 
@@ -95,44 +110,46 @@ class Replication:
         changes: Changes | None = None,
         boot: int = 0,
         state: Callable[[], ControlState] | None = None,
-        feature_level: int = 0,
         failover_after: float = FAILOVER_AFTER_SECONDS,
         commit_timeout: float = FORWARD_TIMEOUT_SECONDS,
         sync: Sync | None = None,
     ) -> None:
         if state is None:
             state, boot_of = partial(standalone_state, own_id, boot), {own_id: boot}.get
+        self.is_former_self: Callable[[], bool] = bool
         self._settings = settings
+        self._timeouts = Timeouts(settings.lease, failover_after, commit_timeout)
         self._state = state
+        self._has_boot = lambda: boot_of(own_id) == boot
         self._wall = wall
         self._sync = sync
         self._keyspace = keyspace
         self._clock = clock
         self.changes = changes or Changes(keyspace, clock)
         self._add_stream(own_id, ring, max_frame, tracer)
-        self._add_sync(boot_of, failover_after)
-        self._add_gates(boot, feature_level)
-        self._add_replacement()
-        self._add_memory_control()
-        self.lost_writes = LostWrites(self.replicator.ring, self.failover, self.inbound, boot)
-        self.gate.on_merge.subscribe(self.lost_writes.merged)
-        _, self.catching_up, self.handover = self.groups.sharded
-        self._handover_source = HandoverSource(
-            self.replicator.ring, self.changes, self.anti_entropy, clock=clock, unfinished=self.groups.unfinished
-        )
-        self._handover_source.lagging.subscribe(self.failover.handed_over)
-        self.repair = Repair(self.anti_entropy, wall=wall, interval=settings.repair_interval, state=state)
-        timeouts = Timeouts(settings.lease, failover_after, commit_timeout)
-        self.committer = Committer(self.anti_entropy, timeouts, clock=clock, boot_of=boot_of)
-        self.groups.changed.subscribe(self.committer.refresh)
-        self.joining = Joining(self.anti_entropy, self.committer)
+        self.committer = Committer(keyspace, self.replicator, self._timeouts, clock=clock, boot_of=boot_of)
         self._lease_confirmation = LeaseConfirmation(self.replicator, self.committer, settings.lease, clock)
+        self.dropped_stores = DroppedStores(self.replicator, self.committer, self.inbound, state)
+        self._add_takeover()
+        self._add_sync()
+        self._add_memory_control()
+
+    def is_current(self) -> bool:
+        """Return whether the ring has this boot of the node. Earlier rings are only replayed."""
+        return self._has_boot() and not self.is_former_self()
+
+    def _timeouts_of(self, node_id: int) -> Timeouts:
+        member, own = self._state().members.get(node_id), self._timeouts
+        if member is None:
+            return own
+        return Timeouts(max(own.lease, member.lease_ms / 1000), max(own.failover_after, member.failover_ms / 1000), own.commit)
 
     def _add_stream(self, own_id: int, ring: Ring | None, max_frame: int, tracer: Tracer | None) -> None:
         def new_feed(extended: bool, recipient: Recipient) -> Feed:
             limits = {"window_count": settings.window, "window_bytes": settings.window_bytes, "outbox_max": settings.outbox}
             if extended:
-                return UnitFeed(keyspace.stores, self.replicator.begun, max_frame=max_frame, recipient=recipient, **limits)
+                begun, tokens = self.replicator.begun, self.replicator.tokens
+                return UnitFeed(keyspace.stores, begun, tokens, max_frame=max_frame, recipient=recipient, **limits)
             return Feed(extended=False, max_frame=max_frame, recipient=recipient, **limits)
 
         keyspace, settings, full_mesh = self._keyspace, self._settings, FullMesh(own_id)
@@ -147,136 +164,99 @@ class Replication:
             replicas=settings.replicas if ring is not None else 0,
             skew_max_ms=int(settings.clock_skew_max * 1000),
             tracer=tracer,
-            keeps_back=lambda node_id, store, key, is_unit: self.gate.keeps_back(node_id, store, key, is_unit),
-            is_settled=lambda: self.copies.is_settled,
-            unsettled_keys=self.inbound.unsettled_keys,
         )
         if ring is None:
             self.replicator.met.subscribe(full_mesh.met)
         self.replicator.unlinked.subscribe(self.inbound.link_lost)
 
-    def _add_sync(self, boot_of: Callable[[int], int | None], failover_after: float) -> None:
-        def suspicion_seconds(node_id: int) -> float:
-            member = self._state().members.get(node_id)
-            return max(failover_after, 0.0 if member is None else member.failover_ms / 1000)
+    def _add_takeover(self) -> None:
+        """Build the components that follow the ring, in the order in which they must."""
+        replicator, committer, clock, is_current = self.replicator, self.committer, self._clock, self.is_current
+        self.epochs = Epochs(replicator.ring, self.inbound, self._state, is_current)
+        self._resignation = Resignation(replicator, committer, clock, is_current)
+        self.slots = WaitingSlots(replicator.ring)
+        self.successor = Successor(
+            replicator, committer, self.epochs, self.slots, clock=clock, timeouts_of=self._timeouts_of, is_current=is_current
+        )
+        self.lost_writes = LostWrites(replicator.ring, self.epochs, self.slots, is_current)
+        self.changed_primary: Listeners[[]] = Listeners()
+        self._resignation.ended.subscribe(self.changed_primary)
+        self.slots.changed.subscribe(committer.refresh)
+        self.slots.served.subscribe(self.changed_primary)
 
-        def lease_of(node_id: int) -> float:
-            member = self._state().members.get(node_id)
-            return max(self._settings.lease, 0.0 if member is None else member.lease_ms / 1000)
-
-        keyspace, clock = self._keyspace, self._clock
-        # It must see each ring change before the handovers do.
-        self.failover: Failover = Failover(
-            keyspace,
-            self.replicator,
-            self.inbound,
-            clock=clock,
-            boot_of=boot_of,
-            lease_of=lease_of,
-            is_awaited=lambda node_id: self.groups.succeeds(node_id),
+    def _add_sync(self) -> None:
+        keyspace, replicator, settings, clock = self._keyspace, self.replicator, self._settings, self._clock
+        self.anti_entropy = AntiEntropy(keyspace, replicator, clock=clock, wall=self._wall, rate=settings.rebalance_rate)
+        self.standings = Standings(keyspace, self._state)
+        self.catch_up = CatchUp(
+            self.anti_entropy, self.inbound, self.epochs, self.standings, state=self._state, is_current=self.is_current
         )
-        self.anti_entropy: AntiEntropy = AntiEntropy(
-            keyspace,
-            self.replicator,
-            clock=clock,
-            wall=self._wall,
-            rate=self._settings.rebalance_rate,
-            awaited=lambda store: self.groups.incomparable(store),
-            is_unattached=lambda: self.copies.is_unattached(),
-        )
-        self.groups: SyncGroups = SyncGroups(
-            self.replicator.ring,
-            self.anti_entropy,
-            self.failover,
-            clock=clock,
-            has_failed=lambda: self.copies.has_failed(),
-            unmet=lambda store: self.copies.unmet(store),
-            unready=lambda store, node_id: self.copies.unready(store, node_id),
-            suspicion_seconds=suspicion_seconds,
-        )
-        self.failover.begun.subscribe(self.groups.count_given_up)
-
-    def _add_gates(self, boot: int, level: int) -> None:
-        state = self._state
-        self.copies: Copies = Copies(
-            self.anti_entropy, self.groups, self.failover, state=state, boot=boot, level=level, clock=self._clock
-        )
-        self.anti_entropy.completed.subscribe(lambda job: self.inbound.copies_attached(job.node_id, self.copies.copying))
-        self.dropped_stores = DroppedStores(self.replicator, self.inbound, state)
-        self._relay = Relay(self.anti_entropy, self._clock)
-        self.gate: CopyGate = CopyGate(
-            self._keyspace,
-            self.replicator,
-            self.copies,
-            failover=self.failover,
-            groups=self.groups,
-            inbound=self.inbound,
-            relay=self._relay,
-            dropped_stores=self.dropped_stores,
-            state=state,
-        )
-        self._replace_handler = ReplaceHandler(self._keyspace, self.changes, self.gate, self.dropped_stores)
-
-    def _add_replacement(self) -> None:
-        self._replacement = self.anti_entropy.replacer = Replacement(self.anti_entropy, self.copies)
-        self.gate.arriving.subscribe(self._replacement.make_way)
-        self.anti_entropy.leftovers = Leftovers(self.replicator, self.copies)
+        self._joining = Joining(keyspace, replicator, self.committer, self.epochs, clock=clock, is_source=self._is_source)
+        self._gate = Gate(keyspace, self.changes, self.epochs, self.catch_up, self.dropped_stores)
+        self.repair = Repair(self.anti_entropy, wall=self._wall, interval=settings.repair_interval, state=self._state)
 
     def _add_memory_control(self) -> None:
-        self._full_caches = FullCaches(self.anti_entropy, self.copies)
+        self._full_caches = FullCaches(self.anti_entropy)
         self._full_replicas = FullReplicas(self.anti_entropy)
         self._full_replicas.evicting.subscribe(self._full_caches.on_evicting)
         self._memory_reporter = MemoryReporter(
-            self.anti_entropy, self.inbound, self._full_replicas, self._wall, self._replacement.has_swept
+            self.anti_entropy, self.inbound, self._full_replicas, self._wall, self.catch_up.has_swept
         )
 
     def handlers(self, applier: Applier, outside: OutsideHandler) -> list[object]:
         """Return the handlers for replication messages from peers. ``outside`` is as in `ReplicateHandler`."""
-        acks = BatchedAcks(self._clock)
-        applier.free_memory = self._replacement.free_memory
+        anti_entropy, acks, version = self.anti_entropy, BatchedAcks(self._clock), ring_version_of
+        applier.free_memory, applier.forget_keys = self.catch_up.free_memory, self.changes.forget_keys
+        applier.is_merging = lambda: self.catch_up.is_merging
+
+        def take(context: PeerContext, message: PackedRecords) -> Message:
+            is_accepted = self._gate.accepts_records(context.link, message, version(context))
+            return anti_entropy.take(applier, message) if is_accepted else RETRY_LATER
+
+        def name_tails(context: PeerContext, request: TailRequest) -> Message:
+            max_bytes = context.link.carries(TailResponse.TYPE) // 2
+            return tail_response(self.epochs, self.replicator.ring.view, request, version(context), max_bytes)
+
         return [
-            ReplicateHandler(applier, outside, self.anti_entropy.arrived, acks, self.inbound, self.gate, self._sync),
-            SyncHandler(AwaitReplica, lambda context, _: self.joining.respond(context.node_id, ring_version_of(context) or 0)),
-            SyncHandler(
-                ConfirmLease, lambda context, _: self._lease_confirmation.respond(context.node_id, ring_version_of(context))
-            ),
-            SyncHandler(CopyReport, self.copies.reports.handle),
-            SyncHandler(ReplaceRequest, self._replace_handler.handle),
-            SyncHandler(MemoryReport, self._full_replicas.handle),
+            ReplicateHandler(applier, outside, anti_entropy.arrived, acks, self.inbound, self._gate, self._sync),
             OneWayHandler(RecordsTaken, handle_batched_acks),
-            *sync_handlers(
-                self.anti_entropy,
-                applier,
-                self._handover_source,
-                failover=self.failover,
-                gate=self.gate,
-                inbound=self.inbound,
-                after_relay=self._relay.after_relay,
-                copying=self.copies.copying,
+            SyncHandler(ConfirmLease, lambda context, _: self._lease_confirmation.respond(context.node_id, version(context))),
+            SyncHandler(HandoverLagRequest, lambda context, _: self._resignation.respond(version(context) or 0)),
+            SyncHandler(TailRequest, name_tails),
+            SyncHandler(AwaitReplica, lambda context, request: self._joining.respond(context.node_id, request, version(context))),
+            SyncHandler(
+                DigestRequest, lambda context, request: anti_entropy.compare_digests(request, context.stamp, version(context))
             ),
+            SyncHandler(
+                JointDigest, lambda context, request: anti_entropy.compare_joint_digest(request, context.stamp, version(context))
+            ),
+            SyncHandler(PackedPull, lambda context, request: anti_entropy.serve_pull(context.node_id, request, version(context))),
+            SyncHandler(PackedRecords, take),
+            SyncHandler(MemoryReport, self._full_replicas.handle),
         ]
 
-    def is_in_sync(self) -> bool:
-        """Return whether this node has all its data."""
-        return self.groups.is_in_sync and self.copies.is_complete()
+    @property
+    def is_changing_primary(self) -> bool:
+        """Whether this node has yet to take over slots, or to resign from some."""
+        return bool(self.slots.pending) or self.replicator.is_resigning
+
+    def _is_source(self) -> bool:
+        return self.is_current() and not (self.is_changing_primary or self.catch_up.is_merging)
 
     def join(self) -> bool:
-        """Return whether this node, which has caught up, may be marked as in sync (`Joining.join`)."""
-        view = self.replicator.ring.view
-        return view.own_id in view.live or self._state().feature_level < COMMITS_LEVEL or self.joining.join()
+        """Return whether this node may be marked as in sync, or a plan may end (`CatchUp.join`)."""
+        return not self.is_changing_primary and self.catch_up.join()
 
     def is_consistent_with(self, primary: int) -> bool:
-        """Return True if this node's copy of a primary's slots has only complete transactions, so that it may serve reads.
-
-        The compiled core caches the results. It notices a change of the ring, `Copies.is_settled` or `InboundStreams.torn_changes`.
-        """
-        committed = self.replicator.ring.view
+        """Return True if this node's copy of a primary's slots has only complete transactions, so that it may serve reads."""
+        view = self.replicator.ring.view
         # A primary that may not serve now may have been replaced, or may still be waiting for changes.
-        is_in_sync = committed.own_id in committed.live and self.copies.is_settled
-        if not is_in_sync or primary == committed.own_id or self.failover.pending:
-            return False
-        # Any member may have been the primary of these slots, or may be it in a ring version that this node has yet to apply.
-        return not any(map(self.inbound.is_torn, committed.live | committed.syncing))
+        return view.own_id in view.live and primary != view.own_id
+
+    def has_received(self, node_id: int, position: int) -> bool:
+        """Return whether this node is in sync, and has got a member's changes up to a position."""
+        view, stream = self.replicator.ring.view, self.inbound.by_node.get(node_id)
+        return view.own_id in view.live and stream is not None and stream.has_received(position)
 
     def stats(self) -> dict[str, str | int | float]:
         """Return the statistics for INFO and the admin port."""
@@ -293,13 +273,10 @@ class Replication:
             "hypercache_levelling_members": len(self.anti_entropy.jobs),
             "hypercache_levelled_records": self.anti_entropy.records,
             "hypercache_levelled_bytes": self.anti_entropy.pace.spent_bytes,
-            "hypercache_slots_behind": self.groups.behind,
-            "hypercache_slots_taken_over": self.groups.taken,
-            "hypercache_slots_taken_unheard": self.groups.given_up,
-            "hypercache_unit_fallbacks": sum(feed.fallbacks for feed in feeds if isinstance(feed, UnitFeed)),
-            "hypercache_failover_keys": self.failover.supplied_keys,
-            "hypercache_stale_writes": self.gate.discarded,
-            "hypercache_merged_writes": self.gate.merged,
+            "hypercache_slots_behind": self.catch_up.behind,
+            "hypercache_slots_taken_over": self.slots.taken,
+            "hypercache_slots_taken_unheard": self.slots.given_up,
+            "hypercache_failover_keys": self.successor.overwritten_keys,
             "hypercache_slots_mended": self.repair.repaired,
             "hypercache_slots_dropped": self.repair.dropped,
             "hypercache_relief_evictions": self.replicator.remote_eviction.evicted,
@@ -307,7 +284,7 @@ class Replication:
         }
         for peer in peers:
             feed = peer.feed
-            pulls = len(self.anti_entropy.jobs.get(peer.node_id, ()))
+            pulls = sum(job.node_id == peer.node_id for job in self.anti_entropy.jobs)
             stats[f"hypercache_peer_{peer.node_id}"] = (
                 f"linked={int(peer.link is not None)},level={int(feed.is_in_sync)},waiting={feed.waiting},"
                 f"unanswered={len(feed.window)},levelling={pulls},refused={feed.refused}"
@@ -316,7 +293,7 @@ class Replication:
 
     def start(self) -> None:
         """Start catch-up and background repair."""
-        self.groups.start()
+        self.catch_up.start()
         self.repair.start()
 
     def maintain(self) -> None:
@@ -325,7 +302,6 @@ class Replication:
         if self._state().feature_level >= COMMITS_LEVEL:
             self._lease_confirmation.maintain()
         self.anti_entropy.update_pace()
-        self.replicator.send_settled()
         for replies in (self.replicator.begun.replies, *(each.replies for each in self.inbound.by_node.values())):
             replies.expire(self._clock.seconds())
         self._full_caches.update()
@@ -335,7 +311,7 @@ class Replication:
     def stop(self) -> None:
         """Stop all synchronization."""
         self._memory_reporter.stop()
-        self.copies.reports.stop()
+        self.successor.stop()
         self.repair.stop()
-        self.groups.stop()
+        self.catch_up.stop()
         self.anti_entropy.slices.stop()

@@ -48,7 +48,6 @@ class ReplicaAcks(WriteHistory):
     ) -> None:
         super().__init__(anti_entropy.replicator.ring, anti_entropy.replicator.replicas_of, voters)
         self._changes = changes
-        self._anti_entropy = anti_entropy
         self._replicator = anti_entropy.replicator
         self._progress = self._replicator.progress
         self._holds_confirmations = holds_confirmations
@@ -100,13 +99,6 @@ class ReplicaAcks(WriteHistory):
             resume = partial(self.count, store, wanted, seconds, done, confirm, token)
             self._progress.wait(lambda: not self._changes.script_suspended(), resume)
             return
-        for peer in self._replicator.peers.values():
-            if peer.feed.rejected:
-                peer.feed.resend_rejected(store.name)
-                self._replicator.poke()
-                # The earlier watches do not include these keys.
-                self._captures.clear()
-            self._anti_entropy.resync_if_lacking(peer.node_id)
         watches = self._replicator.watch_acks() if token is None else self._capture(token)
         in_sync: frozenset[int] = frozenset()
         count, has_ended = 0, False
@@ -157,21 +149,13 @@ class ReplicaAcks(WriteHistory):
     def _acknowledged(self, store: Any, watches: Sequence[AckWatch]) -> tuple[frozenset[int], bool]:
         """Return the members that have all watched writes to a store, and whether no further member can be expected to.
 
-        Only members that would take part in this node's failover count. The copies of the others are replaced after it.
+        Any replica in sync may take over with its own copy, so none counts until all of them have the writes.
         """
-        nodes, is_final = [], True
         live = self._ring.view.live
-        for each in watches:
-            peer = each.peer
-            if peer.link is None or peer.node_id not in live:
-                continue
-            if self._anti_entropy.lacks_changes(peer.node_id) or store.name in peer.feed.rejected:
-                continue
-            if each.is_in_sync():
-                nodes.append(peer.node_id)
-            else:
-                is_final = False
-        return frozenset(nodes), is_final
+        # Each watch must be called every time, because it records the requests in flight.
+        has_all = {each.peer.node_id: each.is_in_sync() and not each.peer.feed.overflowed for each in watches}
+        nodes = frozenset(live & has_all.keys())
+        return (nodes, True) if all(has_all[each] for each in nodes) else (frozenset(), False)
 
     def _min_replicas(self, store: Any, in_sync: frozenset[int]) -> int:
         """Return the minimum, over this node's slots, of the number of other replicas that are in ``in_sync``."""

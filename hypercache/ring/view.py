@@ -21,7 +21,7 @@ _AS_FLAGS: Final = b"\0" + b"\1" * 255
 
 
 class Wait(NamedTuple):
-    """Slots of a store that no other node serves until a holder is in sync (`hypercache.cluster_state.elections`)."""
+    """Slots of a store that wait for a holder's report, or for its copy (`hypercache.cluster_state.elections`)."""
 
     node_id: int
     name: str
@@ -62,6 +62,7 @@ class View:
         "unsharded",
         "version",
         "waits",
+        "winners",
     )
 
     def __init__(
@@ -77,8 +78,10 @@ class View:
         stores: Mapping[str, View] | None = None,
         synced_until: Mapping[int, int] | None = None,
         waits: Mapping[str, Sequence[Wait]] | None = None,
+        winners: Mapping[str, Mapping[int, int]] | None = None,
     ) -> None:
         self.waits = waits or {}  # by store; only in the view of the sharded stores, which has those of all
+        self.winners = winners or {}  # likewise: by store and holder, the waiting slots whose election that holder has won
         self.stores = stores or {}  # the views of the stores that have their own, by name
         self.unsharded = table.anchored  # whether all slots have the same replica list, and so the same primary, by design
         self.table = table
@@ -136,8 +139,8 @@ class View:
         return self.table, self.pending, {name: (view.table, view.pending) for name, view in self.stores.items()}
 
     def awaiting_slots(self, store: str) -> int:
-        """Return the slots of a store that wait for another node (`slots_in`). A slot's only holder never waits."""
-        return reduce(or_, (int.from_bytes(each.slots) for each in self.waits.get(store, ()) if each.node_id != self.own_id), 0)
+        """Return the slots of a store that wait for a holder (`slots_in`)."""
+        return reduce(or_, (int.from_bytes(each.slots) for each in self.waits.get(store, ())), 0)
 
     def stalled_slots(self, store: str) -> int:
         """Return the slots of a store that wait only for nodes that are down (`slots_in`)."""
@@ -202,20 +205,18 @@ class View:
         pending_slots = 0 if self.pending is None else self.pending.slots_with(node_id, count)
         return self.slots_of(count) & (self.table.slots_with(node_id, count) | pending_slots)
 
-    def slots_to_own(self, count: int) -> int:
-        """Return the slots of which this node becomes the primary under the running plan (`slots_in`)."""
-        if self.pending is None:
-            return 0
-        owned = self.pending.slots_where([self._first(order[:count]) == self.own_id for order in self.pending.orders])
-        return owned and owned & ~self.served_by((self.own_id,), count)
+    def led(self, count: int) -> int:
+        """Return the slots whose data this node may change: it is their primary, and is in sync or their only holder."""
+        is_only_holder = min(count, self.table.length, len(self.table.members)) == 1
+        return self.served_by((self.own_id,), count) if self.own_id in self.live or is_only_holder else 0
 
     def served_by(self, nodes: Container[int], count: int = 0) -> int:
         """Return the slots whose primary is one of ``nodes`` (`slots_in`). ``count`` 0 means whole lists."""
         return self.table.slots_where([node in nodes for node in self.acting(count or self.table.length)])
 
-    def by_primary(self, slots: int) -> dict[int, int]:
-        """Split a slot mask by primary (`slots_in`)."""
-        return self._split(slots, self.acting(self.table.length))
+    def by_primary(self, slots: int, count: int = 0) -> dict[int, int]:
+        """Split a slot mask by primary (`slots_in`). ``count`` 0 means whole lists."""
+        return self._split(slots, self.acting(count or self.table.length))
 
     def _split(self, slots: int, nodes: Sequence[int]) -> dict[int, int]:
         """Split a slot mask by a node for each list in `SlotTable.orders`."""

@@ -133,7 +133,7 @@ def assemble_node(env: NodeEnvironment) -> NodeParts:
         server.store_plugins.maintain,
         remote.service.maintain,
         data.sharding.losses.maintain,
-        data.sharding.abandoning.maintain,
+        data.sharding.candidacy.maintain,
     )
     disks = data.sharding.watch_disks(control, cluster.port, cluster.routing.view_monitor.confirm)
     maintenance.tick.subscribe(disks.tick, data.sharding.replication.maintain)
@@ -185,7 +185,7 @@ def _services(
     yield Step("users", consensus.hold_clients)
     yield Step("store limits", consensus.limits.start)
     yield Step("disk monitor", lambda: disks.watch_data((server.tier or data.persistence).watched_disk()))
-    yield Step("histories", partial(data.sharding.replication.copies.load, data.persistence, has_queue=server.tier is not None))
+    yield Step("standings", partial(data.sharding.replication.standings.load, data.persistence))
     if server.loading is not None:
         # The stores must not change after their files are closed.
         yield Step("loads in progress", stop=server.loading.stop)
@@ -341,8 +341,7 @@ def _build_tier(env: NodeEnvironment, sharding: ShardingWiring, server: ServerCo
         return None
 
     def has_caught_up() -> bool:
-        groups = sharding.replication.groups
-        return sharding.ring.boot_of(env.identity.node_id) == env.identity.boot and groups.is_in_sync and not groups.behind
+        return sharding.replication.catch_up.is_complete
 
     tier = StorageTier(
         env.settings,
@@ -356,7 +355,6 @@ def _build_tier(env: NodeEnvironment, sharding: ShardingWiring, server: ServerCo
         gate=ReplicaGate(sharding.ring, sharding.serving, sharding.replication.anti_entropy, has_caught_up),
     )
     server.stats.sections["storage"] = tier.stats
-    tier.backfill.merging.subscribe(sharding.replication.copies.unclean)
     sharding.attach_tier(tier)
     return tier
 

@@ -69,7 +69,7 @@ class Drain(Service):
         await self._finish_script()
         if self._clients.server.scheduler.abandoned:
             # A handover would give the script's writes to other nodes.
-            self._replication.groups.stop()
+            self._replication.catch_up.stop()
         else:
             await deliver_bulk(self._replication.replicator, last_copy.deadline, self._clock)
             await last_copy.around(self._step_down)
@@ -80,7 +80,7 @@ class Drain(Service):
         await self._control.resign()
 
     async def _step_down(self) -> None:
-        self._replication.groups.stop()
+        self._replication.catch_up.stop()
         await hand_over(self._clients.server, self._control, self._sharding.ring, self._clock)
 
     async def close_clients(self, deadline: float | None = None) -> None:

@@ -2,8 +2,8 @@
 
 from typing import TYPE_CHECKING, Any, Protocol
 
-from hypercache.replication._copies.saved import CopyFiles
 from hypercache.replication._local_log import LocalLog
+from hypercache.replication.sync.standings import StandingFiles
 from hypercache.resp.commands.server.save import Persistence
 
 if TYPE_CHECKING:
@@ -63,7 +63,7 @@ class Environment(Protocol):
         """Report an unexpected exception of a command."""
 
 
-class StorePersistence(Persistence, LocalLog, CopyFiles, Protocol):
+class StorePersistence(Persistence, LocalLog, StandingFiles, Protocol):
     """What keeps a node's stores across restarts."""
 
     @property

@@ -196,7 +196,7 @@ class CommandHandler(CommandFastPath):
         slots, owned = slots_of(self._server, requests[: len(lost.indexes)]), self._router.owned(store)
         if owned is not None and not all(owned[slot] for slot in slots):
             return _FAILOVER_FIRST
-        replies = self._router.original_replies(store, lost, slots)
+        replies = self._router.original_replies(lost)
         if not replies:
             return _MAY_HAVE_SURVIVED
         runner = self._acquire_runner(link, store, resp)

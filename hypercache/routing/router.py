@@ -39,7 +39,7 @@ from hypercache.routing._limits import (
     RING_VERSIONS_KEPT_COUNT,
 )
 from hypercache.routing._outcome_queries import OutcomeQueries
-from hypercache.routing._resending import are_repeatable, pick_replies, slots_of
+from hypercache.routing._resending import are_repeatable, pick_replies
 from hypercache.routing._write_order import count_in_order, followed_by
 from hypercache.routing.bundles import Bundles
 from hypercache.routing.forwarding import (
@@ -60,15 +60,14 @@ from hypercache.slots import SLOTS, slot_of, without
 from hypercache.wire.messages import CommandReply
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Sequence
+    from collections.abc import Callable, Sequence
     from typing import Protocol
 
     from twisted.internet.interfaces import IReactorTime
 
-    from hypercache.core.contracts import CopiesLike, InboundStreamsLike
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.net.tracing import Tracer
-    from hypercache.replication.sync.groups import SyncGroups
+    from hypercache.replication.takeover.waiting_slots import WaitingSlots
     from hypercache.resp.session import Session
     from hypercache.resp.table import Command, Shares
     from hypercache.ring import View
@@ -110,9 +109,8 @@ class Router:
         timeout: the timeout of a forwarded command, in seconds.
         handover: tracks this node's slots that still await handover from their previous primary; None if there are never any.
         grace_period: returns for how many seconds beyond their deadline commands are retried, because a node has been busy.
-        consistency_inputs: the state that ``is_consistent_with`` reads besides the ring; None if it reads nothing else.
-        may_run_again: as `hypercache.replication.sync._lost_writes.LostWrites.may_run_again`.
-        replies_to: as `hypercache.replication.sync._lost_writes.LostWrites.replies_to`.
+        may_run_again: as `hypercache.replication.takeover.lost_writes.LostWrites.may_run_again`.
+        replies_to: as `hypercache.replication.takeover.lost_writes.LostWrites.replies_to`.
 
     Attributes:
         relays: this node holds no keys, so data commands never run locally.
@@ -135,14 +133,13 @@ class Router:
         client_address: Callable[[int], tuple[str, int] | None],
         timeout: float = FORWARD_TIMEOUT_SECONDS,
         tracer: Tracer | None = None,
-        handover: SyncGroups | None = None,
+        handover: WaitingSlots | None = None,
         flush: FlushOptions | None = None,
         may_be_outdated: Callable[[], bool] = bool,
         is_consistent_with: Callable[[int], bool] = lambda _: True,
         grace_period: Callable[[], float] = float,
-        consistency_inputs: tuple[InboundStreamsLike, CopiesLike] | None = None,
         may_run_again: Callable[[int, LostRequest], bool | None] = lambda sender, lost: False,
-        replies_to: Callable[[LostRequest, str, int, Collection[int]], bytes] = lambda lost, store, replicas, slots: b"",
+        replies_to: Callable[[LostRequest], bytes] = lambda lost: b"",
     ) -> None:
         self._ring = ring
         self.may_run_again = may_run_again
@@ -155,7 +152,6 @@ class Router:
         self._may_be_outdated = may_be_outdated
         # Returns whether the local copy of a primary's slots has only complete transactions.
         self._is_consistent_with = is_consistent_with
-        self.consistency_inputs = consistency_inputs
         self._handover = handover
         self._seen_waiting: object = None
         self._replicas = replicas
@@ -230,18 +226,17 @@ class Router:
         awaiting = ring.awaiting_slots(store.name) if ring.waits else 0
         return awaiting and awaiting & ring.of(store.name).served_by((ring.own_id,), self.count_of(store))
 
-    def maintained(self, store: Store, *, is_cache: bool) -> bytearray | None:
+    def maintained(self, store: Store) -> bytearray | None:
         """Return a slot map with 1 for the store's slots in which this node expires and evicts keys; None if it does in all.
 
-        Unlike `owned`, it has those that lack replicas, because a full replica can catch up only if the primary evicts. An absent
-        holder may have a later version of a key, so only a cache changes the slots that wait for one.
+        Unlike `owned`, it has those that lack replicas, because a full replica can catch up only if the primary evicts.
         """
         owned = self.owned(store)
         if owned is None or self._handover is None or not (self._short_of_replicas(store) or self._awaiting_holders(store)):
             return owned
-        excluded = int.from_bytes(self._handover.waiting_of(store.name) or b"") | (0 if is_cache else self._awaiting_holders(store))
-        assigned = self._ring.view.of(store.name).owned_by(self.count_of(store))
-        return bytearray(without(int.from_bytes(assigned), excluded).to_bytes(SLOTS))
+        excluded = int.from_bytes(self._handover.waiting_of(store.name) or b"") | self._awaiting_holders(store)
+        assigned = self._ring.view.of(store.name).led(self.count_of(store))
+        return bytearray(without(assigned, excluded).to_bytes(SLOTS))
 
     def _refuse_stalled(self, session: Session, tasks: Sequence[CommandTask]) -> Sequence[CommandTask]:
         """Refuse the tasks with a slot that waits for holders that are down, and return the others."""
@@ -292,26 +287,25 @@ class Router:
             return found
 
     @property
-    def ownership_inputs(self) -> tuple[Ring, SyncGroups | None]:
+    def ownership_inputs(self) -> tuple[Ring, WaitingSlots | None]:
         """The inputs of `owned`. Its result is unchanged while their ``view`` and ``waiting`` are."""
         return self._ring, self._handover
 
     def replica_slots(self, store: Store) -> bytes | None:
         """Return a slot map with 1 for the store's slots that the compiled core may read here for a READONLY client, or None.
 
-        It is unchanged while the ring, `halted` and `consistency_inputs` are.
+        It is unchanged while the ring and `halted` are.
         """
         is_serving = not self.relays and not self.halted and self._ring.view.live
         return self._consistent_slots(store) if is_serving else None
 
     def _consistent_slots(self, store: Store) -> bytes | None:
         """Return a slot map with 1 for the slots of which this node is a replica with only whole transactions; None for none."""
-        ring, inputs = self._ring, self.consistency_inputs
+        ring = self._ring
         if ring.suspects:
             return None
-        current = ring.view, inputs and (inputs[0].torn_changes, inputs[1].is_settled)
-        if current != self._replica_inputs:
-            self._replica_inputs, self._replica_slots = current, {}
+        if ring.view is not self._replica_inputs:
+            self._replica_inputs, self._replica_slots = ring.view, {}
         key = store.name, self.count_of(store)
         if key not in self._replica_slots:
             view = ring.view.of(store.name)
@@ -704,7 +698,7 @@ class Router:
         may_run: Callable[[], bool | None] = bool
         if (lost := lost_request_of(tasks)) is not None:
             if are_repeatable(session.server, store, requests):
-                if original := self.original_replies(store, lost, slots_of(session.server, requests[: len(lost.indexes)])):
+                if original := self.original_replies(lost):
                     self._answer_here(session, tasks, original)
                     return
                 may_run = partial(self.may_run_again, self._ring.view.own_id, lost)
@@ -730,9 +724,9 @@ class Router:
         if replies is not None:
             done(replies)
 
-    def original_replies(self, store: Store, lost: LostRequest, slots: Collection[int]) -> list[bytes]:
-        """Return the replies to the leading resent commands, if their writes to some slots have survived; otherwise empty."""
-        return pick_replies(self._replies_to(lost, store.name, self.count_of(store), slots), lost.indexes)
+    def original_replies(self, lost: LostRequest) -> list[bytes]:
+        """Return the replies to the leading resent commands, if their writes have survived; otherwise empty."""
+        return pick_replies(self._replies_to(lost), lost.indexes)
 
     def _answer_here(self, session: Session, tasks: list[CommandTask], replies: list[bytes]) -> None:
         """Give the leading tasks their original replies, which wait until all replicas have the writes. Run the others."""

@@ -49,6 +49,7 @@ class Operation(IntEnum):
     UNIT = 9
     MOVE = 10
     SWAP = 11
+    FORGET = 12
     PART = 0x80
     """A flag for the other operations: the change takes effect with the next UNIT."""
 

@@ -1,17 +1,13 @@
-"""A cache node's part in finding and reporting the slots that have lost their copies (docs/internals/control-plane.md)."""
+"""A cache node's part in reporting the slots that have lost their copies (docs/internals/control-plane.md)."""
 
 from functools import reduce
 from operator import or_
 from typing import TYPE_CHECKING, Any, Final
 
-from msgspec.structs import replace
 from twisted.logger import Logger
 
 from hypercache.admin._losses import LossMessage, loss_messages
-from hypercache.cluster_state._holders import by_holders, ring_stores
-from hypercache.cluster_state._loss_findings import Returning, found_on_return
 from hypercache.cluster_state.commands import ReportKeys
-from hypercache.cluster_state.losses import are_losses_estimated
 from hypercache.cluster_state.sharding import is_ring_store
 from hypercache.cluster_state.state import LossKind
 from hypercache.limits import LOSS_REPORT_SECONDS, LOSS_WARNING_SECONDS
@@ -21,11 +17,7 @@ from hypercache.slots import SLOTS, from_bitmap, without
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable
 
-    from hypercache.cluster_state._holders import Holders
-    from hypercache.cluster_state.commands import MemberLevel
     from hypercache.cluster_state.state import ControlState, Loss
-    from hypercache.replication._copies.copies import Copies
-    from hypercache.replication._local_log import LocalLog
     from hypercache.replication.ring_view import RingView
     from hypercache.ring import View
     from hypercache.store import Keyspace
@@ -40,9 +32,7 @@ class LossMonitor:
     """Supplies this node's reports to the cluster state, and logs and shows the losses.
 
     Args:
-        log: the files of this node's stores, if it can have any.
         has_unused_files: returns whether this boot has found saved keys, and has not loaded them.
-        has_old_files: whether the data directory is from below feature level 6.
         mode: the node's ``persistence.mode``. With a storage tier, lost copies are no lost data, and only waits are shown.
 
     Attributes:
@@ -53,68 +43,27 @@ class LossMonitor:
         self,
         keyspace: Keyspace,
         ring: RingView,
-        copies: Copies,
         *,
         boot: int,
         state: Callable[[], ControlState],
-        is_linked: Callable[[int], bool],
-        log: LocalLog | None,
         has_unused_files: Callable[[], bool],
-        has_old_files: bool,
         mode: str,
         wall: Callable[[], float],
     ) -> None:
         self.report_due: Listeners[[]] = Listeners()
         self._keyspace = keyspace
         self._ring = ring
-        self._copies = copies
         self._boot = boot
         self._state = state
-        self._is_linked = is_linked
-        self._log = log
-        self._is_half_replaced = False  # whether this node has dropped keys for versions that may not have arrived
         self._has_unused_files = has_unused_files
         self._mode = mode
-        self._has_old_files = has_old_files and mode in ("log", "snapshot")
         self._expected: set[int] = set()  # `Loss.when_ms` of the losses up to an ordinary restart without persistence
         self._wall = wall
         self._was_in_sync = False  # in this boot
-        # `Returning.empty` and `Returning.reached`, since this node was last in sync.
-        self._empty: dict[str, int] = {}
-        self._reached: set[int] = set()
         self._logged: set[LossMessage] = set()
         self._unlogged_since: float | None = None  # when the losses may first have changed since they were logged
-        copies.elected.subscribe(self._on_elected)
-        copies.half_replaced.subscribe(lambda: self._set_half_replaced(is_half_replaced=True))
 
     # Reports to the cluster state
-
-    def with_findings(self, report: MemberLevel, running: Collection[tuple[int, int]]) -> MemberLevel:
-        """Add what this node's slots have lost to its report, given the members and boots to which it has links."""
-        state, copies = self._state(), self._copies
-        if self._is_half_replaced:
-            report = replace(report, data_since=report.boot + 1)
-        if are_losses_estimated(state, report.node_id):
-            return report
-        if self._has_old_files and not self._was_in_sync:
-            # They have no histories, so each empty slot would count as lost.
-            return report
-        own = Returning(report.node_id, report.data_since or report.boot, running, copies.slots_with, self._empty, self._reached)
-        findings = found_on_return(state, own, self._groups(state))
-        return replace(report, findings=findings, was_empty=copies.began_empty and not self._was_in_sync)
-
-    def _set_half_replaced(self, *, is_half_replaced: bool) -> None:
-        self._is_half_replaced = is_half_replaced
-        if self._log is not None:
-            self._log.set_incomplete(is_incomplete=is_half_replaced)
-
-    def _on_elected(self, store: str, slots: int, empty: int) -> None:
-        view = self._ring.view
-        # The cluster state itself records what a plan gives a node that is in sync.
-        if empty and not self._ring.is_in_sync:
-            reached = {view.own_id, *filter(self._is_linked, view.live | view.syncing)}
-            self._reached = reached & self._reached if self._empty else reached
-            self._empty[store] = self._empty.get(store, 0) | empty
 
     def keys_report(self) -> ReportKeys | None:
         """Return the command that records the stores with their first keys, if there are any."""
@@ -127,14 +76,8 @@ class LossMonitor:
         """Log new losses, and report new stores with keys. Call it often: a loss before that report is not shown."""
         if self._unlogged_since is not None:
             self._log_new_losses(self._unlogged_since)
-        if self._is_half_replaced and self._copies.is_settled:
-            self._set_half_replaced(is_half_replaced=False)
         if self._ring.is_in_sync and self.keys_report() is not None:
             self.report_due()
-
-    def _groups(self, state: ControlState) -> dict[Holders, list[str]]:
-        view = self._ring.view
-        return by_holders(state, ring_stores(state, self._keyspace.databases), lambda name: view.of(name).table)
 
     # Reports to the operator
 
@@ -146,8 +89,6 @@ class LossMonitor:
             return
         if own.is_in_sync and not self._was_in_sync and self._mode == "none" and not self._has_unused_files():
             self._expected = {each.when_ms for each in after.losses if _is_of_single_node(after, each)}
-        if own.may_be_primary:
-            self._empty = {}
         self._was_in_sync |= own.is_in_sync
         if self._unlogged_since is None and (after.losses or after.awaited_copies or self._logged):
             self._unlogged_since = self._wall()

@@ -15,6 +15,7 @@ from hypercache.cluster_state.commands import (
     MemberLevel,
     RaiseFeatureLevel,
     RemoveMember,
+    ReportCopies,
     ReportDatabases,
     ReportKeys,
     ReportPlugins,
@@ -23,7 +24,6 @@ from hypercache.cluster_state.commands import (
     SetDefaultSharding,
     SetMemberState,
     SetWeight,
-    StartEmpty,
     UpdateMember,
     decode_outcome,
     proposal,
@@ -115,7 +115,7 @@ class Proposer:
 
 def was_overtaken(command: Command, outcome: Outcome) -> bool:
     """Return True if a node's report for one ring version has failed because another member was faster."""
-    return isinstance(command, MemberLevel | StartEmpty) and bool(command.version) and outcome.code is Code.STALE
+    return isinstance(command, MemberLevel | ReportCopies) and bool(command.version) and outcome.code is Code.STALE
 
 
 def _is_routine(command: Command) -> bool:
@@ -159,8 +159,11 @@ def _describe(command: Command, state: ControlState) -> str:
         return f"rebalancing {'finished' if command.done else 'abandoned'} (plan {command.index})"
     if isinstance(command, ReportKeys):
         return f"these stores have keys: {', '.join(command.stores)}"
-    if isinstance(command, StartEmpty):
-        return f"slots of store {command.name} start empty, because it may evict any key and their holders are down"
+    if isinstance(command, ReportCopies):
+        stores = ", ".join(sorted({name for each in command.copies for name in each.stores}))
+        if command.is_emptied:
+            return f"slots of {stores} start empty, because any key may be evicted and their holders are down"
+        return f"node {state.format_nodes(command.node_id)} has reported its copies of {stores}"
     if isinstance(command, ForgetRings):
         return "the nodes have dropped the slots of former rings"
     return str(command)

@@ -6,7 +6,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Mapping
 
     from hypercache.cluster.control.plan_reports import PlanStats
-    from hypercache.cluster_state.commands import MemberLevel, ReportKeys, StartEmpty
+    from hypercache.cluster_state.commands import MemberLevel, ReportCopies, ReportKeys
 
 
 class DataPlane:
@@ -32,8 +32,8 @@ class DataPlane:
         """Return the members that must keep their slots while they are down, because slots wait for them."""
         return ()
 
-    def empty_start(self) -> StartEmpty | None:
-        """Return the command that ends the wait of the slots of a cache that this node has emptied, if there are any."""
+    def copies_report(self) -> ReportCopies | None:
+        """Return the report on this node's copies that an election waits for, if there is one."""
         return None
 
     def late_replicas(self) -> Collection[int]:
@@ -63,10 +63,6 @@ class DataPlane:
     def data_since(self) -> int:
         """Return the first boot whose data this node has kept through all restarts; 0 for this boot."""
         return 0
-
-    def with_loss_findings(self, report: MemberLevel, running: Collection[tuple[int, int]]) -> MemberLevel:
-        """Add what this node's slots have lost to its report, given the members and boots to which it has links."""
-        return report
 
     def keys_report(self) -> ReportKeys | None:
         """Return the command that records the stores with their first keys, if there are any."""

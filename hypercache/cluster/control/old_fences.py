@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from hypercache.cluster_state.state import ControlState, Member
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.replication.ring_view import RingView
-    from hypercache.replication.sync.groups import SyncGroups
+    from hypercache.replication.takeover.waiting_slots import WaitingSlots
     from hypercache.ring import View
 
 _UNRECORDED_PROMISE_SECONDS: Final = 2.5
@@ -77,7 +77,7 @@ class OldFences:
         self,
         control: ControlPlane,
         ring: RingView,
-        groups: SyncGroups,
+        slots: WaitingSlots,
         *,
         link_to: Callable[[int], PeerLink | None],
         clock: IReactorTime,
@@ -85,7 +85,7 @@ class OldFences:
     ) -> None:
         self._control = control
         self._ring = ring
-        self._groups = groups
+        self._slots = slots
         self._link_to = link_to
         self._clock = clock
         self._wall = wall
@@ -104,9 +104,9 @@ class OldFences:
             self._promised_at = inf
         if epoch is not None:
             self._confirm_fences(epoch)
-        if self._groups.held_stores and not self._unfenced():
-            self._groups.held_stores = frozenset()
-            self._groups.publish()
+        if self._slots.held_stores and not self._unfenced():
+            self._slots.held_stores = frozenset()
+            self._slots.publish()
 
     def _unfenced(self) -> list[Member]:
         return [each for each in self._control.state.members.values() if each.unfenced_since]
@@ -164,11 +164,11 @@ class OldFences:
 
     def _hold_gained_stores(self, old: View, new: View) -> None:
         """Hold this primary's unsharded stores, unless it has served them all before. One command may reach several."""
-        groups = self._groups
+        slots = self._slots
         stores = _unsharded_stores_of(new) if self._unfenced() else frozenset()
-        served = _unsharded_stores_of(old) - groups.held_stores if new.version <= old.version + 1 else frozenset()
-        has_gained = any(name not in served or groups.of(name).handover.awaited for name in stores)
-        groups.held_stores = stores if has_gained else frozenset()
+        served = _unsharded_stores_of(old) - slots.held_stores if new.version <= old.version + 1 else frozenset()
+        has_gained = any(name not in served or name in slots.pending for name in stores)
+        slots.held_stores = stores if has_gained else frozenset()
 
 
 def _unsharded_stores_of(ring: View) -> frozenset[str]:

@@ -27,6 +27,7 @@ from hypercache.cluster_state.commands import (
     Command,
     FoundCluster,
     MemberLevel,
+    ReportCopies,
     ReportDatabases,
     ReportPlugins,
     ReportTimeouts,
@@ -339,7 +340,7 @@ class Reconciler:
 
         In order: a late replica; its timeouts; its address for Redis Cluster clients and its zone,
         which must precede its slots; its configured weight, sharding and databases; its store plug-ins; that it has closed its
-        clients, if it is leaving; whether it is in sync; the stores with keys; and the age of its snapshot.
+        clients, if it is leaving; its copies; whether it is in sync; the stores with keys; and the age of its snapshot.
         """
         own = self._own().founder
         known = state.members.get(own.node_id)
@@ -362,6 +363,8 @@ class Reconciler:
             return ReportPlugins(own.node_id, self._plugins)
         if _is_draining(state, known) and self.is_drained():
             return SetMemberState(own.node_id, MemberState.LEAVING, "it has closed its clients", MemberState.LEAVING, gone=True)
+        if known.is_alive and (copies := self._data.copies_report()) is not None:
+            return copies
         if not state.in_ring(own.node_id):
             return self._unsaved_report(state, known)
         if not self.is_fit():
@@ -374,7 +377,7 @@ class Reconciler:
             return self._in_sync_report(state, known)
         if not known.may_be_primary:
             return None
-        return self._data.empty_start() or self._data.keys_report() or self._unsaved_report(state, known)
+        return self._data.keys_report() or self._unsaved_report(state, known)
 
     def _has_successors(self, state: ControlState) -> bool:
         """Return True if a reachable member is in sync. The leader first gets time to record the failures of an outage.
@@ -402,10 +405,9 @@ class Reconciler:
         running = list((boots | {each.node_id: each.boot for each in self._linked_members()}).items())
         # In a large cluster, a node can be in sync before it has links to the members with which it shares no slot.
         unconfirmed = data.neighbors_among(unconfirmed_sources(state, running))
-        report = MemberLevel(
+        return MemberLevel(
             known.node_id, known.boot, data_since=data.data_since(), unconfirmed=unconfirmed, version=state.ring_version
         )
-        return data.with_loss_findings(report, running)
 
     def _waits_for_indexes(self, state: ControlState, known: Member) -> bool:
         """Return whether to leave this node's slots with their acting primaries, which is safe only while all others are well."""
@@ -489,7 +491,7 @@ class Reconciler:
 
     def _on_outcome(self, command: Command, outcome: Outcome) -> None:
         """Propose the next update about this node now, if it must not wait for a heartbeat."""
-        is_urgent = outcome.ok and isinstance(command, ReportTimeouts)
+        is_urgent = outcome.ok and isinstance(command, ReportTimeouts | ReportCopies)
         if is_urgent or was_overtaken(command, outcome):
             self.propose_own_update()
 

@@ -9,7 +9,7 @@ if TYPE_CHECKING:
     from typing import Protocol
 
     from hypercache.cluster.clients.barrier import ClusterBarrier
-    from hypercache.replication.sync.groups import SyncGroups
+    from hypercache.replication.takeover.waiting_slots import WaitingSlots
     from hypercache.resp import ServerContext
     from hypercache.serving import Serving
 
@@ -19,15 +19,15 @@ if TYPE_CHECKING:
         halted: str
 
 
-def gate_slots(serving: Serving, groups: SyncGroups) -> None:
+def gate_slots(serving: Serving, slots: WaitingSlots) -> None:
     """Take the slots of ``quorum`` and ``async`` stores from the engines, so that the router holds or refuses their commands."""
 
     def apply(_: Event) -> None:
         must_hold = serving.decide(StoreKind.RING, Request.READ).verdict is not Verdict.SERVE
-        if must_hold and not groups.holding:
-            groups.hold()
-        elif groups.holding and not must_hold:
-            groups.release()
+        if must_hold and not slots.holding:
+            slots.hold()
+        elif slots.holding and not must_hold:
+            slots.release()
 
     serving.changed.subscribe(apply)
 

@@ -109,9 +109,7 @@ cdef class Engine:
     cdef bytes replica_map
     cdef const uint8_t* replica_slots
     # The further inputs of `replica_slots`, and the values for which it is valid (`replica_reads.pxi`).
-    cdef object inbound, copies, halted
-    cdef int64_t torn_changes
-    cdef bint is_settled
+    cdef object halted
 
     def __cinit__(self, SharedState core, session, other, parser, size_t replies_max):
         if core is None:

@@ -6,11 +6,7 @@
 
 cdef inline bint has_replica_changed(Engine engine) except -1:
     """Return whether an input of `Engine.replica_slots` has changed, other than the ring."""
-    if engine.router.halted is not engine.halted:
-        return True
-    return engine.inbound is not None and (
-        <int64_t>engine.inbound.torn_changes != engine.torn_changes or <bint>engine.copies.is_settled != engine.is_settled
-    )
+    return engine.router.halted is not engine.halted
 
 
 cdef int refresh_replica_slots(Engine engine) except -1:
@@ -19,9 +15,6 @@ cdef int refresh_replica_slots(Engine engine) except -1:
     if not engine.readonly:
         return 0
     engine.halted = engine.router.halted
-    engine.inbound, engine.copies = engine.router.consistency_inputs or (None, None)
-    if engine.inbound is not None:
-        engine.torn_changes, engine.is_settled = engine.inbound.torn_changes, engine.copies.is_settled
     engine.replica_map = engine.router.replica_slots(engine.store)
     if engine.replica_map is not None:
         engine.replica_slots = <const uint8_t*>PyBytes_AS_STRING(engine.replica_map)

@@ -27,7 +27,7 @@ WORK: Final = {
     "backup": "resp.snapshots store.rdb_snapshot",
     "replication": "replication values._decoded_ahead",
     "repair": "replication.sync",
-    "handover": "replication.sync.handover replication.sync.handover_source replication.sync.failover",
+    "handover": "replication.takeover",
     "slot-table": "ring replication.ring_view",
     "raft": "raft raft_driver raft_stores persistence.raft",
     "cluster-state": "cluster cluster_state",

@@ -125,9 +125,7 @@ class FullReplicas:
         if evicted:
             self._replicator.request_acks()
             feeds = self._replicator.feeds.items()
-            self._evicted_at[report.store] = {
-                member: feed.queued_position for member, feed in feeds if isinstance(feed, UnitFeed) and feed.sends_units
-            }
+            self._evicted_at[report.store] = {member: feed.queued_position for member, feed in feeds if isinstance(feed, UnitFeed)}
         return MemoryReportResponse(evicted, idle_ms)
 
     def _evict(self, node_id: int, report: MemoryReport, stores: list[Store], size: int) -> int:
@@ -154,7 +152,6 @@ class FullReplicas:
 
     def _slots_for(self, node_id: int, report: MemoryReport, store: Store) -> bytes | bytearray:
         """Return 1 for each slot of a store in which this node may evict for a report."""
-        # During a handover, an eviction could remove a key that the old primary has just made persistent.
-        if report.store not in ("", store.name) or store.log is not None or self._anti_entropy.awaited(store.name):
+        if report.store not in ("", store.name) or store.log is not None:
             return _NO_SLOTS
         return self._replicator.remote_eviction.shared_with(node_id, store)

@@ -65,7 +65,7 @@ class OutboundFeeds:
         self._is_stopped = False
         placement.keyspace.created.subscribe(self._store_created)
         placement.ring.changing.subscribe(self._ring_changed)
-        placement.groups.changed.subscribe(self._check_soon)
+        placement.waiting_slots.changed.subscribe(self._check_soon)
 
     def __iter__(self) -> Iterator[OutboundFeed]:
         return iter(list(self._feeds.values()))

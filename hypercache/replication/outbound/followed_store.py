@@ -96,7 +96,7 @@ class FollowedStore:
             raise FeedError("slots have moved twice in a short time")
         if gained:
             former = placement.former_primaries(old, self.name, gained)
-            self._gains.append(_Gain(ring_version, gained, former, placement.groups.given_up))
+            self._gains.append(_Gain(ring_version, gained, former, placement.waiting_slots.given_up))
             self._follow_slots()
         if lost:
             self._losses.append((ring_version, lost))
@@ -118,7 +118,7 @@ class FollowedStore:
         """Claim the slots whose handover has ended."""
         moves, waiting = [], []
         for gain in self._gains:
-            if gain.given_up != self._placement.groups.given_up:
+            if gain.given_up != self._placement.waiting_slots.given_up:
                 raise FeedError("a primary has not handed its slots over in time")
             unserved = self._placement.unserved(self.name, gain.slots)
             if served := without(gain.slots, unserved):

@@ -31,7 +31,7 @@ class Placement:
     def __init__(self, keyspace: Keyspace, ring: RingView, replication: Replication, replicas: int) -> None:
         self.keyspace = keyspace
         self.ring = ring
-        self.groups = replication.groups
+        self.waiting_slots = replication.slots
         self._changes = replication.changes
         self._replicas = replicas
         self._journaling = _Journaling()
@@ -67,7 +67,7 @@ class Placement:
 
     def unserved(self, name: str, slots: int) -> int:
         """Return those of some assigned slots whose commands wait here, because their data may be incomplete."""
-        waiting = self.groups.waiting_of(name)
+        waiting = self.waiting_slots.waiting_of(name)
         return slots & (int.from_bytes(waiting or b"") | self.ring.view.awaiting_slots(name))
 
     def former_primaries(self, old: View, name: str, slots: int) -> dict[int, int | None]:

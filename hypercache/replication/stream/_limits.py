@@ -14,13 +14,13 @@ REPLICATION_PUT_OFF_MAX_COUNT: Final = 4096
 # If at least this many keys are queued, their records are sent in batches of up to this many records.
 REPLICATION_RUN_MIN_COUNT: Final = 2
 REPLICATION_RUN_COUNT: Final = 128
-# Beyond this many parts of a unit, a replica that is catching up gets the changes singly.
-UNIT_PARTS_MAX_COUNT: Final = 8192
-# The same for the keys that it has missed, because a unit is encoded in one step.
-UNIT_KEYS_MAX_COUNT: Final = 8192
-# How often a replica may refuse a unit of several stores before they are sent singly.
+# The most keys, and about the most bytes, in a unit for a replica that no commit waits for.
+PARTIAL_UNIT_KEYS_COUNT: Final = 4096
+PARTIAL_UNIT_BYTES: Final = 4 * MIB
+# The keys that one part of a unit tells a replica to forget.
+FORGET_KEYS_COUNT: Final = 1024
+# After a replica has refused a unit this often, the keys of large transactions count in full towards the limit of its outbox.
 UNIT_REFUSALS_MAX_COUNT: Final = 4
-
 UNIT_BACKLOG_MAX_BYTES: Final = 8 * MIB
 """Units that a node keeps because another replica may lack them, for all senders together. Beyond it, the oldest are dropped."""
 
@@ -36,6 +36,3 @@ ASSUMED_BASE_MIN_BYTES: Final = 512 << 10
 # link keeps its entry at least.
 BEGUN_MEMBERS_MAX_COUNT: Final = 128
 BEGUN_FORGET_SECONDS: Final = 3600.0
-
-# The keys that a replica lists between two units while it copies slots for a plan. With more, it is torn in all slots.
-COPIED_KEYS_MAX_COUNT: Final = 65_536

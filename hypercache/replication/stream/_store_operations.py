@@ -40,21 +40,14 @@ class StoreOperations:
         self._peer_of = peer_of
         self._replicas_of = replicas_of
 
-    def floors_for(self, node_id: int, stores: Iterable[Store], *, with_all_keys: bool) -> dict[str, Store]:
-        """Return those of some stores whose floors a member gets, by name.
+    def shared_floors(self, stores: Iterable[Store]) -> dict[str, Store]:
+        """Return, by name, those of some stores whose floor counts wherever it comes from (`is_shared_floor`)."""
+        return {each.name: each for each in stores if self.is_shared_floor(each)}
 
-        Without the records above it, the floor of a swap would empty a replica. So only replicas send it, to or from the primary.
-        Only replicas learn that the flush of an unsharded store was discarded, so no other node passes that on either.
-        """
-
-        def may_send(store: Store) -> bool:
-            view, count = self._ring.view.of(store.name), self._replicas_of(store)
-            if not is_swap_floor(store.floor):
-                return not view.unsharded or bool(view.has(count))
-            has_primary = not view.unsharded or view.primaries_by(count)[0] in (view.own_id, node_id)
-            return bool(view.slots_of(count)) and (has_primary or with_all_keys)
-
-        return {each.name: each for each in stores if may_send(each)}
+    def is_shared_floor(self, store: Store) -> bool:
+        """Return whether a store's floor is the flush of a sharded store. No one primary could discard it, so all pass it on."""
+        is_flush = store.floor > store.creation_floor and not is_swap_floor(store.floor)
+        return is_flush and not self._ring.view.of(store.name).unsharded
 
     def queue_floor(self, store: Store) -> None:
         """Queue a store's floor for all members. The queued keys stay, because the floor of a cluster may be older than they."""

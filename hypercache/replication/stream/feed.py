@@ -33,7 +33,6 @@ from hypercache.wire.messages import GenericError, ReplicateResponse
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
 
-    from hypercache.changes.record_batches import Keys
     from hypercache.replication.stream.backfill import Backfill
     from hypercache.wire.extension import Trace
     from hypercache.wire.parts import Payload
@@ -71,12 +70,11 @@ class Feed:
         writer: numbers the requests and adds them to the window.
         window: the requests in flight.
         rejected: by store, the keys that the peer lacks because it has refused them for good.
-        overflowed: the outbox overflowed, so an extended peer needs a sync. Anti-entropy resets it.
+        overflowed: the outbox overflowed, so an extended peer lacks changes until it has compared its copies.
         wants_acks: whether a caller is waiting for acks.
         refused: number of messages that the peer answered with an error.
         failures: number of messages that the peer may not have applied.
         incomplete_flushes: number of flushes with too many keys to send a base peer a deletion for each.
-        checks_keys: whether the ring has changed since keys were queued, so that each needs `Recipient.needs_key`.
     """
 
     def __init__(
@@ -97,7 +95,6 @@ class Feed:
         self.refused = self.failures = 0
         self.rejected: dict[str, set[bytes]] = {}
         self.incomplete_flushes = 0
-        self.checks_keys = False
         self.wants_acks = False
         self.window: SendWindow[Sent] = SendWindow(window_count, window_bytes)
         self.writer = RequestWriter(self.framer, self.window)
@@ -268,9 +265,7 @@ class Feed:
             self._background.copy.begin(stores)
         frames: list[Payload] = []
         # Background traffic is interleaved with single-key messages, so it rules out batches.
-        use_batches = (
-            self.extended and self._may_batch() and not self.writer.traced.traces and not (background and self.has_background)
-        )
+        use_batches = self.extended and not self.writer.traced.traces and not (background and self.has_background)
         use_batches = use_batches and self.writer.batches_fit
         # Limit the keys to what one call would send individually, and the requests to the reserved numbers.
         remaining = REPLICATION_SLICE_COUNT
@@ -293,8 +288,7 @@ class Feed:
             popped = self.outbox.pop() or self._flush_deletions.pop()
             if popped is not None:
                 name, key, change = popped
-                if not self.checks_keys or self.recipient.needs_key(name, key):
-                    self.writer.write_key(stores[name], key, change, now_ms, frames)
+                self.writer.write_key(stores[name], key, change, now_ms, frames)
             elif not (background and self._add_background(stores, now_ms, frames)):
                 break
         return frames
@@ -340,15 +334,8 @@ class Feed:
         popped = self.outbox.pop_batch(max_count)
         assert popped is not None
         name, keys = popped
-        self.writer.write_batch(stores[name], self._needed(name, keys) if self.checks_keys else keys, now_ms, frames)
+        self.writer.write_batch(stores[name], keys, now_ms, frames)
         return len(keys)
-
-    def _may_batch(self) -> bool:
-        return not self.checks_keys
-
-    def _needed(self, name: str, keys: Keys) -> Keys:
-        """Return those keys that the peer needs under the current ring."""
-        return [each for each in keys if self.recipient.needs_key(name, each[0])]
 
     # Responses
 

@@ -20,7 +20,7 @@ from hypercache.wire import Operation
 from hypercache.wire.messages import DONE, ReplicateData, ReplicateResponse, SlotRecords
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Sequence
 
     from hypercache.net.peers.factory import PeerContext
     from hypercache.net.peers.protocol import PeerLink
@@ -39,11 +39,11 @@ _AWAITED_PART_MIN_BYTES: Final = 32 * KIB
 """A larger part may have been frozen or fragmented. The rest of its unit then waits for its ack."""
 
 
-class FailoverFilter(Protocol):
-    """Screens the changes of members that have failed (`hypercache.replication.sync.failover.Failover`)."""
+class ChangeFilter(Protocol):
+    """Decides which changes of a member are applied (`hypercache.replication.sync.gate.Gate`)."""
 
-    def accepts_unit(self, link: PeerLink, parts: Iterable[Part]) -> bool:
-        """Return False if a unit must be refused."""
+    def refusal(self, link: PeerLink, head: UnitHead, epoch: int | None, parts: Sequence[Part]) -> ReplicateResponse | None:
+        """Return the refusal of a unit, or None if it may be applied."""
 
     def accepts_single(self, link: PeerLink, message: ReplicateData, stamp: int) -> bool:
         """Return False if a change outside a unit must be refused."""
@@ -58,7 +58,7 @@ class ReplicateHandler(ReplicationFastPath):
         synced: called with the size of each backfill record, that is, each record that arrives on a stream.
         joint: batches acks; None to answer each request individually.
         inbound: the state of the members' units; None if this node takes no units.
-        gate: decides which changes of failed members are accepted; None to accept all.
+        gate: decides which changes are accepted; None to accept all.
         sync: makes all changes so far durable (`LocalLog.sync`); None if acks do not wait for the disk.
     """
 
@@ -72,7 +72,7 @@ class ReplicateHandler(ReplicationFastPath):
         synced: Callable[[int], None] | None = None,
         joint: BatchedAcks | None = None,
         inbound: InboundStreams | None = None,
-        gate: FailoverFilter | None = None,
+        gate: ChangeFilter | None = None,
         sync: Sync | None = None,
     ) -> None:
         # A storage node passes a different applier, and has no stores for the compiled core to write to.
@@ -125,7 +125,8 @@ class ReplicateHandler(ReplicationFastPath):
             response = self._applier.apply_records(SlotRecords.decode_payload(batch), now_ms, first, reserved=True)
         except MalformedMessageError:
             response = REFUSED
-        stream.torn = response is not DONE
+        if response is not DONE:
+            stream.abandon_unit()
         return response is DONE
 
     def handle(self, context: PeerContext, message: ReplicateData) -> _Response | None:
@@ -194,11 +195,8 @@ class ReplicateHandler(ReplicationFastPath):
         extension, link = context.extension, context.link
         if not link.member or extension is None or not (extension.stamp or message.operation == _RECORDS):
             return self._outside(context, message)
-        if stream is not None and self._inbound is not None:
-            if self._gate is not None and not self._gate.accepts_single(link, message, extension.stamp):
-                return RETRY_LATER
-            stream.torn = True
-            self._inbound.outside_unit(link.node_id)
+        if stream is not None and self._gate is not None and not self._gate.accepts_single(link, message, extension.stamp):
+            return RETRY_LATER
         return self._apply(message, extension, context.now_ms)
 
     def _commit(
@@ -213,20 +211,23 @@ class ReplicateHandler(ReplicationFastPath):
         except MalformedMessageError:
             return REFUSED
         parts = stream.pop_parts(head, extension.exchange)
-        if parts is None or not stream.is_next(head, link.boot):
+        if parts is None or (head.previous and not stream.is_next(head, link.boot)):
             return RETRY_LATER
         if message.value:
             parts.append(Part(ReplicateData(_RECORDS, 0, message.store, b"", message.value), extension))
-        if self._gate is not None and not self._gate.accepts_unit(link, parts):
+        epoch = None if extension.more is None else extension.more.view
+        if self._gate is not None and (refusal := self._gate.refusal(link, head, epoch, parts)) is not None:
+            return refusal
+        if not stream.is_next(head, link.boot):
             return RETRY_LATER
         response = check_unit(applier, parts, context.now_ms)
         if response is not DONE:
             return response
         response = apply_unit(applier, parts, context.now_ms)
         if response is DONE:
-            stream.applied_parts(head, link.boot, parts, extension.exchange)
+            stream.applied_parts(head, link.boot, parts)
         else:
-            stream.torn = True
+            stream.abandon_unit()
         return response
 
 

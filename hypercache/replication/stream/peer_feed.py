@@ -126,11 +126,11 @@ class PeerFeed:
             return False
         stream = self._stream_for(link) if feed.has_background else None
         more = False
-        if isinstance(feed, UnitFeed) and feed.sends_units:
+        if isinstance(feed, UnitFeed):
             if positions is not None:
-                self._send_unit(link, feed, stores, now_ms, positions)
+                more = self._send_unit(link, feed, stores, now_ms, positions)
             if stream is None:
-                more = self._send_background_inline(link, stores, now_ms)
+                more |= self._send_background_inline(link, stores, now_ms)
         elif feed.can_send_changes or feed.retry_at_ms or (feed.can_send_background and stream is None):
             first = link.factory.numbers.take(REPLICATION_SLICE_COUNT + 1)
             payloads = feed.produce(stores, now_ms, first, background=stream is None)
@@ -157,7 +157,8 @@ class PeerFeed:
 
     def _send_unit(
         self, link: PeerLink, feed: UnitFeed, stores: Mapping[str, Store], now_ms: int, positions: tuple[int, int]
-    ) -> None:
+    ) -> bool:
+        """Send the next requests of a unit. Returns True if another unit could follow immediately."""
         reserve = link.factory.numbers.take
         first, payloads = feed.next_unit(now_ms, *positions, reserve)
         if payloads:
@@ -166,8 +167,7 @@ class PeerFeed:
             number = reserve(1)
             if prompt := feed.next_prompt(stores, number):
                 self._send_requests(link, number, prompt)
-        if not feed.sends_units:
-            self._schedule_flush()
+        return bool(payloads and feed.outbox.count) and link.writable and feed.window.is_open
 
     @property
     def is_steady(self) -> bool:
@@ -297,7 +297,7 @@ class AckWatch:
         feed = peer.feed
         # The unit that will have the queued changes. On a slow link the queue is never empty.
         self._position = 0
-        if follows_position and feed.outbox.count and isinstance(feed, UnitFeed) and feed.sends_units:
+        if follows_position and feed.outbox.count and isinstance(feed, UnitFeed):
             self._position = feed.queued_position
 
     def is_in_sync(self) -> bool:

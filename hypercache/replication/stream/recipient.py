@@ -1,32 +1,21 @@
 """The interface through which a feed asks about its peer."""
 
-from typing import TYPE_CHECKING, Protocol
-
-if TYPE_CHECKING:
-    from collections.abc import Collection
+from typing import Protocol
 
 
 class Recipient(Protocol):
     """The peer of a feed, as the rest of this node sees it."""
 
-    def needs_key(self, store: str, key: bytes) -> bool:
-        """Return whether it still needs a key that was queued under an earlier ring."""
-        ...
-
-    def needed_slots(self, store: str) -> int:
-        """Return a slot set in which `needs_key` holds for all keys of a unit. It only saves checking a backlog key by key."""
-        ...
-
-    def related_keys(self, store: str, keys: Collection[bytes]) -> list[bytes]:
-        """Return the keys that a new primary may have written together with some that were queued under an earlier ring."""
+    def epoch(self) -> int:
+        """Return the epoch of the changes that are queued for it (`hypercache.replication.stream.epochs`)."""
         ...
 
     def needs_whole_units(self) -> bool:
-        """Return whether it is connected, may be promoted and accepts units of any size."""
+        """Return whether it is connected, and commits wait for it."""
         ...
 
-    def is_resyncing(self) -> bool:
-        """Return whether anti-entropy is sending it the changes that an overflow dropped."""
+    def on_closed(self) -> None:
+        """Handle its refusal of a unit whose epoch it has closed."""
         ...
 
     def reference_to(self, value: bytes) -> bytes | None:
@@ -41,25 +30,16 @@ class Recipient(Protocol):
 class NullRecipient:
     """A `Recipient` about which nothing is known."""
 
-    def needs_key(self, store: str, key: bytes) -> bool:
-        """Return True."""
-        return True
-
-    def needed_slots(self, store: str) -> int:
-        """Return no slots."""
+    def epoch(self) -> int:
+        """Return 0."""
         return 0
-
-    def related_keys(self, store: str, keys: Collection[bytes]) -> list[bytes]:
-        """Return no keys."""
-        return []
 
     def needs_whole_units(self) -> bool:
         """Return False."""
         return False
 
-    def is_resyncing(self) -> bool:
-        """Return False."""
-        return False
+    def on_closed(self) -> None:
+        """Do nothing."""
 
     def reference_to(self, value: bytes) -> bytes | None:
         """Return None."""

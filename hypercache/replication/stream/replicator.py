@@ -5,6 +5,7 @@ members, the next follows after 2, 3 or 4 ms, and the store log waits as long. D
 Large values, traced changes, and the deadline changes of values of `UNIT_DEADLINE_ONLY_MIN_BYTES` have messages of their own.
 """
 
+import itertools
 import sys
 from functools import partial
 from itertools import chain
@@ -18,7 +19,7 @@ from zope.interface import implementer
 from hypercache._tasks import WorkQueue, scheduler_of
 from hypercache.changes.dispatcher import Sink
 from hypercache.changes.message_builder import deletion_of
-from hypercache.changes.outbox import Change, KeyBatch, Outbox
+from hypercache.changes.outbox import COPIED, Change, KeyBatch, Outbox
 from hypercache.changes.position import StreamPosition
 from hypercache.changes.stamps import ORIGIN_BITS, is_too_far_ahead, milliseconds_of, origin_of
 from hypercache.changes.traced_keys import TracedKeys
@@ -40,8 +41,9 @@ from hypercache.replication.stream.peer_feed import AckWatch, PeerFeed
 from hypercache.replication.stream.request_writer import Sent
 from hypercache.replication.stream.unit_feed import UnitFeed
 from hypercache.replication.write_history import failed_between
-from hypercache.slots import slot_of
-from hypercache.store._relocation import is_swap_floor
+from hypercache.ring import View
+from hypercache.slots import slot_of, without
+from hypercache.store.keyspace import store_name
 from hypercache.token_bucket import TokenBucket
 from hypercache.waiters import Waiters
 from hypercache.wire import Capability, NodeType
@@ -49,7 +51,7 @@ from hypercache.wire.extension import TraceLoopError
 from hypercache.wire.messages import ReplicateData
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Container, Iterable, Mapping, Sequence
+    from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 
     from twisted.internet.interfaces import IReactorTime
 
@@ -59,7 +61,7 @@ if TYPE_CHECKING:
     from hypercache.replication.stream.backfill import Backfill
     from hypercache.replication.stream.feed import Feed
     from hypercache.replication.stream.recipient import Recipient
-    from hypercache.ring import Replicas, View
+    from hypercache.ring import Replicas
     from hypercache.store import Keyspace, Store
     from hypercache.store._relocation import Move, Swap
     from hypercache.wire.extension import Trace
@@ -85,19 +87,12 @@ class Ring(Protocol):
         ...
 
 
-class Resync(Protocol):
-    """A running sync with a member (`hypercache.replication.sync.job.SyncJob`)."""
-
-    def abort(self) -> None:
-        """End it early."""
-
-
 @implementer(IReplicator, IPushProducer)
 class RingReplicator(Sink):
     """Sends changes to the members that hold their slots. A base peer holds no slots and gets all changes.
 
-    A member's feed is kept while it is offline, and its queued keys are sent as hints when it returns. If the feed overflows or the
-    member may have lost its data, `on_sync_needed` starts a sync.
+    A member's feed is kept while it is offline, and its queued keys are sent as hints when it returns. If the feed overflows, the
+    member must compare its copies before it is in sync again.
 
     Args:
         new_feed: creates a feed. Its first argument says whether the peer is extended.
@@ -109,12 +104,12 @@ class RingReplicator(Sink):
         traced: the changed keys that have a trace.
         met: called with a member's id when it connects, before anything is sent to it.
         linked: called next, with its link.
-        on_sync_needed: called with ``(node_id, known)`` if a member needs a sync. ``known`` is True if the member has not
-            restarted, so that only this node knows of the need.
-        on_link_lost: called with a member's id when its link is lost.
-        unlinked: further such callbacks.
-        unlinking: called before them, with the link.
-        resyncs: by member, the running jobs that the subscriber of `on_sync_needed` has started.
+        unlinked: called with a member's link when it is lost.
+        refused_as_closed: called with the id of a member that has closed the epoch of this node's units.
+        epoch: the oldest ring version in which this node may have made a change that is queued.
+        is_resigning: whether it has lost slots whose last writes are neither committed nor given up.
+        commit_position: returns the position up to which all awaited members have acknowledged their changes.
+        tokens: the source of `UnitFeed.token`.
         remote_eviction: evicts on behalf of members that are out of memory.
         progress: waits for conditions on the feeds, and for the end of a suspended script.
         lost_ms: when a ring member last went down or returned from a restart, in Unix milliseconds; 0 for never.
@@ -124,9 +119,6 @@ class RingReplicator(Sink):
         commits: learns the position of each write; None if no output waits for a commit.
         joining: the members that this node waits for although they are not marked as in sync yet.
         begun: the forwarded requests whose writes these units may have.
-        keeps_back: returns whether a member must not get a key that was queued under an earlier ring, in a unit or outside.
-        is_settled: returns True only if `keeps_back` holds for no key of a unit.
-        unsettled_keys: returns the keys of a member's latest units, which another replica may lack, by store.
     """
 
     def __init__(
@@ -141,22 +133,16 @@ class RingReplicator(Sink):
         replicas: int = REPLICAS_COUNT,
         skew_max_ms: int = _SKEW_MAX_MS,
         tracer: Tracer | None = None,
-        keeps_back: Callable[[int, Store, bytes, bool], bool] = lambda node_id, store, key, is_unit: False,
-        is_settled: Callable[[], bool] = lambda: False,
-        unsettled_keys: Callable[[int], Mapping[str, Collection[bytes]]] = lambda node_id: {},
     ) -> None:
         self.ring = ring
         self.tracer = tracer
         self.met: Listeners[[int]] = Listeners()
         self.linked: Listeners[[PeerLink]] = Listeners()
-        self.on_sync_needed: Listeners[[int, bool]] = Listeners()
-        self.on_link_lost: Listeners[[int]] = Listeners()
-        self.unlinked: Listeners[[int]] = Listeners()
-        self.unlinking: Listeners[[PeerLink]] = Listeners()
-        self.resyncs: dict[int, set[Resync]] = {}
-        self.keeps_back = keeps_back
-        self.is_settled = is_settled
-        self.unsettled_keys = unsettled_keys
+        self.unlinked: Listeners[[PeerLink]] = Listeners()
+        self.refused_as_closed: Listeners[[int]] = Listeners()
+        self.epoch = ring.view.version
+        self.is_resigning = False
+        self.commit_position: Callable[[], int] = int
         self._keyspace = keyspace
         self.changes = changes
         self._clock = clock
@@ -165,13 +151,10 @@ class RingReplicator(Sink):
         self._replicas = replicas
         self._skew_max_ms = skew_max_ms
         self._peers: dict[int, PeerFeed] = {}
-        # The members whose queued keys may be missing here because this node has dropped their slot.
-        self._queued_before_drop: set[int] = set()
         self._retry: Any = None
         self._encoder = WorkQueue(scheduler_of(clock), "replication")
         self.progress = Waiters(clock)
         self._active = False
-        self._is_in_sync = False  # as of the last ring change
         self.lost_ms = 0
         self.lost_at: dict[int, int] = {}
         self.lost: Listeners[[int, View, int]] = Listeners()
@@ -182,6 +165,7 @@ class RingReplicator(Sink):
         self._collected: list[_Collected] = []
         # Positions start at the time, so that those of two boots differ.
         self.position = StreamPosition(self._now_ms() * _POSITIONS_PER_MS)
+        self.tokens = itertools.count(self.position.last)
         self.commits: _compiled.Commits | None = None
         self.joining: set[int] = set()
         self.begun = BegunRequests()
@@ -189,6 +173,7 @@ class RingReplicator(Sink):
         self._settled_position = 0
         self._assumed_bases = AssumedBases(self._now_ms())
         self._swap_floor = 0  # of the last local swap. It does not have the id of this node
+        self._taken_floors: dict[str, int] = {}  # by store, the last floor that a comparison has brought
         self._plans = PlanCache(ring, changes, self._peers, self.progress, self.replicas_of)
         self._operations = StoreOperations(ring, self._peers, self._peer_of, self.replicas_of)
         self._sender: Any = _compiled.ChangeSender(keyspace.stores, changes, self, self.traced, deletion_of, Change, KeyBatch, Sent)
@@ -208,14 +193,35 @@ class RingReplicator(Sink):
         """Return a store's replication factor."""
         return store.replicas or self._replicas or self.ring.view.table.length
 
+    def count_of(self, name: str) -> int:
+        """Like `replicas_of`, also for a numbered store that SELECT has yet to create."""
+        store = self._keyspace.stores.get(name)
+        return (0 if store is None else store.replicas) or self._replicas or self.ring.view.table.length
+
+    def placements(self, ring: View) -> dict[tuple[View, int], list[str]]:
+        """Return the stores that a member may have, by their view in a ring and their number of replicas."""
+        keyspace, found = self._keyspace, dict[tuple[View, int], list[str]]()
+        for name in dict.fromkeys((*map(store_name, range(keyspace.databases)), *keyspace.stores)):
+            if (store := keyspace.stores.get(name)) is None or store.log is None:
+                found.setdefault((ring.of(name), self.count_of(name)), []).append(name)
+        return found
+
+    def led_slots(self, ring: View) -> dict[str, int]:
+        """Return, by store, the slots whose data this node may change in a ring (`hypercache.slots.slots_in`)."""
+        found: dict[str, int] = {}
+        for (view, replicas), names in self.placements(ring).items():
+            found |= dict.fromkeys(names, view.led(replicas))
+        return found | {name: without(found[name], ring.awaiting_slots(name)) for name in ring.waits.keys() & found.keys()}
+
+    def has_written(self, name: str) -> bool:
+        """Return whether this node leads slots of a store that has data."""
+        store = self._keyspace.stores.get(name)
+        return store is not None and bool(self.led_slots(self.ring.view).get(name, 0) & store.nonempty_slots())
+
     def link_to(self, node_id: int) -> PeerLink | None:
         """Return the link to a member, or None while it is offline."""
         peer = self._peers.get(node_id)
         return peer.link if peer is not None else None
-
-    def is_resyncing(self, node_id: int) -> bool:
-        """Return whether the sync that `on_sync_needed` has started with a member is still running."""
-        return node_id in self.resyncs
 
     def activate(self) -> None:
         """Start journaling changes and deletions.
@@ -268,25 +274,20 @@ class RingReplicator(Sink):
         peer.boot = link.boot
         peer.follow(link)
         peer.feed.linked(restarted=not same)
-        peer.feed.send_floors(self.floors_for(peer.node_id))
-        self.confirm_in_sync(peer.node_id)
-        if not same or peer.feed.overflowed:
-            self.on_sync_needed(peer.node_id, same)
+        self._greet(peer)
 
     def link_down(self, link: PeerLink) -> None:
         """Keep a member's feed until it returns. A base peer's feed is dropped, since it gets a full copy then."""
         peer = self._peers.get(link.node_id)
         if peer is None or peer.link is not link:
             return
-        self.unlinking(link)
         self._plans.forget()
         peer.leave()
         peer.feed.unlinked()
         self.remote_eviction.forget(peer.node_id)
         if not peer.feed.extended or peer.node_id not in self.ring.view.other_nodes():
             del self._peers[peer.node_id]
-        self.on_link_lost(peer.node_id)
-        self.unlinked(peer.node_id)
+        self.unlinked(link)
         self.progress.check_soon()
 
     def link_moved(self, old: PeerLink, new: PeerLink) -> None:
@@ -336,7 +337,7 @@ class RingReplicator(Sink):
     def unit_feed(self, node_id: int) -> UnitFeed | None:
         """Return the feed of a member that may be promoted and gets whole units, otherwise None."""
         feed = self._promotable_feeds().get(node_id)
-        return feed if feed is not None and feed.sends_units and feed.recipient.needs_whole_units() else None
+        return feed if feed is not None and feed.recipient.needs_whole_units() else None
 
     def queued_positions(self) -> dict[int, int]:
         """Return, by member that may be promoted, the position that covers all changes so far (`UnitFeed.queued_position`)."""
@@ -421,12 +422,40 @@ class RingReplicator(Sink):
         self.poke()
         return True
 
-    def confirm_in_sync(self, node_id: int) -> None:
-        """Send a member a unit even if nothing changes. It counts as in sync with this node only after one."""
-        peer, committed = self._peers.get(node_id), self.ring.view
-        if peer is not None and committed.own_id in committed.live:
+    def _greet(self, peer: PeerFeed) -> None:
+        """Send a member the flushes that it may have missed, and a first unit on which the compiled core can build."""
+        view = self.ring.view
+        if view.own_id in view.live:
+            peer.feed.send_floors(self._operations.shared_floors(self._keyspace.stores.values()))
             peer.want_unit()
         self.poke()
+
+    def overwrite(self, name: str, keys: Iterable[bytes]) -> None:
+        """Make the next unit replace each replica's versions of some keys by those of this node, whatever their stamps."""
+        if name not in self._keyspace.stores:
+            return
+        self.queue_changes()
+        by_targets = _by_targets(self.ring.view.of(name), self.count_of(name), dict.fromkeys(keys, COPIED))
+        for targets, some in by_targets.items():
+            for node_id in targets:
+                if isinstance(feed := self._peer_of(node_id).feed, UnitFeed):
+                    feed.overwrite(name, some)
+
+    def restart_feeds(self, members: Iterable[int]) -> None:
+        """Send some members none of the changes so far (`UnitFeed.restart`)."""
+        self.queue_changes()
+        for peer in map(self._peers.__getitem__, members):
+            if isinstance(peer.feed, UnitFeed):
+                peer.feed.restart()
+                self._greet(peer)
+
+    def take_floor(self, store: Store, floor: int) -> None:
+        """Give a store the floor of another copy. Unless that is later, the store is emptied. No script may be suspended."""
+        self._taken_floors[store.name] = floor
+        if floor > store.floor:
+            store.apply_flush(floor)
+        else:
+            self.changes.reset(store, floor)
 
     def evict_for(self, node_id: int, store: str, count: int) -> None:
         """Evict ``count`` records of a store from a member's slots, because it had no memory for that many."""
@@ -443,21 +472,6 @@ class RingReplicator(Sink):
         own = sum(owned is None or owned[slot_of(key)] for key in keys)
         if own:
             self.evict_for(node_id, name, (own + 1) // 2)
-
-    def send_floors(self, node_id: int, *, with_all_keys: bool = False) -> None:
-        """Send a member the floors that it has not acknowledged yet. ``with_all_keys``: it also gets every key that it lacks."""
-        peer = self._peers.get(node_id)
-        if peer is not None and peer.feed.extended:
-            peer.feed.send_floors(self.floors_for(node_id, with_all_keys=with_all_keys))
-            self.poke()
-
-    def swap_floors_for(self, node_id: int) -> dict[str, int]:
-        """Return the floors of swaps among those that `send_floors` sends, by store."""
-        return {name: store.floor for name, store in self.floors_for(node_id).items() if is_swap_floor(store.floor)}
-
-    def floors_for(self, node_id: int, *, with_all_keys: bool = False) -> dict[str, Store]:
-        """Return the stores whose floors a member gets (`StoreOperations.floors_for`)."""
-        return self._operations.floors_for(node_id, self._keyspace.stores.values(), with_all_keys=with_all_keys)
 
     # Changes
 
@@ -560,75 +574,17 @@ class RingReplicator(Sink):
         position = self.position.last
         # Under load an older value is good enough: it only delays the trimming of the replicas' backlogs.
         if not (self._plans.by_store and position % _SETTLE_PERIOD):
-            self._settled_position = self._acknowledged(position)
+            self._settled_position = self.commit_position()
         self.position.last = self.position.covering = position + 1
         return position + 1, self._settled_position
 
-    def _acknowledged(self, position: int, omitted: Feed | None = None) -> int:
-        """Return how far the members in sync have acknowledged their changes, up to a position."""
-        live = self.ring.view.live | self.joining
-        feeds = [peer.feed for node_id, peer in self._peers.items() if node_id in live and peer.feed is not omitted]
-        lagging = [
-            each.window.last_confirmed for each in feeds if isinstance(each, UnitFeed) and each.was_linked and not each.is_confirmed
-        ]
-        return max(self._settled_position, min([position, *lagging]))
-
-    def _send_to(self, peer: PeerFeed, now_ms: int, positions: tuple[int, int] | None) -> bool:
-        """Call `PeerFeed.send`. A member whose backlog begins now must know that no other lacks earlier changes."""
-        feed, stores = peer.feed, self._keyspace.stores
-        if positions is None or not (isinstance(feed, UnitFeed) and feed.may_be_torn):
-            return peer.send(stores, now_ms, positions)
-        position = positions[0]
-        has_more = peer.send(stores, now_ms, (position, self._acknowledged(position - 1, feed)))
-        if feed.lacks_settled and feed.window.last_sent == position:
-            # A failover before `send_settled` would make the others step down.
-            for other in self._peers.values():
-                if other is not peer:
-                    other.request_acks()
-        return has_more
-
-    def send_settled(self) -> None:
-        """Send that position again once no member lacks a change. An idle stream has no later unit.
-
-        Call it periodically too, because the compiled core handles most acknowledgements.
-        """
-        last = self.position.last
-        for node_id, peer in self._peers.items():
-            feed = peer.feed
-            if isinstance(feed, UnitFeed) and feed.lacks_settled and peer.usable and self._acknowledged(last, feed) == last:
-                self.confirm_in_sync(node_id)
-
-    def dropped(self, store: Store) -> None:
-        """Note the members that have keys queued under an earlier ring (`Sink`)."""
-        self._queued_before_drop = {node_id for node_id, peer in self._peers.items() if peer.feed.checks_keys}
-
-    def forgot(self, store: Store, keys: Collection[bytes] | None) -> None:
-        """Keep the queued changes of those keys from being sent as deletions (`Sink`)."""
-        self._queue_collected()
-        self._plans.forget()
-        for feed in self.feeds.values():
-            feed.checks_keys |= feed.extended and not feed.is_in_sync
-            if keys is None:
-                feed.outbox.forget(store.name)
-
-    def forget_queued(self, stores: Collection[str]) -> None:
-        """Send no member the changes to some stores that it has yet to acknowledge."""
-        self.queue_changes()
-        for feed in self.feeds.values():
-            if isinstance(feed, UnitFeed):
-                feed.forget(stores)
-
-    def has_dropped_queued_keys(self, node_id: int) -> bool:
-        """Return whether this node has dropped a slot since keys were queued for a member."""
-        return node_id in self._queued_before_drop
-
     def flushing(self, store: Store) -> None:
         """Queue a deletion of each key for base peers, which do not support floors (`Sink`)."""
-        self.note_flush()
+        self.await_all_changes()
         self._queue_collected()
         self._operations.queue_deletions(store)
 
-    def note_flush(self) -> None:
+    def await_all_changes(self) -> None:
         """Make the reads of all `quorum` stores wait for the commit of the changes so far."""
         if self.commits is not None:
             self.commits.note_flush()
@@ -647,24 +603,22 @@ class RingReplicator(Sink):
             return True
         self._queue_collected()
         self._plans.forget()
-        self.note_flush()
+        self.await_all_changes()
         self._swap_floor, self.position.covering = swap.floor, self.position.last + 1
         return self._operations.queue_swap(swap)
 
     def flushed(self, store: Store, floor: int) -> None:
-        """Replicate a local flush. Remote flushes are replicated by their origin (`Sink`).
-
-        Each primary of a sharded `quorum` store replicates them too, because its replies must not reveal what a replica lacks.
-        """
+        """Replicate a local flush, and pass on that of a sharded store (`Sink`)."""
         self._queue_collected()
-        is_awaited = store.table.awaits_commit and floor > store.creation_floor and not self.ring.view.of(store.name).unsharded
-        if is_awaited or origin_of(floor) == self.ring.view.own_id or floor == self._swap_floor:
+        view = self.ring.view
+        is_local = floor == self._swap_floor or (origin_of(floor) == view.own_id and floor != self._taken_floors.get(store.name))
+        if is_local or (view.own_id in view.live and self._operations.is_shared_floor(store)):
             self.send_flush(store)
 
     def send_flush(self, store: Store) -> None:
         """Replicate a store's floor to all members."""
         self._queue_collected()
-        self.note_flush()
+        self.await_all_changes()
         self.position.covering = self.position.last + 1
         self._plans.forget()
         self._operations.queue_floor(store)
@@ -686,23 +640,16 @@ class RingReplicator(Sink):
         planned = self._plans.planned_members()
         for peer in [*self._peers.values()]:
             feed = peer.feed
-            if peer.link is None or (peer.node_id in planned and not feed.overflowed):
+            if peer.link is None or peer.node_id in planned:
                 continue
-            if feed.overflowed and feed.extended:
-                self.on_sync_needed(peer.node_id, True)
             if not feed.is_idle and peer.usable:
                 if feed.retry_at_ms > now_ms + REPLICATION_RETRY_MAX_MS:
                     # The wall clock has stepped back.
                     feed.retry_now(now_ms)
                 if positions is None and not is_suspended:
                     positions = self.next_round()
-                if self._send_to(peer, now_ms, positions):
+                if peer.send(self._keyspace.stores, now_ms, positions):
                     self._poke_for(peer.node_id)
-            elif feed.checks_keys and feed.is_in_sync:
-                feed.checks_keys = False
-                self._queued_before_drop.discard(peer.node_id)
-            if isinstance(feed, UnitFeed) and feed.resume_units():
-                self._poke_for(peer.node_id)
             if feed.retry_at_ms:
                 retry_at_ms = min(retry_at_ms or feed.retry_at_ms, feed.retry_at_ms)
         if self.remote_eviction.is_due:
@@ -724,7 +671,7 @@ class RingReplicator(Sink):
         self.lost(node_id, view, self.lost_ms)
 
     def _new_peer(self, node_id: int, *, extended: bool) -> PeerFeed:
-        feed = self._new_feed(extended, RingMember(self, self._keyspace, node_id, extended=extended))
+        feed = self._new_feed(extended, RingMember(self, node_id, extended=extended))
         flush, settled = partial(self._poke_for, node_id), partial(self._settled, node_id)
         return PeerFeed(
             node_id,
@@ -738,9 +685,8 @@ class RingReplicator(Sink):
 
     def _settled(self, node_id: int, feed: Feed) -> None:
         """Schedule a send after a success response, but only if it unblocks something: a dispatch costs more than a response."""
-        if feed.checks_keys or feed.overflowed or not feed.is_idle:
+        if not feed.is_idle:
             self._poke_for(node_id)
-        self.send_settled()
         self.progress.check_soon()
 
     def _peer_of(self, node_id: int) -> PeerFeed:
@@ -751,7 +697,6 @@ class RingReplicator(Sink):
         return peer
 
     def _ring_changed(self, old: View, new: View) -> None:
-        """Make the feeds recheck each queued key before sending it, since its slot may have moved."""
         held = set(new.other_nodes())
         for node_id in held.intersection(failed_between(old, new)):
             self._note_lost(node_id, old)
@@ -760,17 +705,14 @@ class RingReplicator(Sink):
                 continue
             if node_id not in held and peer.link is None:
                 del self._peers[node_id]
-            elif not peer.feed.is_in_sync:
-                peer.feed.checks_keys = True
-                # It may have refused changes because of the old ring. A failover or a promotion waits for those behind them.
-                peer.feed.retry_now(self._now_ms())
-        committed = self.ring.view
-        was_in_sync, self._is_in_sync = self._is_in_sync, committed.own_id in committed.live
-        if self._is_in_sync and not was_in_sync:
-            for node_id, peer in self._peers.items():
-                # Members refuse the changes of a failed node until it has caught up.
-                peer.feed.retry_now(self._now_ms())
-                self.confirm_in_sync(node_id)
+                continue
+            if node_id in new.live - old.live:
+                # It has compared its copies with those of all its sources.
+                peer.feed.overflowed = False
+            # It may have refused changes because of the old ring.
+            peer.feed.retry_now(self._now_ms())
+            if new.own_id in new.live - old.live:
+                self._greet(peer)
         self.poke()
 
     def _trace(self, store: Store, key: bytes, trace: Trace) -> None:

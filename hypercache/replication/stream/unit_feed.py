@@ -3,53 +3,40 @@
 A unit has every key that is queued, read between two commands, so it never has half a transaction. Each unit builds on the
 previous one. If one fails, the keys of all unacknowledged units are queued again, and the next unit includes them.
 
-A member that may be promoted gets units of any size. If a unit is impossible, the feed sends single changes. The member then
-counts as not in sync until the next unit.
-
-A unit is impossible after an outbox overflow, if the member keeps refusing one of several stores, and beyond `UNIT_MAX_BYTES` or
-the related counts for a member that is catching up. The metric ``hypercache_replication_unit_fallbacks_total`` counts these
-cases.
+A member that commits wait for gets whole units of any size. Any other is catching up, so its backlog leaves in parts.
 """
 
-import sys
 from collections import deque
-from enum import Enum, auto
 from typing import TYPE_CHECKING, Any
 
 from hypercache.changes._relocation_codec import Side
 from hypercache.changes.message_builder import EncodedRequest, FrozenPayload
 from hypercache.changes.outbox import COPIED, Change
 from hypercache.changes.units import PART, UNIT, UNIT_GAP_COUNT
-from hypercache.limits import UNIT_MAX_BYTES
 from hypercache.replication.stream._limits import (
-    UNIT_KEYS_MAX_COUNT,
-    UNIT_PARTS_MAX_COUNT,
+    PARTIAL_UNIT_BYTES,
+    PARTIAL_UNIT_KEYS_COUNT,
     UNIT_REFUSALS_MAX_COUNT,
     UNIT_RELOCATIONS_MAX_COUNT,
 )
 from hypercache.replication.stream._relocations import Relocations
+from hypercache.replication.stream.epochs import CLOSED
 from hypercache.replication.stream.feed import Feed, is_full, is_retryable, is_success
+from hypercache.replication.stream.flushes import FloorQueue
 from hypercache.replication.stream.outgoing_unit import OutgoingUnit
 from hypercache.replication.stream.retries import backoff_ms
-from hypercache.slots import ALL_SLOTS, SLOTS, slot_of
 from hypercache.wire.parts import needs_fragments
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Mapping
+    from collections.abc import Callable, Collection, Iterator, Mapping
 
     from hypercache.changes.record_batches import Keys
     from hypercache.replication.stream._begun_requests import BegunRequests
-    from hypercache.replication.stream.request_writer import Batch, Sent
+    from hypercache.replication.stream.request_writer import Batch
     from hypercache.store import Store
     from hypercache.store._relocation import Move, Swap
     from hypercache.wire import Message
     from hypercache.wire.parts import Payload
-
-
-class _Mode(Enum):
-    UNITS = auto()
-    SINGLE = auto()  # a unit is impossible
-    DRAINING = auto()  # the next unit waits for the responses to single changes, which may need a retry
 
 
 class UnitFeed(Feed):
@@ -58,23 +45,22 @@ class UnitFeed(Feed):
     Args:
         stores: the node's stores by name.
         begun: the forwarded requests that the node has begun.
+        tokens: yields numbers that no feed of this node, in any boot, has had.
 
     Attributes:
         was_linked: whether the member has had a link since this node started. Until then, its keys are only queued.
         frame_bytes: the largest payload that the link does not fragment.
-        fallbacks: how often a unit was impossible.
-        lacks_settled: whether the member's backlog may begin after the settled position that it has been sent.
+        token: changes whenever the feed drops changes (`hypercache.replication.sync.joining`).
     """
 
-    def __init__(self, stores: Mapping[str, Store], begun: BegunRequests, **options: Any) -> None:
+    def __init__(self, stores: Mapping[str, Store], begun: BegunRequests, tokens: Iterator[int], **options: Any) -> None:
         super().__init__(extended=True, **options)
         self.was_linked = False
         self.frame_bytes = self.framer.max_frame
-        self.fallbacks = 0
-        self.lacks_settled = False
+        self.token = next(tokens)
+        self._tokens = tokens
         self._stores = stores
         self._begun = begun
-        self._mode = _Mode.UNITS
         # Whether a unit is due even without changes.
         self._wants_unit = False
         # The unacknowledged units by position, except those of the compiled core, and the one that is partly sent.
@@ -86,37 +72,23 @@ class UnitFeed(Feed):
         self._failed_up_to = 0
         # After a refusal, when the next unit is due, in Unix milliseconds; otherwise 0.
         self._resume_ms = 0
-        self._relocations = Relocations()  # for the next unit
-
-    @property
-    def sends_units(self) -> bool:
-        """Whether changes leave through `next_unit` rather than `produce`."""
-        return self.was_linked and self._mode is not _Mode.SINGLE
+        # For the next unit:
+        self._relocations = Relocations()
+        self._overwritten: dict[str, set[bytes]] = {}
 
     @property
     def is_steady(self) -> bool:
-        """Whether nothing is queued, so that the compiled core may send the next unit."""
-        return self.was_linked and self._mode is _Mode.UNITS and self.is_idle and not self.checks_keys and not self._resume_ms
-
-    @property
-    def is_behind(self) -> bool:
-        """Whether the member may lack changes even after all requests in flight. Single changes count only with the next unit."""
-        return super().is_behind or self._mode is _Mode.SINGLE
+        """Whether nothing is queued, so that the compiled core may send the next unit. Its units must build on another."""
+        return bool(self.window.last_sent) and self.is_idle and not self._resume_ms
 
     @property
     def is_confirmed(self) -> bool:
         """Whether the member has acknowledged every change that was queued for it."""
-        is_acknowledged = self._last_with_changes <= self.window.last_confirmed
-        return is_acknowledged and self._mode is _Mode.UNITS and not (self.outbox.count or self.floors.queued)
-
-    @property
-    def may_be_torn(self) -> bool:
-        """Whether the next unit may be the member's first, or its first after changes outside a unit."""
-        return self._wants_unit or not self.window.last_sent
+        return self._last_with_changes <= self.window.last_confirmed and not (self.outbox.count or self.floors.queued)
 
     @property
     def _last_with_changes(self) -> int:
-        """Like `SendWindow.last_sent`, but without empty units. A member that lacks only those is not behind in a failover."""
+        """Like `SendWindow.last_sent`, but without empty units."""
         empty, before = self._last_empty
         return before if self.window.last_sent == empty else self.window.last_sent
 
@@ -124,8 +96,7 @@ class UnitFeed(Feed):
     def has_bulk(self) -> bool:
         """Whether so much is in transit that the member will lag for much longer than a round trip."""
         window = self.window
-        is_busy = self._sending is not None or not window.is_open or window.size >= window.max_bytes // 2
-        return is_busy and self._mode is _Mode.UNITS
+        return self._sending is not None or not window.is_open or window.size >= window.max_bytes // 2
 
     @property
     def unacknowledged_bytes(self) -> int:
@@ -140,7 +111,7 @@ class UnitFeed(Feed):
 
     def is_delivering(self, position: int) -> bool:
         """Return True if the member has not acknowledged a `queued_position` yet, and can be expected to. One refusal is normal."""
-        is_accepting = self.was_linked and self._mode is _Mode.UNITS and self.retries.attempts <= 1
+        is_accepting = self.was_linked and self.retries.attempts <= 1
         return is_accepting and self.window.last_confirmed < position and not self.is_in_sync
 
     @property
@@ -151,13 +122,13 @@ class UnitFeed(Feed):
     @property
     def has_changes(self) -> bool:
         """Whether changes are queued, or a unit is due or partly sent."""
-        is_due = bool(self._relocations.steps) or (self._wants_unit and self.sends_units)
+        is_due = bool(self._relocations.steps) or self._wants_unit
         return is_due or super().has_changes or self._sending is not None
 
     @property
     def takes_relocations(self) -> bool:
         """Whether the member can be expected to have what it was sent, and to accept the next unit."""
-        is_regular = self.was_linked and self._mode is _Mode.UNITS and not (self.overflowed or self.backs_off or self.checks_keys)
+        is_regular = self.was_linked and not (self.overflowed or self.backs_off or self._overwritten)
         return is_regular and len(self._relocations.steps) < UNIT_RELOCATIONS_MAX_COUNT and self.recipient.needs_whole_units()
 
     def changed(self, store: str, whole: Mapping[bytes, Change], deadlines: Mapping[bytes, Change] | None = None) -> None:
@@ -168,7 +139,7 @@ class UnitFeed(Feed):
         self, store: str, whole: Mapping[bytes, Change], deadlines: Mapping[bytes, Change] | None, *, discount: bool
     ) -> None:
         # The outbox of a member that keeps refusing units must not grow without limit.
-        discount = discount and self.sends_units and self.retries.attempts < UNIT_REFUSALS_MAX_COUNT
+        discount = discount and self.was_linked and self.retries.attempts < UNIT_REFUSALS_MAX_COUNT
         if not self.outbox.add(store, whole, deadlines, discount=discount):
             self.on_overflow()
 
@@ -213,7 +184,7 @@ class UnitFeed(Feed):
         swapped = {store for each in dropped for store in each.swapped if self._stores.get(store.name) is store}
         for store in sorted(swapped, key=lambda each: each.name):
             self.floors.add([store.name])
-            # After an overflow, anti-entropy sends the keys.
+            # After an overflow, a comparison sends the keys.
             if not self.overflowed:
                 self._queue(store.name, dict.fromkeys(store.keys(), COPIED), None, discount=True)
 
@@ -221,31 +192,22 @@ class UnitFeed(Feed):
         for name, key in relocations.placed:
             self.writer.versions.forget(name, key)
 
-    def resend(self, store: str, keys: Collection[bytes]) -> None:
-        """Queue the full records of keys, whatever the member has acknowledged."""
-        for key in keys:
-            self.writer.versions.forget(store, key)
+    def overwrite(self, store: str, keys: Collection[bytes]) -> None:
+        """Make the next unit replace the member's versions of some keys, whatever their stamps."""
+        self._overwritten.setdefault(store, set()).update(keys)
         self.outbox.add_copies(store, keys)
 
-    def forget(self, stores: Collection[str]) -> None:
-        """Drop the changes to some stores that are queued or in unacknowledged units."""
+    def restart(self) -> None:
+        """Drop all changes that the member has not acknowledged. It must compare its copies before it joins."""
         self._requeue()
-        for name in stores:
-            self.outbox.forget(name)
+        self.outbox.clear()
+        self.floors = FloorQueue()
+        self._overwritten, self._resume_ms, self.overflowed = {}, 0, False
+        self.token = next(self._tokens)
 
     def want_unit(self) -> None:
-        """Send a unit even if nothing changes, so that the member knows its position and that it is in sync."""
+        """Send a unit even if nothing changes."""
         self._wants_unit = self.was_linked
-
-    def resume_units(self, *, with_backlog: bool = False) -> bool:
-        """Return to units once the backlog is sent, or ``with_backlog`` as the first unit. Returns whether it did."""
-        if self._mode is not _Mode.SINGLE or self.overflowed or self.recipient.is_resyncing():
-            return False
-        if self.has_unsent and not with_backlog:
-            return False
-        self._mode = _Mode.DRAINING
-        self._wants_unit = self.wants_acks = True
-        return True
 
     def unlinked(self) -> None:
         """Handle the loss of the link (`Feed.unlinked`)."""
@@ -305,87 +267,48 @@ class UnitFeed(Feed):
         return first, frames
 
     def _may_begin(self, now_ms: int) -> bool:
-        if self._mode is _Mode.DRAINING:
-            if any(map(_is_single_change, self.window.requests.values())):
-                return False
-            self._mode = _Mode.SINGLE if self.retries.keys or self.retries.floors else _Mode.UNITS
         if self._resume_ms <= now_ms:
             self._resume_ms = 0
         is_due = bool(self.outbox.count or self.floors.queued or self._wants_unit or self._relocations.steps)
-        return is_due and self._mode is _Mode.UNITS and not self._resume_ms and self.window.is_open
+        return is_due and not self._resume_ms and self.window.is_open
 
     def _begin(self, now_ms: int, position: int, settled: int, reserve: Callable[[int], int]) -> None:
-        """Turn everything that is queued into a unit, or fall back to single changes if that is too large."""
+        """Turn what is queued into a unit."""
         stores = self._stores
-        if len(self.outbox) > UNIT_KEYS_MAX_COUNT and self.may_be_torn and not self.recipient.needs_whole_units():
-            self._fall_back()
-            return
-        if self.checks_keys or any(stores.get(each.name) is not each for each in self._relocations.stores):
+        if any(stores.get(each.name) is not each for each in self._relocations.stores):
             self.drop_relocations()
-            if self._mode is not _Mode.UNITS:
-                return
-        # The unit has the current records, so it needs the rest of the transactions that have written them.
-        for name in stores if self.checks_keys else ():
-            if (queued := self.outbox.keys_of(name)) and (related := self.recipient.related_keys(name, queued)):
-                self.outbox.add_copies(name, related)
-        relocations, self._relocations = self._relocations, Relocations()
-        max_bytes, max_parts = (
-            (sys.maxsize, sys.maxsize) if self.recipient.needs_whole_units() else (UNIT_MAX_BYTES, UNIT_PARTS_MAX_COUNT)
-        )
-        first = reserve(min(len(self.outbox), max_parts) + len(self.floors.queued) + len(relocations.steps) + UNIT_GAP_COUNT)
-        unit = OutgoingUnit(
-            position,
-            first,
-            {},
-            self.floors.pop_all(stores),
-            deque(),
-            max_bytes,
-            max_parts,
-            relocations=relocations,
-            begun=self._begun.encode(self.window.replies_sent, self.frame_bytes),
-        )
-        while (popped := self.outbox.pop_batch(len(self.outbox))) is not None:
-            name, keys = popped
-            if name in stores:
-                unit.keys.setdefault(name, []).extend(self._needed(name, keys) if self.checks_keys else keys)
-        self._units[position] = unit
-        if not unit.encode(self.writer, stores, now_ms, settled, self.frame_bytes):
-            self._put_back(self._units.pop(position))
-            self.drop_relocations(relocations)
-            self._fall_back()
-            return
+        unit = OutgoingUnit(position, 0, self._pop_keys(), self.floors.pop_all(stores), deque())
+        unit.relocations, self._relocations = self._relocations, Relocations()
+        unit.overwritten, self._overwritten = {name: keys for name, keys in self._overwritten.items() if name in stores}, {}
+        unit.begun = self._begun.encode(self.window.replies_sent, self.frame_bytes)
+        unit.first = reserve(unit.max_requests + UNIT_GAP_COUNT)
+        unit.encode(self.writer, stores, now_ms, settled, self.recipient.epoch(), self.frame_bytes)
         if not (unit.keys or unit.floors):
             self._last_empty = position, self._last_with_changes
-        if self.may_be_torn:
-            self.lacks_settled = settled < position - 1
-        self._sending, self.window.last_sent, self._wants_unit = unit, position, False
-        self.window.replies_sent = self._begun.replies.end
+        self._units[position] = self._sending = unit
+        self.window.last_sent, self.window.replies_sent, self._wants_unit = position, self._begun.replies.end, False
 
-    def _may_batch(self) -> bool:
-        """Return False if this node is not settled after a ring change. A member may then refuse some keys and take the others."""
-        return not self.checks_keys or any(map(self.recipient.needed_slots, self._stores))
-
-    def _needed(self, name: str, keys: Keys) -> Keys:
-        """Return those keys that the member needs under the current ring."""
-        slots = self.recipient.needed_slots(name)
-        if slots == ALL_SLOTS:
-            return keys
-        is_needed = slots.to_bytes(SLOTS)
-        return [each for each in keys if is_needed[slot_of(each[0])] or self.recipient.needs_key(name, each[0])]
-
-    def _fall_back(self) -> None:
-        if self.was_linked and self._mode is not _Mode.SINGLE:
-            self._mode = _Mode.SINGLE
-            self._resume_ms = 0
-            self.fallbacks += 1
-            self.drop_relocations()
+    def _pop_keys(self) -> dict[str, Keys]:
+        """Remove the keys of the next unit from the outbox, and return those of existing stores."""
+        outbox, stores, keys = self.outbox, self._stores, dict[str, list[tuple[bytes, Change]]]()
+        if self.recipient.needs_whole_units():
+            while (popped := outbox.pop_batch(len(outbox))) is not None:
+                keys.setdefault(popped[0], []).extend(popped[1])
+        else:
+            size = 0
+            for _ in range(PARTIAL_UNIT_KEYS_COUNT):
+                if size > PARTIAL_UNIT_BYTES or (single := outbox.pop()) is None:
+                    break
+                name, key, change = single
+                keys.setdefault(name, []).append((key, change))
+                size += stores[name].table.size_of(key) if name in stores else 0
+        return {name: some for name, some in keys.items() if name in stores}
 
     def on_overflow(self) -> None:
-        """Handle dropped changes (`Feed.on_overflow`). Without them, no unit is complete."""
+        """Handle dropped changes (`Feed.on_overflow`). The member must compare its copies."""
         super().on_overflow()
-        self._fall_back()
-        if self._sending is not None:
-            self._requeue()
+        self.token = next(self._tokens)
+        self.drop_relocations()
 
     # Responses
 
@@ -395,8 +318,7 @@ class UnitFeed(Feed):
         if sent.operation not in (UNIT, PART):
             retries = self.retries.attempts
             super().acknowledged(number)
-            if self.sends_units:
-                self.retries.attempts = retries
+            self.retries.attempts = retries
             return
         self.window.pop(number)
         if sent.operation == UNIT and sent.stamp > self._failed_up_to:
@@ -418,16 +340,15 @@ class UnitFeed(Feed):
             self._requeue()
             self._refused(response, keys, now_ms)
         self.window.pop(number)
+        if response == CLOSED:
+            self.recipient.on_closed()
 
     def _refused(self, response: Message | None, keys: Mapping[str, Batch], now_ms: int) -> None:
-        """Decide how and when to send the changes of a failed unit again."""
+        """Decide when to send the changes of a failed unit again."""
         if is_full(response):
             self._report_full(keys)
-        # One store that the member cannot accept must not keep it from getting the others.
-        blocks_others = self.retries.attempts >= UNIT_REFUSALS_MAX_COUNT and response is not None and len(keys) > 1
-        if blocks_others or not (response is None or is_retryable(response)):
-            self._fall_back()
-        elif self.sends_units and (self.retries.attempts or is_full(response)):
+        self.refused += not (response is None or is_retryable(response))
+        if self.retries.attempts or is_full(response):
             # The first retry is immediate: most often the member lacked the base of a delta, and now gets the full value.
             self._resume_ms = now_ms + backoff_ms(self.retries.attempts - 1)
         self.retries.attempts += 1
@@ -445,6 +366,7 @@ class UnitFeed(Feed):
         in_flight = self.window.requests.values()
         compiled = [each for each in in_flight if each.operation == UNIT and each.batch and each.stamp > self._failed_up_to]
         self._failed_up_to, self.window.last_sent = max(self._failed_up_to, self.window.last_sent), 0
+        self._last_empty = 0, 0
         self.window.replies_sent = 0
         if units or compiled:
             self.failures += 1
@@ -465,14 +387,11 @@ class UnitFeed(Feed):
 
     def _put_back(self, unit: OutgoingUnit) -> None:
         self.floors.add(unit.floors)
+        for name, overwritten in unit.overwritten.items():
+            self._overwritten.setdefault(name, set()).update(overwritten)
         for name, keys in unit.keys.items():
             self._put_back_keys(name, keys)
 
     def _put_back_keys(self, name: str, keys: Batch) -> None:
         whole = {key: Change(0, change.stamp, change.floor) if change.follows else change for key, change in keys}
         self._queue(name, whole, None, discount=True)
-
-
-def _is_single_change(sent: Sent) -> bool:
-    """Return True unless a request belongs to a unit or a backfill, or only asks for acks."""
-    return sent.operation not in (UNIT, PART) and sent.backfill is None and bool(sent.stamp or sent.batch)

@@ -23,11 +23,8 @@ ANTI_ENTROPY_MESSAGE_BYTES: Final = 48 * KIB
 ANTI_ENTROPY_WANTED_MAX_COUNT: Final = 65_536
 ANTI_ENTROPY_DIFFERING_MAX_COUNT: Final = 256
 
+ANTI_ENTROPY_RETRY_FIRST_SECONDS: Final = 0.2
 ANTI_ENTROPY_RETRY_MAX_SECONDS: Final = 5.0
-HANDOVER_RETRY_SECONDS: Final = 0.02
-# After a primary has failed: the timeout of one request between its replicas, and how long one tries to send another what it lacks.
-FAILOVER_MAX_SECONDS: Final = 3.0
-FAILOVER_SUPPLY_SECONDS: Final = 1.0
 # How often background repair checks for due work, and its pause between two steps.
 REPAIR_LOOK_SECONDS: Final = 0.25
 REPAIR_TICK_SECONDS: Final = 0.025
@@ -46,13 +43,10 @@ REPAIR_STRIKES_COUNT: Final = 8
 # After a ring change or a sync, a node waits this long to report that it has no former slots. It exceeds PLAN_REPORT_SECONDS.
 FORMER_SLOTS_SECONDS: Final = 5.0
 
-# A successor waits this many times the lease of a failed primary, which tolerates clock rates within 4 % of the true rate.
-LEASE_MARGIN: Final = 1.1
-
 # A primary waits for a joining replica once that has at most so many keys queued, or else after this time.
 JOIN_BACKLOG_MAX_COUNT: Final = 8192
 JOIN_DRAIN_SECONDS: Final = 2.0
-# The outbox of a replica that asks to join may be so many times as large, to outlast the sync that repairs its last overflow.
+# The outbox of a replica that asks to join may be so many times as large, to outlast the comparison after its last overflow.
 JOIN_OUTBOX_FACTOR: Final = 16
 # After a joining replica was late, a primary lets it join again only after a pause, which doubles up to the limit.
 JOIN_PAUSE_FIRST_SECONDS: Final = 2.0

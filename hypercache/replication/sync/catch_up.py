@@ -1,312 +1,332 @@
-"""Catch-up: syncs the slots that this node needs before it may be their primary, after a start or in a rebalancing plan.
+"""The replica's side of joining: it replaces its copies by those of their sources (docs/internals/replication.md, "Joining").
 
-A returning node receives writes, but is not a primary until it is in sync (consistency.md, rule 6). It gets the missing records
-from each slot's acting primary, through `hypercache.replication.sync.anti_entropy`. From then on it receives every change, so slots
-whose primary it later becomes are handed over without another comparison (`hypercache.replication.sync.handover`).
+A node does so for the slots that it holds while it is not in sync, and for those that a plan gives it. A slot's *source* is its
+primary or, after an election, the winner. With each source, in each ring version:
 
-If no replica of a slot is in sync, the acting primary may be empty. The slot is then compared with every reachable replica.
+1. It gets the source's token and floors (`hypercache.replication.sync.joining`).
+2. It compares the slots that it has not compared under that token. The source sends it all changes meanwhile.
+3. When all comparisons have ended, it asks the source to wait for it.
 
-A node that has failed also compares the slots that it no longer holds. Once it is in sync, its stale writes would be merged.
+A source whose own copy has no standing, as in the files of an earlier release, first merges the copies of the other holders.
 """
 
-from functools import reduce
+from functools import partial, reduce
 from operator import or_
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
+import msgspec
+
+from hypercache.cluster_state.state import Claim
 from hypercache.listeners import Listeners
-from hypercache.replication._limits import ANTI_ENTROPY_RETRY_FIRST_SECONDS
-from hypercache.ring import NO_NODE, moved_slots
-from hypercache.slots import first_of, without
+from hypercache.releases import WAITING_SLOTS_LEVEL
+from hypercache.replication._requests import Requests
+from hypercache.replication.sync.job import SyncJob
+from hypercache.replication.sync.joining import Opening
+from hypercache.ring import NO_NODE
+from hypercache.slots import ALL_SLOTS, without
+from hypercache.wire.messages import AwaitReplica, AwaitResponse
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from twisted.internet.interfaces import IReactorTime
-
-    from hypercache.replication.stream.replicator import Ring
+    from hypercache.cluster_state.state import ControlState
+    from hypercache.net.peers.protocol import PeerLink
+    from hypercache.replication.stream.epochs import Epochs
+    from hypercache.replication.stream.inbound import InboundStreams
     from hypercache.replication.sync.anti_entropy import AntiEntropy
-    from hypercache.replication.sync.job import SyncJob
+    from hypercache.replication.sync.standings import Standings
     from hypercache.ring import View
+    from hypercache.store import Store
 
-_SLOTS_PER_BATCH: Final = 4096
-"""Slots per sync job. The whole job is repeated if its source disconnects."""
+_OPENING: Final = msgspec.msgpack.Decoder(Opening)
+
+type _Slots = dict[str, int]
+"""Slot sets by store (`hypercache.slots.slots_in`)."""
 
 
-class _Inputs(NamedTuple):
-    """The inputs of the last check."""
+class _Source(msgspec.Struct):
+    """What this node takes from one member."""
 
-    view: View
-    syncing: bool
-    unsynced: frozenset[int]  # other nodes that are up but not in sync
-    former: int  # the slots that this node had before it failed, and no longer holds
-
-    def is_as(self, other: _Inputs) -> bool:
-        """Return True if nothing relevant to catch-up has changed."""
-        view, before = self.view, other.view
-        return (
-            (self.syncing, self.unsynced, self.former) == (other.syncing, other.unsynced, other.former)
-            and view.live == before.live
-            and (view.table, view.pending) == (before.table, before.pending)
-            and not moved_slots(before, view)
-        )
-
-    def ends_outage(self, before: _Inputs) -> bool:
-        """Return True if the node has just learned that it was marked down."""
-        return self.view.own_id in before.view.syncing - self.view.syncing
+    slots: _Slots  # all that it takes
+    merges: bool = False  # whether it keeps its own versions if they are later
+    missing: _Slots = {}  # those that are not compared yet
+    token: int = 0
+    job: SyncJob | None = None
+    # In the current ring version:
+    is_open: bool = False  # whether the member has given the token
+    is_asked: bool = False  # whether this node has asked it to wait
+    is_waiting: bool = False  # whether it does
+    is_spoiled: bool = False  # whether `Standings.spoil` was called for the slots
 
 
 class CatchUp:
-    """Tracks and syncs the slots of this node that are not in sync yet.
-
-    Args:
-        stores: returns the stores that ``ring`` places.
-        has_failed: returns whether this node may have stale writes.
-        unmet: returns the slots whose copies here do not follow their primaries. They are compared even if this node is in sync.
-        unready: returns the slots that must not be compared with a member yet.
+    """Brings this node's copies in sync. ``is_current`` returns whether the ring has this boot of the node.
 
     Attributes:
-        on_in_sync: called when this node has caught up after its start.
-        on_complete: called when a sync has left no slot missing.
+        progressed: called when `is_complete` or the result of `join` may have become true.
     """
 
     def __init__(
         self,
-        ring: Ring,
         anti_entropy: AntiEntropy,
+        inbound: InboundStreams,
+        epochs: Epochs,
+        standings: Standings,
         *,
-        clock: IReactorTime,
-        stores: Callable[[], list[str]],
-        has_failed: Callable[[], bool] = bool,
-        unmet: Callable[[], int] = lambda: 0,
-        unready: Callable[[int], int] = lambda node_id: 0,
+        state: Callable[[], ControlState],
+        is_current: Callable[[], bool],
     ) -> None:
-        self.on_in_sync: Listeners[[]] = Listeners()
-        self.on_complete: Listeners[[]] = Listeners()
-        self._stores = stores
-        self._has_failed = has_failed
-        self._unmet = unmet
-        self._unready = unready
-        self._ring = ring
+        self.progressed: Listeners[[]] = Listeners()
+        self.is_running = False
         self._anti_entropy = anti_entropy
-        self._clock = clock
-        self._started = False
-        self._syncing = False
-        # All slot sets here are bit sets (`hypercache.slots.slots_in`). These are the slots that a plan gives this node, as a
-        # replica or as the primary.
-        self._gained = 0
-        # By number of replicas, the slots that it holds or is about to hold.
-        self._kept: dict[int, int] = {}
-        self._inputs: _Inputs | None = None
-        # By source: the slots still to compare with it, and those of them that are being compared.
-        self._missing: dict[int, int] = {}
-        self._in_flight: dict[int, int] = {}
-        self._jobs: dict[int, SyncJob] = {}  # the comparisons, by source
-        # By node: the slots synced with it since this node got them. `NO_NODE` has the slots without another replica.
-        self._in_sync: dict[int, int] = {}
-        # The slots of which no replica is in sync.
-        self._orphans = 0
+        self._replicator = anti_entropy.replicator
+        self._inbound = inbound
+        self._epochs = epochs
+        self._standings = standings
+        self._state = state
+        self._is_current = is_current
+        self._view: View | None = None  # the one that `_sources` is for
+        self._sources: dict[int, _Source] = {}
+        self._undecided = 0  # the slots for which this node must wait until they have a source
+        self._merged: dict[int, _Slots] = {}  # by member, what the last merges have covered, until this node is in sync
+        self._lacks_memory = False
         self._records_before = self._bytes_before = 0
-        self._reported = False
-        self._timer: Any = None
-        ring.changed.subscribe(self._ring_changed)
+        self._requests = Requests(self._replicator, anti_entropy.clock)
+        self._replicator.ring.changed.subscribe(lambda old, new: self.refresh())
 
     def start(self) -> None:
         """Start catching up. The ring may still be unknown."""
-        self._started = True
-        self._refresh(self._ring.view)
+        self.is_running = True
+        self.refresh()
 
     def stop(self) -> None:
         """Stop catching up."""
-        self._started = False
-        if self._timer is not None and self._timer.active():
-            self._timer.cancel()
+        self.is_running, self._view = False, None
+        self._abort()
 
-    def absorb(self, other: CatchUp) -> None:
-        """Take over the stores of another catch-up on the same ring. A slot stays in sync only if it is in both."""
-        for source, slots in other._missing.items():
-            self._add_missing(source, slots)
-        self._in_sync = {node_id: slots & other._in_sync.get(node_id, 0) for node_id, slots in self._in_sync.items()}
-        # The running jobs do not compare those stores.
-        self._in_flight = dict.fromkeys(self._in_flight, 0)
-
-    def recheck(self) -> None:
-        """Apply a change in the results of ``unmet`` or ``unready``."""
-        if self._started and without(self._unmet(), self.missing):
-            self._refresh(self._ring.view)
-        elif self._missing:
-            self._request_missing()
+    # Progress
 
     @property
-    def is_in_sync(self) -> bool:
-        """Whether this boot has all data that the active ring assigns to it."""
-        return self._started and (not self._syncing or not any(without(slots, self._gained) for slots in self._missing.values()))
+    def is_current(self) -> bool:
+        """Whether it is running, and has applied the ring."""
+        return self._view is self._replicator.ring.view
 
     @property
-    def missing(self) -> int:
-        """The slots that are not yet in sync, as a bit set."""
-        return reduce(or_, self._missing.values(), 0)
+    def is_complete(self) -> bool:
+        """Whether this node has compared all that the ring assigns to it."""
+        return self.is_current and not self.behind
 
     @property
     def behind(self) -> int:
-        """Number of slots not yet in sync."""
-        return self.missing.bit_count()
+        """Number of slots that are not compared yet in some store."""
+        return _union(self._undecided, *(slots for each in self._sources.values() for slots in each.missing.values())).bit_count()
 
     @property
-    def planned(self) -> int:
-        """The slots that this node must sync before a plan ends, as a bit set."""
-        # The end of a plan marks a node that returns to the ring as in sync.
-        former = self._inputs.former if self._inputs is not None else 0
-        return self._gained | former | self._moved_up(self._ring.view, self._unmet())
-
-    def slots_synced_with(self, node_id: int) -> int:
-        """Return the slots fully synced from a member while it was their primary. All later changes were replicated here."""
-        return self._in_sync.get(node_id, 0)
+    def is_merging(self) -> bool:
+        """Whether this node has yet to merge the copies of other holders into its own."""
+        return any(each.merges and any(each.missing.values()) for each in self._sources.values())
 
     def progress(self) -> tuple[int, int, int, int]:
-        """Return the progress on a plan's slots: (slots in sync, total slots, records so far, bytes so far)."""
-        anti_entropy, planned = self._anti_entropy, self.planned
-        return (
-            without(planned, self.missing).bit_count(),
-            planned.bit_count(),
-            anti_entropy.records - self._records_before,
-            anti_entropy.pace.spent_bytes - self._bytes_before,
-        )
+        """Return the slots that are compared, all slots to compare, and the records and bytes that this has taken so far."""
+        total = _union(self._undecided, *(slots for each in self._sources.values() for slots in each.slots.values())).bit_count()
+        anti_entropy = self._anti_entropy
+        records, size = anti_entropy.records - self._records_before, anti_entropy.pace.spent_bytes - self._bytes_before
+        return total - self.behind, total, records, size
 
-    # Internals
+    def join(self) -> bool:
+        """Return whether this node is complete and all its sources wait for it. If only the former is true, ask them to."""
+        if not self.is_complete:
+            return False
+        sources = {node_id: each for node_id, each in self._sources.items() if not each.merges}
+        for node_id, source in sources.items():
+            if source.is_open and not source.is_asked:
+                source.is_asked = True
+                self._requests.repeat(node_id, AwaitReplica(source.token, False), partial(self._on_response, node_id))
+        return all(each.is_waiting for each in sources.values())
 
-    def _moved_up(self, view: View, unmet: int) -> int:
-        """Return the slots that a plan gives this node only in the stores with fewer replicas, by moving it up in their lists."""
-        slots = reduce(or_, (without(view.slots_of(count), view.has(count)) for count in range(1, view.table.length)), 0)
-        return slots & unmet
+    # The sources
 
-    def _ring_changed(self, old: View, new: View) -> None:
-        if self._started:
-            self._refresh(new)
-
-    def _refresh(self, view: View) -> None:
-        """Recompute the missing slots for a view and request them."""
-        # A node that was declared down must catch up even before the cluster marks it as up again.
-        link_to = self._anti_entropy.replicator.link_to
-        syncing = view.own_id not in view.live
-        # A node that is linked again counts before the cluster has marked it as up.
-        unsynced = frozenset(node for node in set(view.other_nodes()) - view.live if node in view.syncing or link_to(node))
-        inputs = _Inputs(view, syncing, unsynced, self._former_slots(view))
-        before, self._inputs = self._inputs, inputs
-        has_failed_again = syncing and before is not None and inputs.ends_outage(before)
-        unmet = self._unmet()
-        if before is not None and inputs.is_as(before) and not (has_failed_again or without(unmet, self.missing)):
-            self._request_missing()
+    def refresh(self) -> None:
+        """Follow the ring. What this node has compared with a member stays valid while that member is the source."""
+        view, before = self._replicator.ring.view, self._view
+        if not (self.is_running and self._is_current()) or view is before:
             return
-        for job in self._jobs.values():
-            job.retry_soon()
-        length = view.table.length
-        held, kept = view.has(length), {count: view.slots_of(count) for count in range(1, length + 1)}
-        gained = without(view.slots_of(length), held) | view.slots_to_own(length)
-        # A slot misses changes while this node does not keep it, in any store.
-        lost = reduce(or_, (self._kept.get(count, 0) ^ kept.get(count, 0) for count in {*self._kept, *kept}), 0)
-        self._kept = kept
-        orphans = view.served_by(view.syncing | {NO_NODE})
-        # A replica that got in sync meanwhile may have received more since this node compared with it. If it has restarted, its
-        # disk may have writes that it never sent to the new replicas of a plan.
-        self._forget_moved(before, inputs, lost | without(self._orphans & (self.missing | gained), orphans))
-        self._orphans = orphans
-        in_sync = self._in_sync
-        if has_failed_again:
-            self._in_flight = dict.fromkeys(self._in_flight, 0)
-        if has_failed_again or (syncing and not self._syncing):
-            # This node may have missed changes, also to the slots that it has received for a plan.
-            in_sync.clear()
-            self._reported = False
-        if gained != self._gained:
+        self._abort()
+        self._view, self._requests = view, Requests(self._replicator, self._anti_entropy.clock)
+        self._standings.follow_ring(view)
+        earlier = self._sources if before is not None and view.version <= before.version + 1 else {}
+        if not earlier:
             self._records_before, self._bytes_before = self._anti_entropy.records, self._anti_entropy.pace.spent_bytes
-        self._gained = gained
-        self._syncing = syncing
-        wanted = gained | self._moved_up(view, unmet) | (held | inputs.former if syncing else 0)
-        for node_id in in_sync if unmet else ():
-            in_sync[node_id] = without(in_sync[node_id], unmet)
-        missing = without(wanted, orphans)
-        for slots in in_sync.values():
-            missing = without(missing, slots)
-        self._missing = self._by_source(view, missing)
-        # No other replica is up, so no node has more data.
-        in_sync[NO_NODE] = in_sync.get(NO_NODE, 0) | self._missing.pop(NO_NODE, 0)
-        for node_id in sorted(unsynced) if wanted & orphans else ():
-            slots = without(wanted & orphans & view.shared_with(node_id, length), in_sync.get(node_id, 0))
-            # Only the primary merges copies.
-            self._add_missing(node_id, slots & view.served_by((node_id, view.own_id)))
-        for node_id, slots in view.by_primary(unmet).items() if unmet else ():
-            # The copies may not have seen this ring yet.
-            self._add_missing(node_id, 0 if node_id in (NO_NODE, view.own_id) else slots)
-        self._request_missing()
+        self._find_sources(view)
+        for node_id, source in self._sources.items():
+            source.missing = dict(source.slots)
+            if (old := earlier.get(node_id)) is not None and old.merges == source.merges:
+                source.token = old.token
+                for name in source.missing.keys() & old.slots.keys():
+                    source.missing[name] = without(source.missing[name], without(old.slots[name], old.missing[name]))
+            self._open(node_id)
+        self._lacks_memory &= bool(self._sources)
+        self._screen()
+        if self.is_complete:
+            self._anti_entropy.clock.callLater(0, self.progressed)
 
-    def _add_missing(self, source: int, slots: int) -> None:
-        if slots:
-            self._missing[source] = self._missing.get(source, 0) | slots
+    def _find_sources(self, ring: View) -> None:
+        own, state = ring.own_id, self._state()
+        self._sources, self._undecided = {}, 0
+        merged: dict[int, _Slots] = {}
+        for (view, count), names in self._replicator.placements(ring).items():
+            held = view.has(count)
+            # A holder gets its mark first, because its slots may not be served without it.
+            wanted = without(view.slots_of(count), held) if own in ring.live or not state.in_ring(own) else held
+            by_primary = view.by_primary(wanted, count) if wanted else {}
+            for name in names if wanted else ():
+                waiting, winners = ring.awaiting_slots(name) & wanted, ring.winners.get(name, {})
+                found = {node_id: without(slots, waiting) for node_id, slots in by_primary.items()}
+                for node_id, slots in winners.items():
+                    found[node_id] = found.get(node_id, 0) | slots & wanted
+                skipped = ring.stalled_slots(name) & held
+                self._undecided |= without(waiting, _union(ring.stalled_slots(name), *winners.values()))
+                if skipped and own not in ring.live:
+                    self._standings.spoil(name, skipped)
+                if own not in ring.live:
+                    for node_id, slots in self._holders_to_merge(ring, name, count, found.get(own, 0)).items():
+                        merged.setdefault(node_id, {})[name] = slots
+                for node_id, slots in found.items():
+                    if slots and node_id not in (own, NO_NODE):
+                        self._sources.setdefault(node_id, _Source({})).slots[name] = slots
+        if own in ring.live:
+            self._merged = {}
+        if merged and merged != self._merged:
+            # They precede all else. A member may be waiting for them, while this node waits for that member.
+            self._sources = {node_id: _Source(slots, merges=True) for node_id, slots in merged.items()}
 
-    def _former_slots(self, view: View) -> int:
-        """Return the slots that may have stale writes, and that this node neither holds nor is about to hold."""
-        if not self._has_failed():
-            return 0
-        return without(reduce(or_, map(self._anti_entropy.slots_of, self._stores()), 0), view.slots_of(view.table.length))
+    def _holders_to_merge(self, ring: View, name: str, count: int, own_slots: int) -> dict[int, int]:
+        """Return, by other holder, the slots whose source is this node although no standing says that it has all their writes."""
+        won, state = ring.winners.get(name, {}).get(ring.own_id, 0), self._state()
+        dated = _union(*(slots for rank, slots in self._standings.of(name, won) if rank.claim is not Claim.UNDATED))
+        slots = without(own_slots, dated)
+        # Below that level, nothing else keeps a slot from being served without a holder that is down.
+        holders = ring.syncing if state.feature_level >= WAITING_SLOTS_LEVEL else state.members.keys()
+        table = ring.of(name).table
+        others = sorted(holders - {ring.own_id}) if slots else ()
+        return {node_id: some for node_id in others if (some := slots & table.slots_with(node_id, count))}
 
-    def _forget_moved(self, before: _Inputs | None, now: _Inputs, lost: int) -> None:
-        """Invalidate the sync of slots with a new primary, which may have more data, and of dropped slots, which missed changes."""
-        moved = 0 if before is None else moved_slots(before.view, now.view)
-        for source in self._in_flight:
-            # If a plan is aborted and restarted, a comparison for the previous plan may still be running.
-            self._in_flight[source] = without(self._in_flight[source], moved | lost)
-        for node_id, slots in self._in_sync.items():
-            # Slots for which that node is still, or again, the primary stay in sync.
-            invalid = slots & moved and without(slots & moved, now.view.served_by((node_id,)))
-            if invalid:
-                # If this node is the primary, or there is none, no other node has more data.
-                invalid = without(invalid, now.view.served_by((NO_NODE, now.view.own_id)))
-            self._in_sync[node_id] = without(slots, invalid | lost)
-
-    def _by_source(self, view: View, slots: int) -> dict[int, int]:
-        """Group slots by the node that has their complete data."""
-        found = view.by_primary(slots)
-        if own := found.pop(view.own_id, 0):
-            found[NO_NODE] = found.get(NO_NODE, 0) | own
-        return found
-
-    def _request_missing(self) -> None:
-        """Start one sync job for the missing slots with each acting primary."""
-        if self._timer is not None and self._timer.active():
-            self._timer.cancel()
-        self._timer = None
-        if not self._started:
-            return
-        for source, slots in self._missing.items():
-            if source not in self._in_flight and self._anti_entropy.replicator.link_to(source) is not None:
-                some = first_of(without(slots, self._unready(source)), _SLOTS_PER_BATCH)
-                if some:
-                    self._in_flight[source] = some
-                    self._jobs[source] = self._anti_entropy.sync(source, some, self._job_done, stores=self._stores())
-        if self._missing:
-            # Retry sources that are offline or whose job failed.
-            self._timer = self._clock.callLater(ANTI_ENTROPY_RETRY_FIRST_SECONDS, self._retry)
-        elif self._syncing and any(self._kept.values()) and not self._reported:
-            self._reported = True
-            self.on_in_sync()
-
-    def _retry(self) -> None:
-        # A node that is no longer a slot's primary refuses this node's records of it, so such a job would retry for good.
-        for source, job in list(self._jobs.items()):
-            if job.has_retried and without(job.slot_set, self._missing.get(source, 0)):
+    def _abort(self) -> None:
+        self._requests.cancel()
+        for source in self._sources.values():
+            job, source.job = source.job, None
+            if job is not None:
                 job.abort()
-        self._refresh(self._ring.view)
 
-    def _job_done(self, job: SyncJob, in_sync: bool) -> None:
-        source = job.node_id
-        self._jobs.pop(source, None)
-        requested = without(self._in_flight.pop(source, 0), self._unmet())
-        missing = self._missing.get(source, 0)
-        if in_sync and missing:
-            self._in_sync[source] = self._in_sync.get(source, 0) | missing & requested
-            self._missing[source] = without(missing, requested)
-            if not self._missing[source]:
-                del self._missing[source]
-            self._request_missing()
-            if not self._missing:
-                self.on_complete()
+    # The steps
+
+    def _open(self, node_id: int) -> None:
+        source = self._sources[node_id]
+        source.is_open = source.is_asked = source.is_waiting = False
+        self._requests.repeat(node_id, AwaitReplica(0, source.merges), partial(self._on_response, node_id))
+
+    def _on_response(self, node_id: int, response: object) -> bool:
+        if not isinstance(response, AwaitResponse) or self._replicator.changes.script_suspended():
+            return False
+        source, view = self._sources[node_id], self._replicator.ring.view
+        if not response.opening:
+            source.is_waiting = True
+            self._inbound.of_member(node_id).settle(response.committed)
+            if view.own_id not in view.live:
+                self._standings.follow_primary(source.slots, view.version)
+            self._screen()
+            self.progressed()
+            return True
+        if response.token != source.token:
+            source.token, source.missing = response.token, dict(source.slots)
+        source.is_open, source.is_asked = True, False
+        opening = _OPENING.decode(response.opening)
+        for member, epoch in opening.closed.items():
+            if member != view.own_id:
+                self._epochs.close(member, epoch)
+        for name in source.slots:
+            self._take_floor(node_id, name, int.from_bytes(opening.floors.get(name, b"")))
+        changing = partial(self.spoil, node_id)
+        source.job = SyncJob(self._anti_entropy, node_id, source.missing, changing, self._on_compared, merges=source.merges)
+        return True
+
+    def _take_floor(self, node_id: int, name: str, floor: int) -> None:
+        """Take a source's floor. A later one of this node is a flush that no primary has got, and is discarded."""
+        store, source = self._anti_entropy.keyspace.by_name(name, create=bool(floor)), self._sources[node_id]
+        if store is None or floor == store.floor:
+            return
+        if floor > store.floor or not (source.merges or self._has_valid_slots(store)):
+            self.spoil(node_id)
+            if floor < store.floor:
+                self._restart(name)
+            self._replicator.take_floor(store, floor)
+
+    def _has_valid_slots(self, store: Store) -> bool:
+        """Return whether this node has slots of a store that it takes from no source. Its floor then counts for all slots."""
+        ring = self._replicator.ring.view
+        taken = _union(*(each.slots.get(store.name, 0) for each in self._sources.values()))
+        return bool(without(ring.of(store.name).has(self._replicator.replicas_of(store)), taken))
+
+    def _restart(self, name: str) -> None:
+        """Compare all slots of a store again, because it is about to be emptied."""
+        self._standings.spoil(name, ALL_SLOTS)
+        for node_id, source in self._sources.items():
+            if name in source.slots and source.missing[name] != source.slots[name]:
+                source.missing[name] = source.slots[name]
+                if source.job is not None:
+                    source.job.abort()
+                elif source.is_open and source.is_asked:
+                    self._open(node_id)
+
+    def _on_compared(self, job: SyncJob, has_succeeded: bool) -> None:
+        source = self._sources.get(job.node_id)
+        if source is None or source.job is not job:
+            return
+        source.job = None
+        if not has_succeeded:
+            self._open(job.node_id)
+        elif source.merges and not self.is_merging:
+            self._merged, self._view = {node_id: each.slots for node_id, each in self._sources.items()}, None
+            self.refresh()
+        elif self.is_complete:
+            self.progressed()
+
+    # Changes that arrive
+
+    def spoil(self, node_id: int) -> None:
+        """Record that this node is about to take changes from a member, after which its copies may not be whole."""
+        source, view = self._sources.get(node_id), self._replicator.ring.view
+        if source is not None and not (source.is_spoiled or source.is_waiting or view.own_id in view.live):
+            source.is_spoiled = True
+            for name, slots in source.slots.items():
+                self._standings.spoil(name, slots, save=False)
+            self._standings.save()
+            self._screen()
+
+    def _screen(self) -> None:
+        """Keep the compiled core from applying the units that need `spoil`."""
+        view = self._replicator.ring.view
+        due = {node_id for node_id, each in self._sources.items() if not (each.is_spoiled or each.is_waiting)}
+        for node_id in due | self._inbound.by_node.keys():
+            self._inbound.of_member(node_id).screened = node_id in due and view.own_id not in view.live
+
+    def takes_records(self, link: PeerLink, name: str, version: int | None) -> bool:
+        """Return whether a member's records outside a unit belong to a running comparison, which began in a ring version."""
+        source = self._sources.get(link.node_id)
+        is_current = version in (None, self._replicator.ring.view.version)
+        return is_current and source is not None and source.job is not None and name in source.slots
+
+    def free_memory(self) -> bool:
+        """Return whether this full node has yet to drop what its sources lack. They would otherwise evict for its old keys."""
+        view = self._replicator.ring.view
+        self._lacks_memory = view.own_id not in view.live
+        return self._lacks_memory and not self.has_swept()
+
+    def has_swept(self) -> bool:
+        """Return whether `free_memory` has begun and ended. The rest of the sources' keys then fits only if they evict."""
+        due = (each for each in self._sources.values() if any(each.missing.values()))
+        return self._lacks_memory and all(each.job is not None and each.job.has_tried_all for each in due)
+
+
+def _union(*slot_sets: int) -> int:
+    return reduce(or_, slot_sets, 0)

@@ -1,12 +1,7 @@
-"""Slot diff: two replicas exchange (key hash, stamp) pairs, and each sends the records that the other lacks.
-
-Tombstones take part like records, so an older copy of a deleted key is removed rather than resurrected.
-"""
+"""Slot diff: a replica lists its (key hash, stamp) pairs, and the source finds the records that differ. Tombstones take part."""
 
 from itertools import chain
 from typing import TYPE_CHECKING, Final
-
-import xxhash
 
 from hypercache.changes.stamps import halves
 from hypercache.core import _compiled
@@ -27,9 +22,8 @@ if TYPE_CHECKING:
 KNOWN_RECORD_BYTES: Final = ENTRY.size
 """Encoded size of one entry in a SlotPull."""
 
-REMOVED_AT_PRIMARY: Final = 1
-REMOVED_BEFORE_HANDOVER: Final = 2
-"""Bits in the code of a SlotPullResponse: the responder has removed the keys that it lists, and a follower must drop them."""
+NO_OTHER_VERSION: Final = 4
+"""A bit in the code of a SlotPullResponse: the responder has none of the keys that it lists, so no further pull is needed."""
 
 _REQUEST_BYTES: Final = 512
 _WANTED_RECORD_BYTES: Final = 8
@@ -53,29 +47,19 @@ def slot_pull(store: str, slots: Iterable[int], records: KnownRecords, link: Pee
     return PackedPull(len(records), store, tuple(map(PulledSlot, slots)), records.data)
 
 
-def compare_slots(store: Store, slots: Sequence[int], listed: _Listed) -> tuple[list[bytes], list[int], list[bytes]]:
-    """Compare some slots with a peer's entries, ignoring those at or below the store's floor.
+def compare_slots(store: Store, slots: Sequence[int], listed: _Listed) -> tuple[list[bytes], list[int]]:
+    """Compare some slots with a peer's entries.
 
     Returns:
-        The keys that are missing or older on the peer; the hashes of those that are missing or older here; and the keys among the
-        latter that have a version here.
+        The keys that are missing or older on the peer, and the hashes of those that are missing or older here.
     """
     if not listed:
-        return keys_of(store, slots, None), [], []
+        return keys_of(store, slots, None), []
     own, theirs = _compiled.unmatched_records(store.table, slots, KnownRecords.of(listed).data)
     own += store.tombstones_in(slots)
     local, remote = {key_hash: stamp for key_hash, stamp, _ in own}, dict(theirs)
-    owed, wanted = set(later(local, remote, store.floor)), later(remote, local, store.floor)
-    older = local.keys() & wanted
-    return [key for key_hash, _, key in own if key_hash in owed], wanted, [key for key_hash, _, key in own if key_hash in older]
-
-
-def unlisted_records(store: Store, slots: Sequence[int], listed: _Listed) -> dict[int, int]:
-    """Return the stamps, by key hash, of the records in some slots whose keys a peer has not listed."""
-    owed = {xxhash.xxh64_intdigest(key): key for key in compare_slots(store, slots, listed)[0]}
-    for each in listed if owed else ():
-        owed.pop(each.key_hash, None)
-    return {key_hash: stamp for key_hash, key in owed.items() if (stamp := store.table.stamp_of(key))}
+    newer = set(later(local, remote, store.floor))
+    return [key for key_hash, _, key in own if key_hash in newer], later(remote, local)
 
 
 def wanted_records(wanted: list[int], longest: int = 1 << 32) -> tuple[bool, tuple[WantedRecord, ...]]:

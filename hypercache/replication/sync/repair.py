@@ -38,8 +38,8 @@ from hypercache.replication.sync._limits import (
 from hypercache.replication.sync._used_stores import USED_STORES_REQUEST, used_stores_in
 from hypercache.replication.sync.anti_entropy import is_synced, settle
 from hypercache.replication.sync.deletion_horizon import DeletionHorizon
-from hypercache.ring import NO_NODE
-from hypercache.slots import SLOTS, flags_of, numbered, slot_of, slots_in, without
+from hypercache.replication.sync.diff import keys_of
+from hypercache.slots import SLOTS, flags_of, numbered, slots_in, without
 from hypercache.wire import Extension, More
 from hypercache.wire.messages import DigestRequest, DigestResponse, JointDigest, SlotDigest
 
@@ -49,7 +49,6 @@ if TYPE_CHECKING:
     from hypercache.errors import RequestError
     from hypercache.net.peers.factory import PeerLink
     from hypercache.replication.sync.anti_entropy import AntiEntropy
-    from hypercache.replication.sync.job import SyncJob
     from hypercache.ring import SlotTable, View
     from hypercache.store import Store
     from hypercache.wire import Message
@@ -146,24 +145,13 @@ class Repair:
             self._soon.cancel()
             self._soon = None
 
-    def suspect(self, store: Store, key: bytes) -> None:
-        """Repair a key's slot immediately, because a replica was seen with a different version of the key."""
-        view = self._replicator.ring.view.of(store.name)
-        count = self._replicator.replicas_of(store)
-        slot = slot_of(key)
-        primary = view.primaries_by(count)[slot]
-        others = view.targets(slot, count) if primary == view.own_id else (primary,)
-        for node_id in others:
-            if node_id != NO_NODE and self._replicator.link_to(node_id) is not None:
-                self._anti_entropy.repair_slots(node_id, [(store.name, slot)], self._repaired)
-
     def has_former_slots(self, unsaved_since_ms: int) -> bool:
         """Return whether this node has data of slots that it does not hold, or may yet get some.
 
         ``unsaved_since_ms`` is since when its disk lacks deletions, or 0.
         """
         now = self._anti_entropy.clock.seconds()
-        if any(job.slot_set for jobs in self._anti_entropy.jobs.values() for job in jobs):
+        if self._anti_entropy.jobs:
             # The sync may have begun under a former ring.
             self._unsettled_at = now
         if now < self._unsettled_at + FORMER_SLOTS_SECONDS or self._may_reload_dropped_slots(unsaved_since_ms):
@@ -269,7 +257,7 @@ class Repair:
                 self._chunks += ((name, slots[i : i + REPAIR_JOINT_SLOTS_COUNT], members, _Way.JOINT) for i in parts)
                 self._queued += len(slots)
             if moved := self._former_slots(store, view):
-                self._drop_slots(store, list(slots_in(moved)), view.primaries_by(count))
+                self._anti_entropy.slices.add(partial(self._drop, store, deque(slots_in(moved))))
             yield from repeat(None, ceil(len(stamps) / _STAMPED_SLOTS_COUNT))
         self._total = self._queued
 
@@ -377,7 +365,7 @@ class Repair:
     def _usable(self, node_id: int) -> PeerLink | None:
         """Return the link to a member if it is available for a comparison now."""
         link = self._replicator.link_to(node_id)
-        if link is None or not link.usable or not link.writable or self._anti_entropy.is_syncing(node_id):
+        if link is None or not link.usable or not link.writable or node_id not in self._replicator.ring.view.live:
             return None
         return link
 
@@ -391,8 +379,10 @@ class Repair:
         self._are_same(node_id, name, [each.slot for each, differs in zip(digests, response.slots, strict=False) if not differs])
         differing = compress(digests, response.slots)
         to_repair = [(name, each.slot) for each in differing if self._needs_repair(node_id, name, each.slot, each.digest, now)]
-        if to_repair and not self._anti_entropy.is_syncing(node_id):
-            self._anti_entropy.repair_slots(node_id, to_repair, self._repaired)
+        store = self._keyspace.stores.get(name)
+        if to_repair and store is not None:
+            self.repaired += len(to_repair)
+            self._replicator.overwrite(name, keys_of(store, [slot for _, slot in to_repair], None))
 
     def _are_same(self, node_id: int, name: str, slots: Sequence[int]) -> None:
         """Record that a member's digests of some slots match."""
@@ -424,7 +414,8 @@ class Repair:
         store, view = self._keyspace.stores.get(name), self._replicator.ring.view.of(name)
         if store is None or view.primaries_by(self._replicator.replicas_of(store))[slot] != view.own_id:
             return False
-        return bool(self._anti_entropy.held_by(node_id, name, (slot,)))
+        is_waiting = self._replicator.ring.view.awaiting_slots(name) & flags_of((slot,))
+        return node_id in view.holders(slot, self._replicator.replicas_of(store)) and not is_waiting
 
     def _recheck_mismatches(self) -> None:
         """Compare the slots again that differed a while ago."""
@@ -444,9 +435,6 @@ class Repair:
                     del self._mismatches[node_id, name, slot]
             else:
                 self._compare((node_id,), name, slots)
-
-    def _repaired(self, job: SyncJob, in_sync: bool) -> None:
-        self.repaired += job.pulled
 
     # Tombstones
 
@@ -500,34 +488,19 @@ class Repair:
         stored = [each for each in map(self.stored_until, self._keyspace.stores.values()) if each is not None]
         return 0 < unsaved_since_ms <= until_ms or max(stored, default=inf) < make_stamp(until_ms, 0)
 
-    def _drop_slots(self, store: Store, slots: list[int], primaries: tuple[int, ...]) -> None:
-        """Drop the slots that this node no longer holds, once their primary has all local data."""
-        by_primary: dict[int, list[int]] = {}
-        for slot in slots:
-            by_primary.setdefault(primaries[slot], []).append(slot)
-        for node_id, moved in by_primary.items():
-            if node_id == NO_NODE or self._replicator.link_to(node_id) is None or self._anti_entropy.is_syncing(node_id):
-                continue
-            self._anti_entropy.sync(node_id, flags_of(moved), partial(self._handed_over, store), stores=[store.name])
-
-    def _handed_over(self, store: Store, job: SyncJob, in_sync: bool) -> None:
-        if in_sync and not job.has_skipped:
-            self._anti_entropy.slices.add(partial(self._drop, store, job.node_id, deque(job.slots)))
-
-    def _drop(self, store: Store, primary: int, slots: deque[int]) -> int:
-        """Drop a slice of the slots whose primary has all their data."""
-        view = self._replicator.ring.view.of(store.name)
-        count = self._replicator.replicas_of(store)
-        primaries = view.primaries_by(count)
+    def _drop(self, store: Store, slots: deque[int]) -> int:
+        """Drop a slice of the slots that this node no longer holds. An election, or this node's last writes, may need them."""
+        ring = self._replicator.ring.view
+        if ring.own_id not in ring.live or self._replicator.is_resigning or store.name in ring.waits:
+            return 0
         for _ in range(min(len(slots), ANTI_ENTROPY_SLICE_COUNT)):
             slot = slots.popleft()
-            # Meanwhile the ring may have returned the slot to this node or given it another primary.
-            if not view.holds(slot, count) and primaries[slot] == primary:
+            if not ring.of(store.name).holds(slot, self._replicator.replicas_of(store)):
                 self._replicator.changes.drop_slot(store, slot)
                 self.dropped += 1
                 self._dropped_ms = int(self._wall() * 1000)
         if slots:
-            self._anti_entropy.slices.add(partial(self._drop, store, primary, slots))
+            self._anti_entropy.slices.add(partial(self._drop, store, slots))
         return ANTI_ENTROPY_SLICE_COUNT
 
 

@@ -1,4 +1,4 @@
-"""Sends missing records to a member in batches, with one message in flight at a time, or as a part of its next unit."""
+"""Sends missing records to a member in batches, with one message in flight at a time."""
 
 from collections import deque
 from functools import partial
@@ -6,6 +6,7 @@ from itertools import chain, islice
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import HyperCacheError
+from hypercache.replication._requests import in_version
 from hypercache.replication.stream.backfill import Backfill
 from hypercache.replication.stream.feed import is_full
 from hypercache.replication.sync._limits import ANTI_ENTROPY_MESSAGE_BYTES, ANTI_ENTROPY_SLICE_COUNT, COMPILED_RECORDS_PER_COST
@@ -25,26 +26,6 @@ _FIXED_BYTES: Final = 512
 """Maximum size of a message, excluding its records."""
 
 
-def send_in_unit(
-    anti_entropy: AntiEntropy, node_id: int, name: str, keys: Sequence[bytes], done: Callable[[int, bool], None]
-) -> bool:
-    """Like `RecordTransfer`, but the member stays in sync. Returns False, with nothing done, if it gets no whole units."""
-    replicator, store = anti_entropy.replicator, anti_entropy.keyspace.stores.get(name)
-    feed = replicator.unit_feed(node_id)
-    if feed is None or store is None or replicator.ring.view.own_id not in replicator.ring.view.live:
-        return False
-    feed.resend(name, keys)
-    anti_entropy.pace.spend(sum(map(store.table.size_of, keys)))
-    position = replicator.queued_positions()[node_id]
-
-    def on_end() -> None:
-        is_complete = feed.window.last_confirmed >= position
-        done(len(keys) if is_complete else 0, is_complete)
-
-    replicator.progress.wait(lambda: not (replicator.unit_feed(node_id) is feed and feed.is_delivering(position)), on_end)
-    return True
-
-
 class RecordTransfer:
     """Sends the local state of some keys to a member.
 
@@ -53,7 +34,7 @@ class RecordTransfer:
 
     Args:
         done: called once, with the number of records that the member accepted and whether that was all of them.
-        urgent: whether clients are waiting for the transfer.
+        version: the ring version in which the member has asked for them.
     """
 
     def __init__(
@@ -64,7 +45,7 @@ class RecordTransfer:
         keys: Iterable[bytes],
         done: Callable[[int, bool], None],
         *,
-        urgent: bool = False,
+        version: int | None,
     ) -> None:
         self._anti_entropy = anti_entropy
         self._node_id = node_id
@@ -72,7 +53,7 @@ class RecordTransfer:
         self._keys = deque(keys)
         self._slow: deque[bytes] = deque()  # the keys that the compiled core has left. They are sent next
         self._done = done
-        self._urgent = urgent
+        self._extension = None if version is None else in_version(version)
         self._accepted = 0
         self._over = False
         # The keys of the message in flight, and the number of keys being sent through the feed.
@@ -87,7 +68,7 @@ class RecordTransfer:
             return
         if self._keys or self._slow:
             self._queued = True
-            self._anti_entropy.slices.add(self._send, urgent=self._urgent)
+            self._anti_entropy.slices.add(self._send)
         else:
             self._finish(complete=True)
 
@@ -120,7 +101,7 @@ class RecordTransfer:
 
     def _send_batch(self, link: PeerLink, message: Message, keys: list[bytes], size: int) -> None:
         try:
-            link.ask(message, self._on_response, timeout=link.factory.settings.bulk_timeout)
+            link.ask(message, self._on_response, timeout=link.factory.settings.bulk_timeout, extension=self._extension)
         except HyperCacheError:
             # The link is closing or overloaded.
             self._finish(complete=False)
@@ -159,6 +140,4 @@ class RecordTransfer:
             self._over = True
             self._slow.clear()
             self._keys.clear()
-            # These records may be ahead of the live changes. The next unit brings all keys to the same point in time.
-            self._anti_entropy.replicator.confirm_in_sync(self._node_id)
             self._done(self._accepted, complete)

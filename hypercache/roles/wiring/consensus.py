@@ -126,7 +126,6 @@ class RaftWiring:
         self.control.batch_applied.subscribe(replay.flush)
         machine.on_control.subscribe(
             replay.changed,
-            sharding.replication.copies.follow_raise,
             self._update_features,
             # The stores precede the ring: the slot comparison that a ring change triggers skips stores that do not exist yet.
             self.stores.changed,

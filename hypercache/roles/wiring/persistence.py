@@ -108,7 +108,6 @@ class LocalPersistence:
         advice, is_current = _MEMBER_ADVICE if identity.clustered else None, identity.manifests_count
         self._manifest = _as_storage_error(lambda: Manifest(make_disk(data_dir), _MANIFEST_NAME, advice, current=is_current))
         self._boots = _as_storage_error(lambda: SavedBoots(make_disk(data_dir), self._manifest, identity.boot, machine_boot))
-        self._is_incomplete = False
         self._high_water = _as_storage_error(lambda: HighWaterMark(make_disk(data_dir)))
         self.loading = self.mode in _PERSISTENT_MODES  # whether the stores are still loading
         # Whether every write that this node ever acknowledged is certain to be recovered, for INFO. Valid after loading.
@@ -360,7 +359,7 @@ class LocalPersistence:
 
         def ended() -> None:
             if self._log is not None and not self._log.fault:
-                self._boots.update(is_saved=not self._is_incomplete)
+                self._boots.update(is_saved=True)
             self._gate.attach(None, {}, {})
             # A journal cannot be stopped from its own callback.
             self._reactor.callLater(0, self._stop_journals, stopped)
@@ -368,7 +367,7 @@ class LocalPersistence:
         if self._log is not None:
             self._log.stop(ended)
         else:
-            self._boots.update(is_saved=has_snapshot and not self._is_incomplete)
+            self._boots.update(is_saved=has_snapshot)
             ended()
 
     def _stop_journals(self, stopped: Deferred[None]) -> None:
@@ -418,19 +417,14 @@ class LocalPersistence:
         """Return the first boot whose data this node has kept through all restarts, with each write that it has acknowledged."""
         return self._boots.first if self.mode in _PERSISTENT_MODES else self._identity.boot
 
-    def set_incomplete(self, *, is_incomplete: bool) -> None:
-        """Record whether the stores lack keys that they had, so that no later boot takes its data for intact."""
-        self._is_incomplete = is_incomplete
-        self._withdraw_boot()
-
     def _withdraw_boot(self) -> None:
         """Record at once that the log lacks data. The next check notices when that has ended, and the backlog is written."""
-        if self._log is not None and (self._log.full or self._is_incomplete):
+        if self._log is not None and self._log.full:
             self._record_boot()
 
     def _record_boot(self) -> None:
         assert self._log is not None, "only a log has the changes of a running node"
-        self._boots.update(is_saved=not (self._log.full or self._is_incomplete), is_synced=self._must_wait)
+        self._boots.update(is_saved=not self._log.full, is_synced=self._must_wait)
 
     def saved_copies(self) -> bytes:
         """Return the histories of the copies that were loaded with the stores; empty for none."""

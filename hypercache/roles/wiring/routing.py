@@ -115,7 +115,6 @@ class RoutingWiring:
             flush=FlushOptions(replication.replicator.is_backlogged, replication.changes.dispatch_if_changed),
             may_be_outdated=self._monitor.may_be_outdated,
             is_consistent_with=replication.is_consistent_with,
-            consistency_inputs=(replication.inbound, replication.copies),
             grace_period=self._grace_period,
             may_run_again=replication.lost_writes.may_run_again,
             replies_to=replication.lost_writes.replies_to,
@@ -193,7 +192,7 @@ class RoutingWiring:
             clock=self._reactor,
             voters=lambda: self._control.state.voters,
             holds_confirmations=lambda: serving.holds(StoreKind.RING, Request.CONFIRMATION),
-            has_received=replication.groups.has_received,
+            has_received=lambda name, node_id, position: replication.has_received(node_id, position),
         )
         self._sharding.ring.changed.subscribe(lambda old, new: acks.ring_changed(old, new, int(self._wall() * 1000)))
         return acks
@@ -264,7 +263,7 @@ class RoutingWiring:
 
     def _own_slots(self) -> None:
         keyspace = self._keyspace
-        keyspace.own_slots(lambda store: self.router.maintained(store, is_cache=keyspace.may_evict_any_key(store)))
+        keyspace.own_slots(self.router.maintained)
 
     def _recheck_blocked(self) -> None:
         if self._server.waiting is not None:

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from hypercache.admin.serving_report import serving_report
 from hypercache.changes.apply import Applier
-from hypercache.cluster.control._abandoning import Abandoning
+from hypercache.cluster.control._candidacy import Candidacy
 from hypercache.cluster.control._disk_monitor import DiskMonitor
 from hypercache.cluster.control._loss_monitor import LossMonitor
 from hypercache.cluster.control.data_plane import DataPlane
@@ -19,7 +19,6 @@ from hypercache.cluster_state.sharding import affects_sharding
 from hypercache.cluster_state.state import ControlState
 from hypercache.persistence.identity import Identity
 from hypercache.raft_stores.command_replay import Replayer
-from hypercache.releases import COPY_HISTORIES_LEVEL
 from hypercache.replication.clock_skew import ClockSkewMonitor
 from hypercache.replication.ring_view import RingView
 from hypercache.replication.service import Replication
@@ -36,7 +35,7 @@ if TYPE_CHECKING:
 
     from hypercache.changes.dispatcher import Changes
     from hypercache.cluster.control.control_plane import ControlPlane
-    from hypercache.cluster_state.commands import MemberLevel, ReportKeys, StartEmpty
+    from hypercache.cluster_state.commands import MemberLevel, ReportCopies, ReportKeys
     from hypercache.config import Settings
     from hypercache.net.tracing import Tracer
     from hypercache.replication._local_log import LocalLog
@@ -95,12 +94,11 @@ class ShardingWiring(DataPlane):
             changes=changes,
             boot=identity.boot,
             state=self._state,
-            feature_level=identity.feature_level,
             failover_after=settings.cluster.failover_seconds,
             commit_timeout=settings.cluster.forward_timeout,
             sync=log.sync if log is not None and acks_from_disk else None,
         )
-        self.handover = self.replication.groups  # slots still to be taken over from their previous primary
+        self.handover = self.replication.slots  # slots still to be taken over from their previous primary
         self.applier = Applier(keyspace, replay=Replayer(report_failure, keyspace.packing).replay)
         skew_max_ms = int(settings.replication.clock_skew_max * 1000)
         self.clock_skew = ClockSkewMonitor(keyspace, self.ring, wall=wall, skew_max_ms=skew_max_ms, steady=reactor.seconds)
@@ -111,17 +109,13 @@ class ShardingWiring(DataPlane):
         self.losses = LossMonitor(
             keyspace,
             self.ring,
-            self.replication.copies,
             boot=identity.boot,
             state=self._state,
-            is_linked=lambda node_id: self.links.link_to(node_id) is not None,
-            log=log,
             has_unused_files=unused_directory(Path(settings.node.data_dir), identity.boot).exists,
-            has_old_files=identity.needs_raise and identity.feature_level < COPY_HISTORIES_LEVEL,
             mode=settings.persistence.mode,
             wall=wall,
         )
-        self.abandoning = Abandoning(keyspace, self.replication, self._state)
+        self.candidacy = Candidacy(keyspace, self.replication, self._state, lambda: self.data_since() or identity.boot)
         self._probes = Probes(self.serving, self.ring, identity, state=self._state, progress=self._copy_progress, is_founder=alone)
 
     def _state(self) -> ControlState:
@@ -135,15 +129,13 @@ class ShardingWiring(DataPlane):
 
     def report_to(self, control: ControlPlane, cluster_port: ClusterPort) -> None:
         """Subscribe the control plane to the events of the data plane."""
-        self.replication.copies.ignore_while(lambda: control.may_replay_former_self)
-        self.handover.caught_up.subscribe(control.report_progress)
-        self.replication.joining.awaited.subscribe(control.report_fitness, control.report_progress)
+        self.replication.is_former_self = lambda: control.may_replay_former_self
+        self.replication.catch_up.progressed.subscribe(control.report_fitness, control.report_progress)
         self.replication.committer.late_found.subscribe(control.report_fitness)
-        self.replication.failover.on_behind.subscribe(control.report_fitness)
-        self.replication.groups.stuck.subscribe(control.report_fitness)
-        control.leader_elected.subscribe(self.replication.groups.restart_timers)
+        self.replication.successor.unfit.subscribe(control.report_fitness)
+        self.replication.changed_primary.subscribe(control.report_fitness, control.report_progress)
         self.losses.report_due.subscribe(control.report_fitness)
-        self.abandoning.report_due.subscribe(control.report_fitness)
+        self.candidacy.report_due.subscribe(control.report_fitness)
         cluster_port.watch_links(self.clock_skew)
 
     def watch_disks(self, control: ControlPlane, cluster_port: ClusterPort, doubt_view: Callable[[], None]) -> DiskMonitor:
@@ -156,8 +148,11 @@ class ShardingWiring(DataPlane):
 
     def applied(self, before: ControlState, after: ControlState) -> None:
         """Follow a change of the cluster state, after the ring has."""
-        self.replication.copies.refresh()
-        self.abandoning.close_epochs()
+        self.replication.catch_up.refresh()
+        if before.feature_level != after.feature_level and self.replication.catch_up.is_current:
+            self.replication.standings.save()
+        if before.awaited_copies != after.awaited_copies:
+            self._reactor.callLater(0, self.candidacy.report_due)
         self.losses.applied(after)
         if affects_sharding(before, after):
             self.handover.publish()
@@ -191,13 +186,13 @@ class ShardingWiring(DataPlane):
 
     def plan_stats(self, plan: int) -> tuple[int, int, int, int] | None:
         """Return this node's progress on a rebalancing plan; None if it is stopping, and so copies no slots for its target."""
-        state, groups = self._state(), self.replication.groups
-        target = target_of(state)
-        if not groups.is_running and any(each.node_id == self.ring.own_id for each in target or ()):
+        state, catch_up = self._state(), self.replication.catch_up
+        if not catch_up.is_running and any(each.node_id == self.ring.own_id for each in target_of(state) or ()):
             return None
-        done, total, records, size = groups.progress()
-        if done == total and not state.in_ring(self.ring.own_id) and not self.replication.join():
-            # The end of the plan marks this node as in sync.
+        done, total, records, size = catch_up.progress()
+        # A holder copies the slots of a plan only once it is in sync. The end of the plan marks any other node as in sync.
+        is_ready = (self.ring.is_in_sync or not state.in_ring(self.ring.own_id)) and self.replication.join()
+        if done == total and not is_ready:
             total += 1
         return done, total, records, size
 
@@ -210,7 +205,7 @@ class ShardingWiring(DataPlane):
         """Return what `serving` decides, for `/cluster`."""
         others = (each.node_id for each in self._state().members.values() if each.is_alive and each.node_id != self.ring.own_id)
         return serving_report(self.serving, self._reactor.seconds()) | {
-            "failovers": [{"failed": failed, "waits_for": peers} for failed, peers in self.replication.failover.overdue().items()],
+            "failovers": self.replication.successor.overdue(),
             "short_of_replicas": self.ring.stores_short_of_replicas(self._state()),
             "unlinked": [each for each in self.neighbors_among(others) if self.links.link_to(each) is None],
         }
@@ -220,11 +215,11 @@ class ShardingWiring(DataPlane):
         return self._probes.no_quorum_reason(has_leader=has_leader)
 
     def _copy_progress(self) -> tuple[int, int]:
-        return self.replication.groups.behind, self.replication.anti_entropy.records
+        return self.replication.catch_up.behind, self.replication.anti_entropy.records
 
     def is_fit(self) -> bool:
         """Return whether this node may remain a primary."""
-        return not (self.replication.failover.is_behind or (self.replication.groups.is_stuck and not self.is_needed()))
+        return not self.replication.successor.must_step_down
 
     def is_needed(self) -> bool:
         """Return whether some slots are not served unless this node is in sync."""
@@ -232,11 +227,11 @@ class ShardingWiring(DataPlane):
 
     def awaited_holders(self) -> Collection[int]:
         """Return the members that must keep their slots while they are down, because slots wait for them."""
-        return self.abandoning.awaited_holders()
+        return self.candidacy.awaited_holders()
 
-    def empty_start(self) -> StartEmpty | None:
-        """Return the command that ends the wait of the slots of a cache that this node has emptied, if there are any."""
-        return self.abandoning.report()
+    def copies_report(self) -> ReportCopies | None:
+        """Return the report on this node's copies that an election waits for, if there is one."""
+        return self.candidacy.report()
 
     def late_replicas(self) -> Collection[int]:
         """Return the members that must cease to be in sync, because they delay the commit of this node's writes."""
@@ -266,10 +261,6 @@ class ShardingWiring(DataPlane):
         """Return the first boot whose data this node has kept through all restarts; 0 for this boot."""
         return 0 if self._local_log is None else self._local_log.data_since()
 
-    def with_loss_findings(self, report: MemberLevel, running: Collection[tuple[int, int]]) -> MemberLevel:
-        """Add what this node's slots have lost to its report."""
-        return self.losses.with_findings(report, running)
-
     def keys_report(self) -> ReportKeys | None:
         """Return the command that records the stores with their first keys, if there are any."""
         return self.losses.keys_report()
@@ -278,7 +269,7 @@ class ShardingWiring(DataPlane):
         """Return whether this boot of the node holds all the data that the ring assigns to it, and can save it."""
         if self.disks is not None and self.disks.stays_out_of_sync():
             return False
-        return self.replication.is_in_sync() and self.replication.join()
+        return self.replication.join()
 
     def slot_counts(self) -> Mapping[int, int]:
         """Return how many slots each node holds."""

@@ -8,7 +8,6 @@ from hypercache.changes.stamps import origin_of
 from hypercache.listeners import Listeners
 from hypercache.replication._replica_acks import ReplicaAcks
 from hypercache.replication.commit_wait import await_commit
-from hypercache.replication.sync._screening import is_replaceable
 from hypercache.serving import Request, StoreKind
 from hypercache.slots import slot_of
 
@@ -61,7 +60,7 @@ class ReplicaGate:
 
     def may_discard_flush(self, store: Store) -> bool:
         """Return whether a failover can discard a flush of a store."""
-        return self._ring.view.of(store.name).unsharded and is_replaceable(store)
+        return self._ring.view.of(store.name).unsharded
 
     def vouches_for_floor(self, store: Store) -> bool:
         """Return False if a failover could discard a store's floor without this node, which is not its origin and no replica."""
@@ -70,8 +69,6 @@ class ReplicaGate:
 
     def maintain(self) -> None:
         """Keep the waits going, and notice when a node without slots has caught up. Call this periodically."""
-        # A wait may have begun while no sync was possible, and the end of a sync may wake nobody.
-        self._resync()
         self._replicator.progress.check_soon()
         committed = self._ring.view
         # The cluster does not mark such a node as in sync.
@@ -89,8 +86,7 @@ class ReplicaGate:
         if replicator.changes.script_suspended():
             replicator.progress.wait(lambda: not replicator.changes.script_suspended(), partial(self.when_replicated, done))
             return
-        acks, eviction = ReplicaAcks(self._anti_entropy), replicator.remote_eviction
-        self._resync()
+        acks, eviction = ReplicaAcks(replicator), replicator.remote_eviction
         unrelieved = eviction.unrelieved.copy()
 
         def has_ended() -> bool:
@@ -106,10 +102,6 @@ class ReplicaGate:
 
         if not await_commit(self._anti_entropy.keyspace.stores.values(), after_commit):
             after_commit(is_committed=True)
-
-    def _resync(self) -> None:
-        for node_id in list(self._replicator.peers):
-            self._anti_entropy.resync_if_lacking(node_id)
 
     def _ring_changed(self, old: View, new: View) -> None:
         if new.own_id not in new.live:

@@ -26,11 +26,10 @@ from twisted.python.failure import Failure
 
 from hypercache.errors import BackendError, RequestError
 from hypercache.limits import STORAGE_COLLECT_SECONDS, STORAGE_RETRY_SECONDS, STORAGE_SCANS_COUNT
-from hypercache.listeners import Listeners
 from hypercache.net.outage_log import Outage
 from hypercache.replication.sync.pulls import batch, later
 from hypercache.replication.sync.rate_limit import RateLimit
-from hypercache.slots import SLOTS, flags_of, slot_of, slots_in
+from hypercache.slots import SLOTS, slot_of, slots_in
 from hypercache.storage_tier._limits import STORAGE_WARM_UP_COUNT
 from hypercache.storage_tier.records import HEAD_BYTES, StoredRecord
 from hypercache.storage_tier.write_behind._limits import STORAGE_COMPARED_COUNT, STORAGE_COMPARED_SLOTS_COUNT, STORAGE_FILLING_SHARE
@@ -124,7 +123,6 @@ class Backfill:
         # Incremented whenever slot ownership changes.
         self._generation = 0
         self._merge_logged_in = -1
-        self.merging: Listeners[[str, int]] = Listeners()  # called with a store and the slots that get later versions from the tier
         self._stopped = False
         self.added = 0  # records queued because a storage node lacked them
 
@@ -301,11 +299,11 @@ class Backfill:
                 # The later versions may be a successor's, and the local ones may be discarded.
                 raise RequestError("this node may have been replaced")
             if newer:
-                self._report_merge(store, newer)
+                self._report_merge(store)
                 await self._read_through.fetch(store, newer)
             await self._pause()
 
-    def _report_merge(self, store: Store, keys: Iterable[bytes]) -> None:
+    def _report_merge(self, store: Store) -> None:
         """Report that the tier has writes that this node's copy has missed. Log it once per change of ownership."""
         if self._merge_logged_in != self._generation:
             self._merge_logged_in = self._generation
@@ -314,7 +312,6 @@ class Backfill:
                 "transaction may be partly overwritten",
                 store=store.name,
             )
-        self.merging(store.name, flags_of(map(slot_of, keys)))
 
     async def _compare_with(self, link: PeerLink, other: PeerLink | None, store: Store, slots: list[int]) -> None:
         """Queue the records that another storage node has and this one lacks."""

@@ -34,7 +34,6 @@ class HostDisk:
         self.images: dict[str, StoreImage] = {}  # the durable state
         self.device = Device("stores")
         self.boots: list[int] = []  # those whose records it has kept
-        self._is_incomplete = False
         self._copies = b""
 
     def unsaved_since(self) -> int:
@@ -44,10 +43,6 @@ class HostDisk:
     def data_since(self) -> int:
         """Return the first boot whose records it has kept."""
         return self.boots[0]
-
-    def set_incomplete(self, *, is_incomplete: bool) -> None:
-        """Record whether the next boot must not take its records for intact."""
-        self._is_incomplete = is_incomplete
 
     def saved_copies(self) -> bytes:
         """Return the histories of the copies that were loaded."""
@@ -88,8 +83,8 @@ class HostDisk:
     def crash(self, *, durable: bool) -> None:
         """Keep all records, or lose them unless ``durable``."""
         self.images = self.capture() if durable else {}
-        if self._is_incomplete or not durable:
-            self.boots, self._is_incomplete = [], False
+        if not durable:
+            self.boots = []
 
     def _image_of(self, store: Store) -> StoreImage:
         keys = [key for slot in store.slots_in_use() for key in store.keys_in_slot(slot, 1 << 30)]

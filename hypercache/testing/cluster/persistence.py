@@ -26,7 +26,6 @@ class SimulatedPersistence:
         disk = host.disk
         self.unsaved_since, self.sync = disk.unsaved_since, disk.sync
         self.data_since, self.saved_copies, self.save_copies = disk.data_since, disk.saved_copies, disk.save_copies
-        self.set_incomplete = disk.set_incomplete
         self.discards_at_stop = False
         self._host = host
         self._clock = clock

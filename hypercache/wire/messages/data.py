@@ -85,7 +85,7 @@ class CopyReport(Message, frozen=True, gc=False):
     ring_version: int
     is_settled: bool  # the sender is in sync, and each of its copies is the primary's or follows it
     is_recipient_in_sync: bool  # in that ring version
-    copies: bytes  # `hypercache.replication._copies.table.encode`
+    copies: bytes
 
 
 class CopyReportResponse(Message, frozen=True, gc=False):
@@ -489,13 +489,49 @@ class SlotRecords(Message, frozen=True, gc=False):
 
 
 class AwaitReplica(Message, frozen=True, gc=False):
-    """Asks a member to commit no write without the sender, which has caught up, until the ring version (MORE tag 4) changes.
+    """Asks a member for its token, or to commit no write without the sender until the ring version (MORE tag 4) changes."""
 
-    It is answered by ReplicateResponse once the sender has acknowledged all earlier changes.
-    """
+    TYPE, ANSWER, IDEMPOTENT = 0x5E, 0x4F, True
+    PARTS = (u64("token"), flag("merges"))
+    token: int  # the one under which the sender has compared its copies; 0 if it is about to compare them
+    merges: bool  # the sender merges the member's copies into its own, so they need not be complete
 
-    TYPE, ANSWER, IDEMPOTENT = 0x5E, 0x21, True
-    PARTS = ()
+
+class AwaitResponse(Message, frozen=True, gc=False):
+    """Response to AwaitReplica. It has ``opening`` if the token was not the current one, and ``committed`` otherwise."""
+
+    TYPE = 0x4F
+    PARTS = (u64("token"), u64("committed"), rest("opening"))
+    token: int
+    committed: int  # the requester has acknowledged all changes up to this position
+    opening: bytes  # a `hypercache.replication.sync.joining.Opening` as MessagePack
+
+
+class ClosedStream(Message, frozen=True, gc=False):
+    """A former primary whose epochs a successor has closed."""
+
+    PARTS = (u64("node_id"), u64("epoch"), u64("position"))
+    node_id: int
+    epoch: int  # its first epoch that is not closed
+    position: int  # the successor has its changes up to this position
+
+
+class TailRequest(Message, frozen=True, gc=False):
+    """Asks a replica in the sender's ring version (MORE tag 4) to close some epochs too; answered by TailResponse."""
+
+    TYPE, ANSWER, IDEMPOTENT = 0x4C, 0x4E, True
+    PARTS = (count("streams", 2), entries("streams", ClosedStream))
+    streams: tuple[ClosedStream, ...]
+
+
+class TailResponse(Message, frozen=True, gc=False):
+    """Response to TailRequest."""
+
+    TYPE = 0x4E
+    PARTS = (rest("tails"),)
+    # A MessagePack map by former primary: the replica's position, and the keys of its units after the successor's position, by
+    # store. The keys are nil if it cannot name them.
+    tails: bytes
 
 
 class ConfirmLease(Message, frozen=True, gc=False):

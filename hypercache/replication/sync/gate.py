@@ -1,0 +1,73 @@
+"""Decides which changes of a member this node applies, and prepares its copies for them."""
+
+from typing import TYPE_CHECKING
+
+from hypercache.changes.apply import RETRY_LATER
+from hypercache.changes.record_codec import stamp_in
+from hypercache.changes.stamps import origin_of
+from hypercache.changes.units import FORGET
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+
+    from hypercache.changes.dispatcher import Changes
+    from hypercache.changes.units import Part, UnitHead
+    from hypercache.net.peers.protocol import PeerLink
+    from hypercache.replication._dropped_stores import DroppedStores
+    from hypercache.replication.stream.epochs import Epochs
+    from hypercache.replication.sync.catch_up import CatchUp
+    from hypercache.replication.sync.record_packer import PackedRecords
+    from hypercache.store import Keyspace
+    from hypercache.wire.messages import ReplicateData, ReplicateResponse
+
+
+class Gate:
+    """A node takes units of open epochs, and the records that it pulls (`hypercache.replication.stream.handler.ChangeFilter`)."""
+
+    def __init__(self, keyspace: Keyspace, changes: Changes, epochs: Epochs, catch_up: CatchUp, dropped: DroppedStores) -> None:
+        self._keyspace = keyspace
+        self._changes = changes
+        self._epochs = epochs
+        self._catch_up = catch_up
+        self._dropped = dropped
+
+    def refusal(self, link: PeerLink, head: UnitHead, epoch: int | None, parts: Sequence[Part]) -> ReplicateResponse | None:
+        """Return the refusal of a unit, or None if it may be applied."""
+        if not head.previous and (refusal := self._epochs.refusal(link, epoch)) is not None:
+            return refusal
+        if not self._dropped.accepts(link, (part.message.store for part in parts)):
+            return RETRY_LATER
+        if self._changes.script_suspended() and any(part.message.operation == FORGET for part in parts):
+            return RETRY_LATER
+        if parts:
+            self._catch_up.spoil(link.node_id)
+        return None
+
+    def accepts_single(self, link: PeerLink, message: ReplicateData, stamp: int) -> bool:
+        """Return whether a change outside a unit may be applied. A pull brings large values in this way."""
+        return self._accepts(link, message.store, None, [(message.key, stamp)])
+
+    def accepts_records(self, link: PeerLink, message: PackedRecords, version: int | None) -> bool:
+        """Return whether the records of a pull, which was requested in a ring version, may be applied."""
+        return self._accepts(link, message.store, version, _versions_of(message))
+
+    def _accepts(self, link: PeerLink, name: str, version: int | None, versions: Iterable[tuple[bytes, int]]) -> bool:
+        if not (self._catch_up.takes_records(link, name, version) and self._dropped.accepts(link, (name,))):
+            return False
+        self._catch_up.spoil(link.node_id)
+        store = self._keyspace.stores.get(name)
+        if store is None or not store.latest_lost_tombstone or self._catch_up.is_merging:
+            return True
+        if self._changes.script_suspended():
+            return False
+        # No comparison lists the recent removals. One by the member itself has only overtaken the record.
+        stale = [key for key, stamp in versions if (own := store.tombstone(key)) > stamp and origin_of(own) != link.node_id]
+        if stale:
+            self._changes.forget_keys(store, stale)
+        return True
+
+
+def _versions_of(message: PackedRecords) -> Iterable[tuple[bytes, int]]:
+    """Yield the (key, stamp) pairs of a batch. It is decoded only when the first is needed."""
+    for each in message.records:
+        yield each.key, stamp_in(each)
