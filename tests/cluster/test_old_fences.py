@@ -8,7 +8,8 @@ import pytest
 from hypercache.cluster.control.old_fences import OldFences
 from hypercache.cluster_state.commands import MemberLevel, SetMemberState
 from hypercache.cluster_state.state import MemberState
-from tests.replication.sync.bank import Bank, await_in_sync
+from tests.replication.outages import await_in_sync
+from tests.replication.sync.bank import Bank
 
 pytestmark = [pytest.mark.medium, pytest.mark.few_slots]
 

@@ -8,7 +8,7 @@ import pytest
 from hypercache.cluster_state.commands import MemberLevel
 from hypercache.routing.scatter_gather import ScatterGather
 from tests.harness.simulated import KEYS, SimulatedCluster
-from tests.replication.copies.test_clusters import cut_off, settle
+from tests.replication.outages import cut_off, settle
 
 pytestmark = pytest.mark.medium
 

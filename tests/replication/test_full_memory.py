@@ -10,7 +10,7 @@ from hypercache.replication._memory.replica import MemoryReporter
 from hypercache.replication.stream.replicator import RingReplicator
 from hypercache.slots import ALL_SLOTS, slot_of
 from tests.harness.simulated import SimulatedCluster
-from tests.replication.copies.test_clusters import settle
+from tests.replication.outages import settle
 
 pytestmark = pytest.mark.medium
 

@@ -10,7 +10,7 @@ from hypercache.replication.stream.unit_feed import UnitFeed
 from hypercache.store import Store
 from tests.harness.relocations import DATABASES_COUNT, contents, create, random_command
 from tests.harness.simulated import SimulatedCluster
-from tests.replication.sync.bank import await_in_sync
+from tests.replication.outages import await_in_sync
 from tests.scripting.long_scripts import LONG, Busy
 
 pytestmark = pytest.mark.medium

@@ -7,8 +7,7 @@ import pytest
 from hypercache.replication._copies.rule import UNKNOWN_EPOCH, Copy
 from hypercache.replication.sync.anti_entropy import AntiEntropy
 from hypercache.slots import ALL_SLOTS, slot_of
-from tests.replication.copies.test_clusters import settle
-from tests.replication.copies.test_replacement import fail_over
+from tests.replication.outages import fail_over, settle
 from tests.replication.test_full_memory import held, limited, store_at, write
 
 pytestmark = pytest.mark.medium

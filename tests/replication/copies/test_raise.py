@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from hypercache.releases import COPY_HISTORIES_LEVEL
 from tests.harness.simulated import SimulatedCluster
-from tests.replication.copies.test_clusters import separate
+from tests.replication.outages import separate
 
 
 @pytest.mark.medium
