@@ -8,9 +8,9 @@ from msgspec.structs import replace
 from hypercache.cluster_state._imports import import_of, lacked_data
 from hypercache.cluster_state.losses import are_losses_counted, lineage_of
 from hypercache.cluster_state.remotes import missing_holder
+from hypercache.external_replicas.outbound.messages import Subscription
+from hypercache.external_replicas.outbound.subscriber import Subscriber
 from hypercache.limits import STORES_MAX_COUNT
-from hypercache.replication.outbound.messages import Subscription
-from hypercache.replication.outbound.subscriber import Subscriber
 from hypercache.store import store_name
 
 if TYPE_CHECKING:
@@ -18,9 +18,9 @@ if TYPE_CHECKING:
 
     from hypercache.cluster_state._imports import Applicant
     from hypercache.cluster_state.state import ControlState, PluginMetadata
+    from hypercache.external_replicas.outbound.feeds import OutboundFeeds
+    from hypercache.external_replicas.outbound.subscriber import Consumer
     from hypercache.net.peers.protocol import PeerLink
-    from hypercache.replication.outbound.feeds import OutboundFeeds
-    from hypercache.replication.outbound.subscriber import Consumer
     from hypercache.replication.ring_view import RingView
     from hypercache.scripting.libraries import Library
     from hypercache.store import Keyspace

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
     from hypercache.cluster_state.state import PluginMetadata
     from hypercache.config.sections import RespSettings
-    from hypercache.replication.outbound.subscriber import Subscriber
+    from hypercache.external_replicas.outbound.subscriber import Subscriber
     from hypercache.resp.external_replicas import Handshake
 
 _VALKEY_WITH_FIELD_TTLS: Final = (9,)

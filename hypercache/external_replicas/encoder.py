@@ -136,7 +136,7 @@ class _Batches:
 
 
 class RedisEncoder:
-    """The `hypercache.replication.outbound.feed.Encoder` of one replica. It knows which version of each large value that has."""
+    """The `hypercache.external_replicas.outbound.feed.Encoder` of one replica. It tracks the versions of its large values."""
 
     def __init__(self, options: frozenset[str], converters: Converters) -> None:
         self.resent_bytes = 0

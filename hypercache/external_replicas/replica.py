@@ -27,10 +27,10 @@ if TYPE_CHECKING:
 
     from hypercache.config import Settings
     from hypercache.external_replicas.cluster import ClusterSource
+    from hypercache.external_replicas.outbound.merger import Unit
+    from hypercache.external_replicas.outbound.subscriber import Subscriber
     from hypercache.net.reactor.interfaces import IReactor
     from hypercache.net.resp_server.protocol import ClientProtocol
-    from hypercache.replication.outbound.merger import Unit
-    from hypercache.replication.outbound.subscriber import Subscriber
     from hypercache.resp.external_replicas import Handshake
     from hypercache.resp.session import Session
 
@@ -65,7 +65,7 @@ class Phase(Enum):
 
 
 class Replica(OutputProducer):
-    """The `hypercache.replication.outbound.subscriber.Consumer` for one replica. Call `tick` several times per second.
+    """The `hypercache.external_replicas.outbound.subscriber.Consumer` for one replica. Call `tick` several times per second.
 
     Args:
         replication_id: names its stream; empty for SYNC, whose client acknowledges nothing and cannot continue.

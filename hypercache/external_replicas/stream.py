@@ -9,7 +9,7 @@ from hypercache.store.operation_log import encoded_command
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from hypercache.replication.outbound.merger import Unit
+    from hypercache.external_replicas.outbound.merger import Unit
 
 _FIRST_OFFSET: Final = 1
 """The offset of a full copy. The stream may await its acknowledgement, and some clients, such as RedisShake, send none for 0."""

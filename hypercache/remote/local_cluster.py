@@ -22,10 +22,10 @@ if TYPE_CHECKING:
 
     from hypercache.cluster_state.commands import Command, Outcome
     from hypercache.cluster_state.state import ControlState, Remote
+    from hypercache.external_replicas.outbound.placement import Placement
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.raft_stores.gateway import Log
     from hypercache.remote.messages import InternalRequest, Standing
-    from hypercache.replication.outbound.placement import Placement
     from hypercache.ring import View
 
 

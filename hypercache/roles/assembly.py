@@ -56,8 +56,8 @@ if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
 
     from hypercache.cluster.control._disk_monitor import DiskMonitor
+    from hypercache.external_replicas.outbound.feed import OutboundFeed
     from hypercache.net.peers.factory import PeerContext
-    from hypercache.replication.outbound.feed import OutboundFeed
     from hypercache.replication.stream.handler import OutsideHandler
     from hypercache.wire.messages import ReplicateData, ReplicateResponse
 

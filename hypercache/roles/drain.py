@@ -21,8 +21,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from hypercache.cluster.control.control_plane import ControlPlane
+    from hypercache.external_replicas.outbound.feeds import OutboundFeeds
     from hypercache.net.resp_server.factory import ClientFactory
-    from hypercache.replication.outbound.feeds import OutboundFeeds
     from hypercache.roles.environment import Environment, StorePersistence
     from hypercache.roles.wiring.sharding import ShardingWiring
     from hypercache.roles.wiring.storage_tier import StorageTier

@@ -102,7 +102,7 @@ def test_graceful_stop_of_the_only_replica_closes_the_broadcast_clients_of_that_
 
 @pytest.mark.medium
 def test_swap_of_other_databases_names_their_keys_to_broadcast_clients(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("hypercache.replication.tracking.TRACKING_STEP_COUNT", 2)
+    monkeypatch.setattr("hypercache.cluster.clients.tracking_sink.TRACKING_STEP_COUNT", 2)
     cluster, proxy = cluster_with_entry("proxy")
     cluster.set_sharding("off")
     cluster.set_sharding("off", "db1")

@@ -7,11 +7,11 @@ from hypercache.cluster_state.commands import MemberLevel, SetMemberState, SetWe
 from hypercache.cluster_state.state import MemberState
 from hypercache.errors import FeedError
 from hypercache.external_replicas.encoder import RedisEncoder
+from hypercache.external_replicas.outbound.followed_store import FollowedStore
+from hypercache.external_replicas.outbound.merger import Merger
+from hypercache.external_replicas.outbound.messages import Commit, Move, Section
 from hypercache.external_replicas.stream import ReplicationStream
 from hypercache.limits import MIB
-from hypercache.replication.outbound.followed_store import FollowedStore
-from hypercache.replication.outbound.merger import Merger
-from hypercache.replication.outbound.messages import Commit, Move, Section
 from hypercache.replication.sync.handover import Handover
 from hypercache.slots import numbered, slot_of
 from tests.external_replicas.simulated import SimulatedReplica, assert_equal, following, report, reports, sharded
@@ -223,7 +223,7 @@ def test_replica_that_stops_reading_its_full_copy_is_disconnected(monkeypatch):
 
 
 def test_second_full_copy_of_a_large_store_waits_for_the_first(monkeypatch):
-    monkeypatch.setattr("hypercache.replication.outbound.feed._DETACH_MAX_COUNT", 10)
+    monkeypatch.setattr("hypercache.external_replicas.outbound.feed._DETACH_MAX_COUNT", 10)
     cluster = sharded(1)
     cluster.fill()
     first, second = copying(cluster), SimulatedReplica(cluster)

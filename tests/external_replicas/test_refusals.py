@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from hypercache.config.data_kinds import KINDS
 from hypercache.external_replicas import replica as replica_module
-from hypercache.replication.outbound.subscriber import Subscriber
+from hypercache.external_replicas.outbound.subscriber import Subscriber
 from tests.external_replicas.simulated import FAR, SimulatedReplica, following, report
 from tests.search.nodes import simulated
 

@@ -7,7 +7,7 @@ from itertools import count
 import pytest
 
 from hypercache.external_replicas._limits import REPLICA_TIMEOUT_SECONDS
-from hypercache.replication.outbound._limits import FEED_SILENCE_SECONDS
+from hypercache.external_replicas.outbound._limits import FEED_SILENCE_SECONDS
 from hypercache.testing.sim.clock import NodeClock
 from hypercache.transfer._libraries import LibraryCheck
 from tests.external_replicas.simulated import FAR, SimulatedReplica, assert_equal, following, report, reports, sharded
@@ -224,7 +224,7 @@ def test_lag_is_zero_only_if_the_replica_has_every_change():
 
 
 def test_slow_replica_overflows_the_buffer_and_gets_a_full_copy(monkeypatch):
-    monkeypatch.setattr("hypercache.replication.outbound.feed.FEED_UNIT_KEYS_COUNT", 2)
+    monkeypatch.setattr("hypercache.external_replicas.outbound.feed.FEED_UNIT_KEYS_COUNT", 2)
     cluster = sharded(2, "resp.replica_backlog=1024", "resp.replica_buffer=10000")
     replica = following(cluster)
     replica.stop_reading()
@@ -237,8 +237,8 @@ def test_slow_replica_overflows_the_buffer_and_gets_a_full_copy(monkeypatch):
 
 
 def test_field_ttls_of_a_full_copy_do_not_count_towards_the_buffer(monkeypatch):
-    monkeypatch.setattr("hypercache.replication.outbound.feed.FEED_UNIT_KEYS_COUNT", 1)
-    monkeypatch.setattr("hypercache.replication.outbound.feed.FEED_PAGE_BYTES", 1000)
+    monkeypatch.setattr("hypercache.external_replicas.outbound.feed.FEED_UNIT_KEYS_COUNT", 1)
+    monkeypatch.setattr("hypercache.external_replicas.outbound.feed.FEED_PAGE_BYTES", 1000)
     monkeypatch.setattr("hypercache.external_replicas.encoder._BATCH_BYTES", 1000)
     cluster = sharded(1, "resp.replica_backlog=1024", "resp.replica_buffer=10000")
     for number in range(300):

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from hypercache._tasks import WorkQueue
 from hypercache.external_replicas import encoder
-from hypercache.replication.outbound import _large_change
+from hypercache.external_replicas.outbound import _large_change
 from hypercache.store import _frozen_record
 from hypercache.store._frozen_record import FrozenRecord, is_slow_to_encode
 from hypercache.store.replica import Record

@@ -9,12 +9,12 @@ from twisted.internet.testing import StringTransport
 from twisted.python.failure import Failure
 
 from hypercache.changes.dispatcher import Changes
+from hypercache.cluster.clients.tracking_sink import TrackingSink
 from hypercache.cluster_state.commands import CreateStore, proposal
 from hypercache.net.resp_server.factory import ClientFactory
 from hypercache.net.resp_server.protocol import ClientProtocol
 from hypercache.raft_stores.batches import batch_entry, encode_unit
 from hypercache.raft_stores.gateway import Gateway
-from hypercache.replication.tracking import TrackingSink
 from hypercache.resp.replies import OK
 from tests.net.client_port import client_factory, request
 from tests.raft_stores.raft_log import ListLog, make_machine

@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import pytest
 
 from hypercache.errors import LinkLostError
-from hypercache.replication.outbound import feed
+from hypercache.external_replicas.outbound import feed
 from hypercache.replication.stream import handler
 from hypercache.wire import ErrorCode, Status
 from hypercache.wire.messages import DONE, ReplicateResponse

@@ -6,8 +6,8 @@ import pytest
 
 from hypercache.changes.dispatcher import Changes
 from hypercache.cluster.clients.tracking import RemoteTracking
+from hypercache.cluster.clients.tracking_sink import TrackingSink
 from hypercache.proxy.near_cache.invalidator import Invalidator
-from hypercache.replication.tracking import TrackingSink
 from hypercache.resp.replies import NIL3, OK, bulk
 from hypercache.routing.command_handler import CommandHandler
 from hypercache.wire.messages import Interests, Invalidate, InvalidKey

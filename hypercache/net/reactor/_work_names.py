@@ -35,7 +35,7 @@ WORK: Final = {
     "authentication": "access",
     "tls": "net.tls",
     "standby": "remote",
-    "external-replica": "external_replicas replication.outbound",
+    "external-replica": "external_replicas",
     "storage-tier": "storage_tier",
     "monitoring": "admin roles.wiring.stats roles.wiring.admin",
     "tracing": "net.tracing",

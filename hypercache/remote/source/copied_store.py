@@ -17,8 +17,8 @@ from hypercache.store.changed_keys import add_feed, new_changed_keys, remove_fee
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
+    from hypercache.external_replicas.outbound.placement import Placement
     from hypercache.remote.messages import Finding
-    from hypercache.replication.outbound.placement import Placement
     from hypercache.store import Store
 
 

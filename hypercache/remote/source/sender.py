@@ -40,11 +40,11 @@ if TYPE_CHECKING:
 
     from hypercache.cluster_state.state import Remote
     from hypercache.config import ReplicationSettings
+    from hypercache.external_replicas.outbound.feed import Scripts
     from hypercache.remote.channel import Channel
     from hypercache.remote.connection import Connection
     from hypercache.remote.local_cluster import LocalCluster
     from hypercache.remote.messages import Incarnation, Section
-    from hypercache.replication.outbound.feed import Scripts
     from hypercache.store import Store
 
 _log = Logger()

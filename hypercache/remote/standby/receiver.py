@@ -30,9 +30,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from hypercache.cluster_state.state import Remote
+    from hypercache.external_replicas.outbound.feed import Scripts
     from hypercache.remote.local_cluster import LocalCluster
     from hypercache.remote.messages import Part, Section, Unit
-    from hypercache.replication.outbound.feed import Scripts
     from hypercache.replication.service import Replication
     from hypercache.replication.wait import ReplicaAcks
     from hypercache.store import Store

@@ -6,7 +6,7 @@ invalidated. Clients in broadcast mode get invalidations for all keys with their
 As in Redis, only a flush is sent as a null, which some clients ignore. If changes may have been missed for another reason, the
 tracked keys are invalidated by name, and clients in broadcast mode, whose cached keys are unknown, are disconnected.
 
-`hypercache.replication.tracking` reports changes in local stores, and `hypercache.cluster.clients.tracking` those on other nodes.
+In `hypercache.cluster.clients`, `tracking_sink` reports changes in local stores, and `tracking` those on other nodes.
 """
 
 from itertools import islice

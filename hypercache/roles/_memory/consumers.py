@@ -14,10 +14,10 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
 
     from hypercache.cluster.control.control_plane import ControlPlane
+    from hypercache.external_replicas.outbound.feed import OutboundFeed
     from hypercache.net.peers.factory import PeerFactory
     from hypercache.net.resp_server._client_memory import ClientMemory
     from hypercache.net.resp_server.protocol import ClientProtocol
-    from hypercache.replication.outbound.feed import OutboundFeed
     from hypercache.replication.stream.replicator import RingReplicator
     from hypercache.resp import ServerContext
     from hypercache.resp.pubsub.held_messages import HeldMessages

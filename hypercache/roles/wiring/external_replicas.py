@@ -6,8 +6,8 @@ from hypercache.cluster_state.losses import lineage_of
 from hypercache.external_replicas.cluster import ClusterSource
 from hypercache.external_replicas.encoder import RedisEncoder
 from hypercache.external_replicas.gateway import Gateway
-from hypercache.replication.outbound.feeds import OutboundFeeds
-from hypercache.replication.outbound.placement import Placement
+from hypercache.external_replicas.outbound.feeds import OutboundFeeds
+from hypercache.external_replicas.outbound.placement import Placement
 
 if TYPE_CHECKING:
     from hypercache.net.resp_server.factory import ClientFactory

@@ -8,6 +8,7 @@ from twisted.internet.defer import DeferredList
 
 from hypercache.cluster.nodes.members import announcement_of
 from hypercache.errors import RemoteError
+from hypercache.external_replicas.outbound.placement import Placement
 from hypercache.framework.link_context import LinkContext
 from hypercache.net.addresses import ANYWHERE, advertised_address, format_address, parse_address
 from hypercache.net.auth.gate import RemoteGate
@@ -22,7 +23,6 @@ from hypercache.remote.member import RemoteMember
 from hypercache.remote.messages import ExternalRequest, InternalRequest, Poll
 from hypercache.remote.service import RemoteService
 from hypercache.remote.standby.receiver import Receiver
-from hypercache.replication.outbound.placement import Placement
 from hypercache.replication.sync.handlers import SyncHandler
 from hypercache.replication.sync.rate_limit import RateLimit
 from hypercache.roles.settings.remote_port import has_remote_port, remote_link_settings

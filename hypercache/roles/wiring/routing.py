@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 from hypercache.cluster.clients._deliveries import Deliveries
 from hypercache.cluster.clients.monitored import MonitoredCluster
 from hypercache.cluster.clients.topology import ClusterTopology
+from hypercache.cluster.clients.tracking_sink import TrackingSink
 from hypercache.cluster.control.old_fences import OldFences
 from hypercache.cluster.links.late_requests import LateRequests
 from hypercache.cluster.serving._script_monitor import ScriptMonitor
@@ -18,7 +19,6 @@ from hypercache.net.reactor.epoll import output_gate_of
 from hypercache.net.reactor.idle import idle_detector_of
 from hypercache.proxy.filtering.filtering import Filtering
 from hypercache.proxy.near_cache.invalidator import Invalidator
-from hypercache.replication.tracking import TrackingSink
 from hypercache.replication.wait import ReplicaAcks
 from hypercache.resp.context import Services
 from hypercache.resp.wait.service import WaitService

@@ -170,7 +170,7 @@ class FeedRequest(Message, frozen=True, gc=False):
 
     TYPE, ANSWER, IDEMPOTENT = 0x28, 0x29, True
     PARTS = (rest("poll"),)
-    poll: bytes  # a `hypercache.replication.outbound.messages.Poll` as MessagePack
+    poll: bytes  # a `hypercache.external_replicas.outbound.messages.Poll` as MessagePack
 
 
 class FeedResponse(Message, frozen=True, gc=False):

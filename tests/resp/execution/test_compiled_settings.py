@@ -8,7 +8,7 @@ import pytest
 from twisted.internet.task import Clock
 
 from hypercache.changes.dispatcher import Changes
-from hypercache.replication.tracking import TrackingSink
+from hypercache.cluster.clients.tracking_sink import TrackingSink
 from hypercache.resp import Session
 from hypercache.resp.pubsub.channels import CHANNEL, PATTERN
 from hypercache.store.eviction import built_in_policies

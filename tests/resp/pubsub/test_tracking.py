@@ -7,7 +7,7 @@ import pytest
 from twisted.internet.task import Clock
 
 from hypercache.changes.dispatcher import Changes
-from hypercache.replication.tracking import TrackingSink
+from hypercache.cluster.clients.tracking_sink import TrackingSink
 from hypercache.resp import RequestParser, Session, engine_for
 from hypercache.resp._limits import TRACKING_STEP_COUNT
 from hypercache.resp.execution.blocking import WaitQueues

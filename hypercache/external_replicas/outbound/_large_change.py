@@ -2,10 +2,10 @@
 
 from typing import TYPE_CHECKING, Final
 
+from hypercache.external_replicas.outbound._limits import FEED_PAGE_BYTES, FEED_STEP_PIECES_COUNT, FEED_STEP_SECONDS
+from hypercache.external_replicas.outbound.failures import ending_on_error
+from hypercache.external_replicas.outbound.messages import Section
 from hypercache.limits import TRANSFER_PART_BYTES
-from hypercache.replication.outbound._limits import FEED_PAGE_BYTES, FEED_STEP_PIECES_COUNT, FEED_STEP_SECONDS
-from hypercache.replication.outbound.failures import ending_on_error
-from hypercache.replication.outbound.messages import Section
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

@@ -7,15 +7,15 @@ from typing import TYPE_CHECKING, Protocol
 import msgspec
 
 from hypercache.errors import FeedError
-from hypercache.replication.outbound._limits import FEED_POLL_SECONDS, FEED_SILENCE_SECONDS
-from hypercache.replication.outbound.failures import ending_on_error
-from hypercache.replication.outbound.merger import Merger
-from hypercache.replication.outbound.messages import GONE, Entries, Page, Poll, SnapshotEnd, Subscription
+from hypercache.external_replicas.outbound._limits import FEED_POLL_SECONDS, FEED_SILENCE_SECONDS
+from hypercache.external_replicas.outbound.failures import ending_on_error
+from hypercache.external_replicas.outbound.merger import Merger
+from hypercache.external_replicas.outbound.messages import GONE, Entries, Page, Poll, SnapshotEnd, Subscription
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from hypercache.replication.outbound.merger import Unit
+    from hypercache.external_replicas.outbound.merger import Unit
 
     Ask = Callable[[int, Poll, Callable[[Page | None], None]], None]
 
@@ -65,7 +65,7 @@ class Subscriber:
     Args:
         subscription: for the feed on this node, ``own_id``. The others have no `Subscription.whole` stores.
         members: returns the ids of the cache nodes that are alive or connected.
-        ask: `hypercache.replication.outbound.feeds.OutboundFeeds.ask`.
+        ask: `hypercache.external_replicas.outbound.feeds.OutboundFeeds.ask`.
         now: returns monotonic seconds.
     """
 

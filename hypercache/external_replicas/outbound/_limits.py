@@ -1,4 +1,4 @@
-"""The limits that only `hypercache.replication.outbound` uses."""
+"""The limits that only `hypercache.external_replicas.outbound` uses."""
 
 from typing import Final
 

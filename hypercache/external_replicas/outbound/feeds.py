@@ -8,10 +8,10 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from hypercache.errors import FeedError, HyperCacheError
+from hypercache.external_replicas.outbound._limits import FEED_LEASE_SECONDS, FEED_SILENCE_SECONDS
+from hypercache.external_replicas.outbound.feed import OutboundFeed
+from hypercache.external_replicas.outbound.messages import GONE, Page, Poll
 from hypercache.limits import DRAIN_POLL_SECONDS, FEEDS_MAX_COUNT, STEP_DOWN_SECONDS
-from hypercache.replication.outbound._limits import FEED_LEASE_SECONDS, FEED_SILENCE_SECONDS
-from hypercache.replication.outbound.feed import OutboundFeed
-from hypercache.replication.outbound.messages import GONE, Page, Poll
 from hypercache.replication.sync.handlers import SyncHandler
 from hypercache.wire import ErrorCode
 from hypercache.wire.messages import FeedRequest, FeedResponse, GenericError
@@ -21,11 +21,11 @@ if TYPE_CHECKING:
 
     from twisted.internet.interfaces import IReactorTime
 
+    from hypercache.external_replicas.outbound.feed import Encoder, Scripts
+    from hypercache.external_replicas.outbound.messages import Subscription
+    from hypercache.external_replicas.outbound.placement import Placement
     from hypercache.net.peers.factory import PeerContext
     from hypercache.net.peers.protocol import PeerLink
-    from hypercache.replication.outbound.feed import Encoder, Scripts
-    from hypercache.replication.outbound.messages import Subscription
-    from hypercache.replication.outbound.placement import Placement
     from hypercache.ring import View
     from hypercache.store import Store
 

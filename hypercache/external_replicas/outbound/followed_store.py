@@ -6,16 +6,16 @@ In a handover, the new primary also sends the keys that it has expired or evicte
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from hypercache.errors import FeedError
+from hypercache.external_replicas.outbound._limits import FEED_UNIT_KEYS_COUNT
+from hypercache.external_replicas.outbound.messages import Move
 from hypercache.limits import FEED_FLUSH_WAIT_SECONDS, FEED_RESEND_MAX_COUNT
-from hypercache.replication.outbound._limits import FEED_UNIT_KEYS_COUNT
-from hypercache.replication.outbound.messages import Move
 from hypercache.slots import ALL_SLOTS, SLOTS, slot_of, to_numbered, without
 from hypercache.store.changed_keys import add_feed, new_changed_keys, remove_feed
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from hypercache.replication.outbound.placement import Placement
+    from hypercache.external_replicas.outbound.placement import Placement
     from hypercache.ring import View
     from hypercache.store import Store
 

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from hypercache.errors import FeedError
+from hypercache.external_replicas.outbound.messages import Commit, Move, Section
 from hypercache.limits import MIB
-from hypercache.replication.outbound.messages import Commit, Move, Section
 from hypercache.slots import SLOTS, from_numbered, without
 
 if TYPE_CHECKING:

@@ -13,13 +13,13 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 from hypercache._tasks import WorkQueue, scheduler_of
 from hypercache.changes._encoding_steps import encoding_steps
 from hypercache.errors import FeedError
+from hypercache.external_replicas.outbound._large_change import LargeChange, sections_of
+from hypercache.external_replicas.outbound._limits import FEED_PAGE_BYTES, FEED_POLL_SECONDS, FEED_UNIT_KEYS_COUNT
+from hypercache.external_replicas.outbound.failures import ending_on_error
+from hypercache.external_replicas.outbound.followed_store import FollowedStore
+from hypercache.external_replicas.outbound.messages import Commit, Entries, Event, Page, Section, SnapshotEnd
 from hypercache.limits import FEED_INTERVAL_SECONDS, FEED_RESEND_BYTES_PER_SECOND
 from hypercache.replication.commit_wait import await_commit
-from hypercache.replication.outbound._large_change import LargeChange, sections_of
-from hypercache.replication.outbound._limits import FEED_PAGE_BYTES, FEED_POLL_SECONDS, FEED_UNIT_KEYS_COUNT
-from hypercache.replication.outbound.failures import ending_on_error
-from hypercache.replication.outbound.followed_store import FollowedStore
-from hypercache.replication.outbound.messages import Commit, Entries, Event, Page, Section, SnapshotEnd
 from hypercache.slots import ALL_SLOTS, SLOTS, from_numbered
 
 if TYPE_CHECKING:
@@ -27,8 +27,8 @@ if TYPE_CHECKING:
 
     from twisted.internet.interfaces import IReactorTime
 
-    from hypercache.replication.outbound.messages import Poll, Subscription
-    from hypercache.replication.outbound.placement import Placement
+    from hypercache.external_replicas.outbound.messages import Poll, Subscription
+    from hypercache.external_replicas.outbound.placement import Placement
     from hypercache.ring import View
     from hypercache.store import Store
     from hypercache.store.rdb_snapshot import RdbSnapshot
