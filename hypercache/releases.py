@@ -39,7 +39,7 @@ FIRST_COMMITTED_LEVEL: Final = 4
 """The first level that a Raft log or a data directory can record."""
 
 COPY_HISTORIES_LEVEL: Final = 6
-"""From this level on, the history of each copy of a slot decides which one wins (docs/internals/copies.md)."""
+"""From this level on, the history of each copy of a slot decides which one wins."""
 
 USER_SOURCES_LEVEL: Final = 8
 """From this level on, the cluster records each member's users file and passwords (docs/guide/users.md)."""

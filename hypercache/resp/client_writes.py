@@ -1,4 +1,4 @@
-"""Remembers where a connection's writes have run, and what has happened to those nodes since (docs/internals/wait.md)."""
+"""Remembers where a connection's writes have run, and what has happened to those nodes since (docs/internals/replication.md)."""
 
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 

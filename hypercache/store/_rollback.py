@@ -1,4 +1,4 @@
-"""Removes what a replaced copy has and its primary lacks (docs/internals/copies.md).
+"""Removes what a replaced copy has and its primary lacks (docs/internals/replication.md, "Joining").
 
 Unlike a deletion or a flush, this leaves no stamp behind, so the store accepts the primary's older records afterwards.
 """

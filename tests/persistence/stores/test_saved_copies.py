@@ -1,4 +1,4 @@
-"""The histories of the copies are saved with the data, and never get ahead of it (docs/internals/copies.md)."""
+"""The histories of the copies are saved with the data, and never get ahead of it (docs/internals/replication.md, "Elections")."""
 
 from typing import TYPE_CHECKING
 
