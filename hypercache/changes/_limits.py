@@ -13,11 +13,6 @@ OUTBOX_SAMPLE_COUNT: Final = 16
 ACKNOWLEDGED_MAX_COUNT: Final = 16384
 ACKNOWLEDGED_KEY_MAX_BYTES: Final = 1024
 
-# Stores
-
-# Per store: the versions that a node without the store's conflict resolver keeps for the nodes that have it.
-DISPLACED_MAX_BYTES: Final = 64 << 20
-
 # Tracing
 
 TRACED_KEYS_MAX_COUNT: Final = 1024

@@ -296,8 +296,9 @@ def _apply_versioned(
     if type(value) is DecodedAhead:
         value = Encoded(value.data)
     if merges:
-        receive(store, message.key, Version(value, deadline, extension.stamp, vector), relay=False)
-    elif store.is_later(message.key, extension.stamp):
+        is_merged = receive(store, message.key, Version(value, deadline, extension.stamp, vector), relay=False)
+        return DONE if is_merged else RETRY_LATER
+    if store.is_later(message.key, extension.stamp):
         store.apply_version(message.key, value, deadline, extension.stamp, vector)
     return DONE
 

@@ -4,12 +4,10 @@ A flush applies to a merged record as it would to the original writes. Entries o
 ``replication.tombstone_ttl``, and those of removed nodes, are pruned.
 """
 
-from collections import OrderedDict
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from msgspec.structs import replace
 
-from hypercache.changes._limits import DISPLACED_MAX_BYTES
 from hypercache.changes.stamps import hlc_of, origin_of
 from hypercache.changes.version_vectors import Version, decide
 from hypercache.errors import MalformedMessageError
@@ -22,8 +20,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from hypercache.changes.version_vectors import Resolver
-
-_DISPLACED_OVERHEAD_BYTES: Final = 512
 
 
 class LocalVersion(Protocol):
@@ -77,59 +73,17 @@ class VersionedStore(Protocol):
         ...
 
 
-class DisplacedVersions:
-    """The local versions that a later, concurrent one has replaced because this node lacks the resolver.
-
-    Such a version may be the only copy of a write. It is replicated in place of the version that replaced it, so that a node with
-    the resolver merges the two. Beyond `DISPLACED_MAX_BYTES`, the oldest are dropped.
-    """
-
-    def __init__(self) -> None:
-        self._versions: OrderedDict[bytes, tuple[int, Version]] = OrderedDict()  # each with the stamp that replaced it
-        self._bytes = 0
-
-    def __bool__(self) -> bool:
-        return bool(self._versions)
-
-    def get(self, key: bytes, stamp: int) -> Version | None:
-        """Return the version that the key's record or deletion with this stamp has replaced."""
-        replaced_by, version = self._versions.get(key, (0, None))
-        return version if replaced_by == stamp else None
-
-    def replace(self, key: bytes, local: Version, winner: Version) -> bool:
-        """Record that ``winner`` replaces ``local``. Returns True if the key has a displaced version now."""
-        # If `local` has displaced a version itself, it came from a node that still has it.
-        unmerged = [each for each in (self.get(key, local.stamp), local) if each is not None and not winner.has_seen(each)]
-        self._drop(key)
-        if unmerged:
-            self._versions[key] = winner.stamp, unmerged[0]
-            self._bytes += _size_of(key, unmerged[0])
-        while self._bytes > DISPLACED_MAX_BYTES:
-            self._drop(next(iter(self._versions)))
-        return key in self._versions
-
-    def _drop(self, key: bytes) -> None:
-        if key in self._versions:
-            self._bytes -= _size_of(key, self._versions.pop(key)[1])
-
-
-def _size_of(key: bytes, version: Version) -> int:
-    return len(key) + len(version.value or b"") + _DISPLACED_OVERHEAD_BYTES
-
-
 class ConflictResolver:
     """Resolves concurrent writes in one store by calling a resolver plug-in. Never raises.
 
     Args:
         name: the resolver's name.
-        resolver: the plug-in, or None if it is not installed here. The later stamp then wins until a node that has the plug-in
-            replicates the merged version.
+        resolver: the plug-in, or None if it is not installed here. `receive` then refuses concurrent versions.
         report: called with a description of each resolver failure.
         count: called on each conflict with the total so far.
 
     Attributes:
         lacks_resolver: True if the plug-in is not installed on this node.
-        displaced: the versions that have lost a conflict for that reason.
         conflicts: number of conflicts.
         failures: number of times the resolver raised or returned an invalid version.
     """
@@ -139,7 +93,6 @@ class ConflictResolver:
     ) -> None:
         self.name = name
         self.lacks_resolver = resolver is None
-        self.displaced = DisplacedVersions()
         self.conflicts = 0
         self.failures = 0
         self._resolver = resolver
@@ -176,7 +129,7 @@ def _split_tags(version: Version) -> tuple[Version, list[bytes]]:
     return (replace(version, value=value), unpack_tags(tag_list)) if tag_list else (version, [])
 
 
-def receive(store: VersionedStore, key: bytes, told: Version, *, relay: bool) -> None:
+def receive(store: VersionedStore, key: bytes, told: Version, *, relay: bool) -> bool:
     """Merge a remote version of a key. The store's conflict resolver decides between concurrent versions.
 
     Args:
@@ -184,23 +137,27 @@ def receive(store: VersionedStore, key: bytes, told: Version, *, relay: bool) ->
         key: the key.
         told: the received version.
         relay: replicate the version onward even if it is applied unchanged.
+
+    Returns:
+        False if the versions are concurrent and this node lacks the resolver. Nothing has changed then.
     """
     if told.stamp <= store.floor:
-        return
+        return True
     if told.deadline and told.deadline <= store.removal_ms:
         told = Version(None, 0, told.stamp, told.vector)
     known = store.version(key)
     if known is None:
         if told.stamp > store.slot_floor(slot_of(key)):
             store.apply_version(key, told.value, told.deadline, told.stamp, told.vector, relay=relay)
-        return
+        return True
     local = Version(known.value, known.deadline, known.stamp, known.vector)
     resolver = store.conflict_resolver
+    if resolver.lacks_resolver and not (local.stamp == told.stamp or local.has_seen(told) or told.has_seen(local)):
+        return False
     winner = decide(local, told, lambda earlier, later: resolver.resolve(store.name, key, earlier, later))
     if winner is not local:
-        # A version that no other member replicates must not give way to a displaced one.
-        must_send = relay or winner is not told or (resolver.lacks_resolver and resolver.displaced.replace(key, local, winner))
-        store.apply_version(key, winner.value, winner.deadline, winner.stamp, winner.vector, relay=must_send)
+        store.apply_version(key, winner.value, winner.deadline, winner.stamp, winner.vector, relay=relay or winner is not told)
+    return True
 
 
 def received_vector(stamp: int, vector: Mapping[int, int] | None) -> Mapping[int, int] | None:

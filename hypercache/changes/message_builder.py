@@ -3,7 +3,7 @@
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
-from hypercache.changes.outbox import COPIED, Change
+from hypercache.changes.outbox import Change
 from hypercache.changes.record_codec import SETS, set_message
 from hypercache.changes.stamps import ttl_of
 from hypercache.limits import DELTA_VALUE_MIN_BYTES, TRANSFER_PART_BYTES
@@ -16,7 +16,6 @@ from hypercache.wire.parts import Payload, Pieces
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from hypercache.changes.version_vectors import Version
     from hypercache.store._frozen_record import FrozenRecord
     from hypercache.wire.extension import Trace
 
@@ -228,12 +227,6 @@ class RequestBuilder:
         """
         route = _Route(number, stream, trace, flags)
         record = store.record(key)
-        resolver = store.conflict_resolver
-        # A copy repairs the peer, so it needs the current version.
-        if resolver is not None and resolver.displaced and self.extended and change is not COPIED:
-            version = resolver.displaced.get(key, store.tombstone(key) if record is None else record.stamp)
-            if version is not None and self._fits(store, key, version.value or b""):
-                return self._displaced(store, key, version, route)
         if record is None:
             return self._deletion(store, key, change, route)
         stamp = record.stamp
@@ -253,7 +246,7 @@ class RequestBuilder:
         if frozen is None:
             return self._full_value(store, key, record, ttl, route)
         # The store forgets the vector when the key changes.
-        vector = None if resolver is None else store.vector_of(key, stamp)
+        vector = None if store.conflict_resolver is None else store.vector_of(key, stamp)
         build = partial(self._full_value, store, key, frozen, ttl, route, vector)
         return EncodedRequest(_SET_TYPED, stamp, FrozenPayload(frozen, lambda: build().payload))
 
@@ -278,14 +271,6 @@ class RequestBuilder:
 
     def _fits(self, store: SourceStore, key: bytes, value: bytes) -> bool:
         return len(key) + len(value) + len(store.name) * 4 + _FIXED_BYTES <= self.max_frame
-
-    def _displaced(self, store: SourceStore, key: bytes, version: Version, route: _Route) -> EncodedRequest:
-        """Return the request for a version that the store no longer holds (`hypercache.changes.merge.DisplacedVersions`)."""
-        if version.value is None:
-            message = ReplicateData(_DELETE, 0, store.name, key, b"")
-        else:
-            message = set_message(store.name, key, version.value, ttl_of(version.deadline, version.stamp))
-        return self._encode_request(store, message, version.stamp, 0, route, dict(version.vector))
 
     def _deletion(self, store: SourceStore, key: bytes, change: Change, route: _Route) -> EncodedRequest | None:
         """Return the deletion request for a missing key."""

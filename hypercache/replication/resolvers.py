@@ -48,7 +48,7 @@ class ConflictResolvers:
         resolver = self._resolvers.get(name)
         if resolver is None:
             _log.error(
-                "store {store} has the conflict resolver {resolver}, which this node lacks: the last write wins "
+                "store {store} has the conflict resolver {resolver}, which this node lacks: it refuses concurrent versions "
                 "until the plug-in is installed and the node is restarted",
                 store=store,
                 resolver=name,

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from hypercache.changes.merge import ConflictResolver, DisplacedVersions
+from hypercache.changes.merge import ConflictResolver
 from hypercache.changes.version_vectors import LaterStamp, Resolver, Version
 from tests.changes.pipes import Pipe, PureNode, settle
 from tests.changes.schedules import converge, steps
@@ -190,14 +190,6 @@ def test_node_without_the_resolver_passes_on_its_write_that_a_later_one_has_repl
 @given(steps(3), st.sampled_from([2, 1000]))
 def test_nodes_converge_if_none_has_the_resolver(script: list[tuple[Any, ...]], outbox: int) -> None:
     converge(script, 3, outbox=outbox, arbiter=lambda number: resolver_of(None))
-
-
-def test_the_oldest_displaced_versions_are_dropped_at_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("hypercache.changes.merge.DISPLACED_MAX_BYTES", 25_000)
-    displaced = DisplacedVersions()
-    local, winner = Version(bytes(10_000), 0, 1 << 64 | 1, {1: 1}), Version(b"", 0, 2 << 64 | 2, {2: 2})
-    assert all(displaced.replace(key, local, winner) for key in (b"a", b"b", b"c"))
-    assert [displaced.get(key, winner.stamp) for key in (b"a", b"b", b"c")] == [None, local, local]
 
 
 def test_resolver_exception_is_reported_and_the_later_stamp_wins() -> None:

@@ -90,10 +90,14 @@ def test_the_next_primary_knows_the_vector(cluster):
     assert copies(cluster, key, "shared") == [b"b"] * 2
 
 
-def test_a_primary_without_the_resolver_puts_the_write_off(cluster):
+def test_a_primary_without_the_resolver_refuses_only_concurrent_writes(cluster):
     for each in resolvers(cluster):
         each.lacks_resolver = True
-    assert write(cluster, 1, change(b"k", b"v", "shared"), stamp_at(cluster, 1)) == RETRY_LATER
+    first, second, other = stamp_at(cluster, 1, LEFT), stamp_at(cluster, 2, LEFT), stamp_at(cluster, 3, RIGHT)
+    assert write(cluster, 1, change(b"k", b"a", "shared"), first) == DONE
+    assert write(cluster, 1, change(b"k", b"b", "shared"), second) == DONE
+    assert write(cluster, 1, change(b"k", b"c", "shared"), other) == RETRY_LATER
+    assert copies(cluster, b"k", "shared") == [b"b"] * 3
 
 
 def test_a_vector_that_is_ahead_of_its_stamp_is_refused(cluster):

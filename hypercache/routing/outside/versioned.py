@@ -57,9 +57,9 @@ def _write(session: Session, key: bytes, value: bytes | None, version: WriteVers
     if 0 < deadline <= store.now_ms and not store.importing:
         value = None
     if store.conflict_resolver is not None:
-        if store.conflict_resolver.lacks_resolver:
-            raise CommandError("TRYAGAIN the key's primary lacks the store's conflict resolver")
-        receive(store, key, Version(value, 0 if value is None else deadline, version.stamp, version.vector or {}), relay=True)
+        told = Version(value, 0 if value is None else deadline, version.stamp, version.vector or {})
+        if not receive(store, key, told, relay=True):
+            raise CommandError("TRYAGAIN the write is concurrent with another, and the key's primary lacks the conflict resolver")
     elif value is None:
         store.apply_delete(key, version.stamp, relay=True)
     else:
