@@ -274,28 +274,10 @@ REPLICATION: Final = Section(
             "Slots that the background comparison found to differ and repaired.",
         ),
         MetricSpec(
-            "hypercache_unit_fallbacks",
-            "hypercache_replication_unit_fallbacks",
-            _COUNTER,
-            "Times that a replica was too far behind for atomic replication.",
-        ),
-        MetricSpec(
             "hypercache_failover_keys",
             "hypercache_replication_failover_keys",
             _COUNTER,
-            "Keys of failed primaries that this node sent to replicas that lacked them.",
-        ),
-        MetricSpec(
-            "hypercache_stale_writes",
-            "hypercache_replication_stale_writes",
-            _COUNTER,
-            "Unreplicated writes of failed primaries that this node discarded.",
-        ),
-        MetricSpec(
-            "hypercache_merged_writes",
-            "hypercache_replication_merged_writes",
-            _COUNTER,
-            "Writes that this node merged by stamp from copies that no failover had covered.",
+            "Keys that this node overwrote on replicas when it took over from a failed primary.",
         ),
         MetricSpec("hypercache_slots_dropped", "hypercache_replication_slots_dropped", _COUNTER, "Slots released to other nodes."),
         MetricSpec(

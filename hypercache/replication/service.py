@@ -247,12 +247,6 @@ class Replication:
         """Return whether this node may be marked as in sync, or a plan may end (`CatchUp.join`)."""
         return not self.is_changing_primary and self.catch_up.join()
 
-    def is_consistent_with(self, primary: int) -> bool:
-        """Return True if this node's copy of a primary's slots has only complete transactions, so that it may serve reads."""
-        view = self.replicator.ring.view
-        # A primary that may not serve now may have been replaced, or may still be waiting for changes.
-        return view.own_id in view.live and primary != view.own_id
-
     def has_received(self, node_id: int, position: int) -> bool:
         """Return whether this node is in sync, and has got a member's changes up to a position."""
         view, stream = self.replicator.ring.view, self.inbound.by_node.get(node_id)

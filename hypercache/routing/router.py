@@ -136,7 +136,6 @@ class Router:
         handover: WaitingSlots | None = None,
         flush: FlushOptions | None = None,
         may_be_outdated: Callable[[], bool] = bool,
-        is_consistent_with: Callable[[int], bool] = lambda _: True,
         grace_period: Callable[[], float] = float,
         may_run_again: Callable[[int, LostRequest], bool | None] = lambda sender, lost: False,
         replies_to: Callable[[LostRequest], bytes] = lambda lost: b"",
@@ -151,7 +150,6 @@ class Router:
         # Returns whether the ring is from before this node's restart, and a current one is likely to arrive.
         self._may_be_outdated = may_be_outdated
         # Returns whether the local copy of a primary's slots has only complete transactions.
-        self._is_consistent_with = is_consistent_with
         self._handover = handover
         self._seen_waiting: object = None
         self._replicas = replicas
@@ -302,14 +300,15 @@ class Router:
     def _consistent_slots(self, store: Store) -> bytes | None:
         """Return a slot map with 1 for the slots of which this node is a replica with only whole transactions; None for none."""
         ring = self._ring
-        if ring.suspects:
+        if ring.suspects or ring.view.own_id not in ring.view.live:
             return None
         if ring.view is not self._replica_inputs:
             self._replica_inputs, self._replica_slots = ring.view, {}
         key = store.name, self.count_of(store)
         if key not in self._replica_slots:
             view = ring.view.of(store.name)
-            primaries = set(filter(self._is_consistent_with, set(view.acting(view.table.length))))
+            # Of its own slots, it may not serve those that it has yet to take over.
+            primaries = set(view.acting(view.table.length)) - {view.own_id}
             slots = view.has(self.count_of(store)) & without(view.served_by(primaries), ring.view.awaiting_slots(store.name))
             self._replica_slots[key] = slots.to_bytes(SLOTS) if slots else None
         return self._replica_slots[key]

@@ -5,12 +5,10 @@ These nodes do not replicate, and each has other values. So a reply shows which 
 
 import random
 from itertools import product
-from types import SimpleNamespace
 
 import pytest
 
 from hypercache.levels import ASYNC, QUORUM
-from hypercache.replication.stream.inbound import InboundStream, InboundStreams
 from hypercache.resp import RequestParser, Session
 from hypercache.resp.execution.engine import Engine
 from hypercache.resp.replies import OK, bulk
@@ -49,14 +47,6 @@ class Replica:
 
     def __init__(self, net: RouterNet) -> None:
         self.net, self.node = net, net.nodes[1]
-        self.inbound, self.copies = InboundStreams(), SimpleNamespace(is_settled=True)
-        for other in self.node.wires:
-            self.inbound.by_node[other] = InboundStream(self.inbound, 1)
-            self.inbound.by_node[other].torn = False
-        self.node.router.consistency_inputs = self.inbound, self.copies
-        self.node.router._is_consistent_with = lambda primary: (
-            self.copies.is_settled and primary != 1 and not self.inbound.is_torn(primary)
-        )
         for number, node in net.nodes.items():
             session = Session(0, node.keyspace, node.server, NOW_MS)
             for line in (each.replace("@", tag).replace("#", str(number)) for each in DATA for tag in TAGS):
@@ -82,10 +72,8 @@ class Replica:
         """Change one input of the decision. Most changes restore the normal state."""
         is_fault, other = rng.random() < 0.3, rng.choice(list(self.node.wires))
         match rng.randrange(6):
-            case 0 | 1:
-                self.inbound.by_node[other].torn = is_fault
-            case 2:
-                self.copies.is_settled = not is_fault
+            case 0 | 1 | 2:
+                self.net.change(gone=[1] * is_fault, version=self.node.ring.view.version + 1)
             case 3:
                 self.node.router.halted = "CLUSTERDOWN halted" if is_fault and other == 2 else ""
             case 4:
@@ -210,7 +198,7 @@ def test_event_loop_notices_each_change_between_two_reads(routed):
     """Unlike `feed`, the event loop does not reload the connection's state for each read."""
     served = ServedNode(2)
     replica, caller = Replica(served.net), served.call()
-    key, stream = f"{replica.tag()}a", replica.inbound.by_node[2]
+    key = f"{replica.tag()}a"
 
     def ask(*words):
         caller.send(request(*words))
@@ -219,11 +207,9 @@ def test_event_loop_notices_each_change_between_two_reads(routed):
 
     try:
         assert [ask("GET", key), ask("READONLY"), ask("GET", key)] == [bulk(b"2"), OK, bulk(b"1")]
-        for target, name, fault in ((stream, "torn", True), (replica.copies, "is_settled", False)):
-            setattr(target, name, fault)
-            assert ask("GET", key) == bulk(b"2")
-            setattr(target, name, not fault)
-            assert ask("GET", key) == bulk(b"1")
+        for gone, value in (([1], b"2"), ([], b"1")):
+            served.net.change(gone=gone, version=replica.node.ring.view.version + 1)
+            assert ask("GET", key) == bulk(value)
         assert [ask("READWRITE"), ask("GET", key), ask("READONLY"), ask("GET", key)] == [OK, bulk(b"2"), OK, bulk(b"1")]
         assert routed == []
         replica.node.router.halted = "CLUSTERDOWN halted"

@@ -30,7 +30,7 @@ class SliceScheduler:
     """Runs units of work in FIFO order, a limited number of records per slice.
 
     Args:
-        pace: the bandwidth limit. Urgent work ignores it.
+        pace: the bandwidth limit.
         is_primary: returns whether this node serves any slot.
     """
 
@@ -38,17 +38,16 @@ class SliceScheduler:
         self._is_primary = is_primary
         self._clock = clock
         self._pace = pace
-        self._urgent: deque[Work] = deque()
         self._waiting: deque[Work] = deque()
         self._running = False
         self._task = Task(scheduler_of(clock), "repair", self._run)
         self._due = 0.0  # the time of the next slice
-        # No non-urgent work runs before this time.
+        # No work runs before this time.
         self._paused_until = 0.0
 
-    def add(self, work: Work, *, urgent: bool = False) -> None:
-        """Queue a unit of work. Clients wait for ``urgent`` work, so it runs first and without pauses."""
-        (self._urgent if urgent else self._waiting).append(work)
+    def add(self, work: Work) -> None:
+        """Queue a unit of work."""
+        self._waiting.append(work)
         self._schedule()
 
     def waive_pace(self, *, is_waived: bool) -> None:
@@ -59,15 +58,14 @@ class SliceScheduler:
 
     def stop(self) -> None:
         """Drop all queued work."""
-        self._urgent.clear()
         self._waiting.clear()
         self._task.cancel()
 
     def _schedule(self) -> None:
-        if self._running or not (self._urgent or self._waiting):
+        if self._running or not self._waiting:
             return
         now = self._clock.seconds()
-        due = now if self._urgent else max(now + self._pace.wait(now), self._paused_until)
+        due = max(now + self._pace.wait(now), self._paused_until)
         if due < self._due or not self._task.is_scheduled:
             self._due = due
             self._task.schedule(due - now)
@@ -77,17 +75,10 @@ class SliceScheduler:
         self._running = True
         began = self._clock.seconds()
         late = max(0.0, began - self._due)
-        background_allowed = began >= self._paused_until and not self._pace.wait(began)
         done = 0
         try:
-            while done < ANTI_ENTROPY_SLICE_COUNT:
-                if self._urgent:
-                    done += 1 + self._urgent.popleft()()
-                elif self._waiting and background_allowed:
-                    done += 1 + self._waiting.popleft()()
-                    background_allowed = not self._pace.wait(began)
-                else:
-                    break
+            while self._waiting and done < ANTI_ENTROPY_SLICE_COUNT and not self._pace.wait(began):
+                done += 1 + self._waiting.popleft()()
         finally:
             self._running = False
             now = self._clock.seconds()

@@ -114,7 +114,6 @@ class RoutingWiring:
             handover=sharding.handover,
             flush=FlushOptions(replication.replicator.is_backlogged, replication.changes.dispatch_if_changed),
             may_be_outdated=self._monitor.may_be_outdated,
-            is_consistent_with=replication.is_consistent_with,
             grace_period=self._grace_period,
             may_run_again=replication.lost_writes.may_run_again,
             replies_to=replication.lost_writes.replies_to,

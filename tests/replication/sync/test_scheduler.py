@@ -31,9 +31,7 @@ KEYS = 20_000
 class Loop(Clock):
     """Clock on which tasks take time."""
 
-    def pieces(
-        self, slices: SliceScheduler, count: int, records: int, seconds: float = 0.0, *, urgent: bool = False
-    ) -> list[float]:
+    def pieces(self, slices: SliceScheduler, count: int, records: int, seconds: float = 0.0) -> list[float]:
         """Add ``count`` tasks. Return the list that receives the time at which each one runs."""
         done: list[float] = []
 
@@ -43,7 +41,7 @@ class Loop(Clock):
             return records
 
         for _ in range(count):
-            slices.add(work, urgent=urgent)
+            slices.add(work)
         return done
 
     def until(self, condition: Callable[[], object]) -> None:
@@ -84,18 +82,6 @@ def test_slices_pause_longer_on_a_busy_loop(loop: Loop) -> None:
     loop.until(lambda: len(done) == 3)
     assert done[2] - late >= 0.008 - 2 * ANTI_ENTROPY_REST_MIN_SECONDS
     assert done[2] - late <= ANTI_ENTROPY_REST_MAX_SECONDS
-
-
-def test_urgent_work_runs_first_and_ignores_the_rate_limit(loop: Loop) -> None:
-    pace = RateLimit(1000, 0.0)
-    slices = SliceScheduler(loop, pace)
-    pace.spend(10_000)
-    patient = loop.pieces(slices, 1, 1)
-    urgent = loop.pieces(slices, 5, ANTI_ENTROPY_SLICE_COUNT, urgent=True)
-    loop.until(lambda: len(urgent) == 5)
-    assert loop.seconds() < 0.01
-    loop.until(lambda: patient)
-    assert patient[0] == pytest.approx(9.75, abs=0.01)
 
 
 def test_failing_task_does_not_stop_others(loop: Loop) -> None:
