@@ -110,6 +110,7 @@ class MemberLevel(_Command, frozen=True):
     boot: int
     # False hands its primary roles to other nodes, and no primary waits for it: it is about to stop, lacks writes, or is late.
     level: bool = True
+    # Of the other fields, only `version` counts from feature level 8 on (`hypercache.cluster_state.old_logs`).
     has_log: bool = False  # whether it has recovered its log up to each position that it has confirmed (`ConfirmFailover`)
     data_since: int = 0  # the first boot whose data it has kept through all restarts; 0 for this boot
     # The ring members that it may not have been able to copy from. The state can show a member as in sync that has restarted.

@@ -49,7 +49,7 @@ def awaited(state: ControlState) -> dict[str, dict[int, int]]:
 
 def due_reports(state: ControlState, node_id: int) -> list[tuple[str, int, int]]:
     """Return what a holder has yet to report: each store, its slots, and their `Loss.intact_boot`."""
-    if not any(each.kind is LossKind.WAITING and each.holder == node_id and each.rank is None for each in state.awaited_copies):
+    if not any(each.holder == node_id and each.rank is None for each in state.awaited_copies):
         return []
     unreported = ((name, *each) for name, records in _by_store(state).items() for each in _unreported(records).items())
     return [(name, slots, key.intact_boot) for name, key, slots in unreported if key.holder == node_id]

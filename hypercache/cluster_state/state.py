@@ -250,9 +250,9 @@ class Absence(msgspec.Struct, frozen=True):
 
     node_id: int
     boot: int  # the boot in which it was last in sync; 0 if the data of that boot is outdated
-    in_outage: bool = False  # whether it was absent in an outage, and so may have had the most recent copy of a slot
-    # The other fields are from feature level 6 on.
-    index: int = 0  # the entry that began it; 0 if that was below the level
+    in_outage: bool = False  # whether it was absent in an outage (`hypercache.cluster_state.old_logs.estimated_losses`)
+    index: int = 0  # the entry that began it; 0 if that was below feature level 6
+    # The other fields are only for levels 6 and 7 (`hypercache.cluster_state.old_logs.reported_losses`).
     version: int = 0  # the ring version of that entry. Unlike `Member.synced_until`, it outlasts a new admission
     witnesses: tuple[int, ...] = ()  # the ring members that have been in sync ever since
     left_index: int = 0  # the entry that marked it down, or in which it stepped down; 0 if it has only restarted
@@ -266,9 +266,9 @@ class LossKind(StrEnum):
     PARTIAL = "partial"
     """They were served from an empty or older copy, while the holder of the latest one was down or had lost it."""
     BEHIND = "behind"
-    """They are served without the copy of a holder that may have later writes."""
+    """They are served without the copy of a holder that may have later writes. Only below feature level 8."""
     UNCHECKED = "unchecked"
-    """A holder that failed together with the others has yet to report whether it still has its data."""
+    """A holder that failed together with the others has yet to report whether it still has its data. Likewise."""
     WAITING = "waiting"
     """They are not served until an election has chosen a copy. From feature level 8 on."""
 
@@ -302,7 +302,7 @@ class Loss(msgspec.Struct, frozen=True, omit_defaults=True):
     stores: tuple[str, ...]
     slots: bytes = b""  # one bit per slot; empty for `LossKind.UNCHECKED`
     holder: int = 0  # the member that is awaited
-    is_empty: bool = False  # whether the holders that are not awaited had no copy at all
+    is_empty: bool = False  # whether the holders that are not awaited had no copy at all; only below feature level 8
     # For `LossKind.WAITING`: the boot in which the holder had every committed write, or 0; and its report, if it has made one.
     intact_boot: int = 0
     rank: Rank | None = None
@@ -431,7 +431,7 @@ class ControlState(msgspec.Struct, frozen=True):
     # These seven are empty below feature level 6.
     used_stores: tuple[str, ...] = ()  # the stores that have held a key, sorted; none of level ``raft``
     losses: tuple[Loss, ...] = ()  # oldest first
-    awaited_copies: tuple[Loss, ...] = ()  # each until its holder is in sync or has left the ring
+    awaited_copies: tuple[Loss, ...] = ()  # from level 8 on, only `LossKind.WAITING`
     unrelated_losses: Mapping[str, int] = {}  # by remote, how many of `data_losses` concerned none of its stores
     unmapped_losses: int = 0  # how many of them concerned no store that a database number selects
     imports: tuple[Import, ...] = ()  # oldest first

@@ -15,7 +15,8 @@ from hypercache.cluster_state.commands import (
     RemoveMember,
     SetMemberState,
 )
-from hypercache.cluster_state.losses import is_lineage_settled, lineage_of, unconfirmed_sources
+from hypercache.cluster_state.losses import lineage_of
+from hypercache.cluster_state.old_logs.estimated_losses import is_settled
 from hypercache.cluster_state.plans import PlanData, encode_plan
 from hypercache.cluster_state.recovery import recovered_state
 from hypercache.cluster_state.remotes import hold_reason
@@ -98,8 +99,7 @@ def test_a_loss_needs_a_node_of_each_zone(restarted, losses):
 def test_a_source_whose_restart_is_not_committed_yet_does_not_count():
     ring = Ring(3)
     ring.restart(1, 2)
-    assert unconfirmed_sources(ring.state, [(2, 2), (3, 1)]) == (1, 2)
-    ring.sync(1, unconfirmed=unconfirmed_sources(ring.state, [(2, 2), (3, 2)]))
+    ring.sync(1, unconfirmed=(1, 2, 3))
     assert ring.losses == 1
 
 
@@ -111,12 +111,12 @@ def test_nodes_that_stepped_down_return_with_their_data():
     assert ring.losses == 0
 
 
-@pytest.mark.parametrize(("running", "losses"), [([(3, 1)], 0), ([], 1)])
-def test_a_node_that_stepped_down_is_a_source_while_it_runs(running, losses):
+@pytest.mark.parametrize(("unconfirmed", "losses"), [((1, 2), 0), ((1, 2, 3), 1)])
+def test_a_node_that_stepped_down_is_a_source_while_it_runs(unconfirmed, losses):
     ring = Ring(3)
     ring.restart(1, 2)
     ring.sync(3, level=False)
-    ring.sync(1, unconfirmed=unconfirmed_sources(ring.state, running))
+    ring.sync(1, unconfirmed=unconfirmed)
     assert ring.losses == losses
 
 
@@ -141,9 +141,9 @@ def test_the_node_with_the_most_recent_copy_may_report_last():
     ring.restart(1)
     ring.sync(1, data_since=1, unconfirmed=(1, 2))
     ring.restart(2)
-    assert (ring.losses, is_lineage_settled(ring.state)) == (0, False)
+    assert (ring.losses, is_settled(ring.state)) == (0, False)
     ring.sync(2)
-    assert (ring.losses, is_lineage_settled(ring.state)) == (1, True)
+    assert (ring.losses, is_settled(ring.state)) == (1, True)
 
 
 def test_a_node_that_a_plan_began_to_replace_has_outdated_data():
@@ -162,7 +162,7 @@ def test_a_node_may_be_late_after_a_restart_of_the_cluster():
     ring.restart(1, 2)
     ring.mark(MemberState.DOWN, 3)
     ring.sync(1, 2, data_since=1)
-    assert is_lineage_settled(ring.state)
+    assert is_settled(ring.state)
     ring.begin_plan(1, 2)
     ring.restart(3)
     ring.end_plan()
@@ -263,18 +263,6 @@ def test_a_second_loss_of_the_same_slots_counts_again():
     assert ring.losses == 2
 
 
-def test_an_awaited_holder_unsettles_the_lineage_only_while_it_runs():
-    ring = Ring(3, level=6)
-    ring.restart(1, 2)
-    ring.sync(1, findings=(Loss(LossKind.UNCHECKED, ("default",), holder=2),))
-    assert not is_lineage_settled(ring.state)
-    ring.mark(MemberState.DOWN, 2)
-    assert is_lineage_settled(ring.state)
-    ring.restart(2)
-    ring.sync(2)
-    assert (is_lineage_settled(ring.state), ring.state.awaited_copies, ring.losses) == (True, (), 0)
-
-
 @pytest.mark.parametrize(("is_removed", "kind"), [(False, LossKind.PARTIAL), (True, LossKind.TOTAL)])
 def test_a_plan_loses_only_the_stores_whose_holders_are_all_dead(is_removed, kind):
     ring = Ring(4, level=6)
@@ -296,3 +284,17 @@ def test_an_accepted_loss_of_a_quorum_store_does_not_hold_a_standby():
     assert hold_reason(recovered_state(ring.state, 1, index=99, history=5), remote)
     ring.do(ChangeRemote("dr", remote, None))
     assert ring.state.unrelated_losses == {}
+
+
+@pytest.mark.parametrize(("kind", "losses"), [(LossKind.UNCHECKED, 0), (LossKind.BEHIND, 1)])
+@pytest.mark.parametrize("is_raised", [False, True])
+def test_the_record_of_an_awaited_holder_ends_with_its_return_or_with_the_raise_to_level_8(kind, losses, is_raised):
+    ring = Ring(3, level=7)
+    ring.restart(1, 2)
+    ring.sync(1, findings=(Loss(kind, ("default",), to_bitmap(flags_of([1])), holder=2),))
+    assert [each.holder for each in ring.state.awaited_copies] == [2]
+    if is_raised:
+        ring.do(RaiseFeatureLevel(8, tuple((each, ring.boot(each), 0) for each in (1, 2, 3))))
+    else:
+        ring.sync(2)
+    assert (ring.state.awaited_copies, ring.losses) == ((), losses * is_raised)

@@ -3,8 +3,6 @@
 import pytest
 from msgspec.structs import replace
 
-from hypercache.cluster_state._holders import by_holders, tables_of
-from hypercache.cluster_state._loss_findings import Returning, found_on_return
 from hypercache.cluster_state.commands import (
     AcceptLoss,
     Code,
@@ -173,15 +171,6 @@ def test_an_old_store_is_unmerged_until_each_node_has_got_in_sync_or_has_left_th
     ring.begin_plan(1, 2)
     ring.end_plan(1, 2)
     assert (ring.state.unmerged_stores, ring.state.unmerged_nodes) == ((), ())
-
-
-def test_an_unmerged_store_reports_no_loss_for_its_lack_of_a_history() -> None:
-    ring = with_old_store()
-    raise_level(ring)
-    ring.restart(1, 2, 3)
-    own = Returning(1, ring.boot(1), (), lambda store, version: 0, {}, (1,))
-    findings = found_on_return(ring.state, own, by_holders(ring.state, ("fast", "sure"), tables_of(ring.state)))
-    assert {name for each in findings for name in each.stores} == {"fast"}
 
 
 @pytest.mark.parametrize("level", [0, 4, 5, 6, 7])

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 _log = Logger()
 _LOG_DELAY_MAX_SECONDS: Final = 2.0
 """The log waits this long for the other members that are catching up, because their reports complete the counts of lost slots."""
-_FIELDS: Final = {LossKind.TOTAL: "lost_slots", LossKind.PARTIAL: "outdated_slots", LossKind.BEHIND: "awaiting_slots"}
+_FIELDS: Final = {LossKind.TOTAL: "lost_slots", LossKind.PARTIAL: "outdated_slots"}
 
 
 class LossMonitor:
@@ -111,13 +111,9 @@ class LossMonitor:
         for each in state.losses if self._mode != "storage" else ():
             for name in each.reported if each.when_ms > oldest_ms else ():
                 by_store.setdefault(name, []).append(each)
-        for each in state.awaited_copies:
-            if each.kind is LossKind.BEHIND and not (each.holder in state.members and state.members[each.holder].is_alive):
-                for name in set(each.stores).intersection(state.used_stores):
-                    by_store.setdefault(name, []).append(each)
         view = self._ring.view
         names = (name for name in sorted({*by_store, *view.waits}) if is_ring_store(state, name))
-        return {name: _row(state, by_store.get(name, []), self._expected) | _waiting_row(view, name) for name in names}
+        return {name: _row(by_store.get(name, []), self._expected) | _waiting_row(view, name) for name in names}
 
 
 def _is_of_single_node(state: ControlState, loss: Loss) -> bool:
@@ -127,7 +123,7 @@ def _is_of_single_node(state: ControlState, loss: Loss) -> bool:
     return earlier == 1 and from_bitmap(loss.slots).bit_count() == SLOTS
 
 
-def _row(state: ControlState, losses: list[Loss], expected: Collection[int]) -> dict[str, Any]:
+def _row(losses: list[Loss], expected: Collection[int]) -> dict[str, Any]:
     restarted_ms = max((each.when_ms for each in losses if each.when_ms in expected), default=0)
     unexpected = [each for each in losses if each.when_ms not in expected]
     lost_ms = max((each.when_ms for each in unexpected), default=0)
@@ -137,9 +133,10 @@ def _row(state: ControlState, losses: list[Loss], expected: Collection[int]) -> 
     slots[LossKind.PARTIAL] = without(slots[LossKind.PARTIAL], slots[LossKind.TOTAL])
     return {
         **{field: slots[kind].bit_count() for kind, field in _FIELDS.items()},
+        "awaiting_slots": 0,
         "lost_at": lost_ms // 1000,
         "restarted_at": restarted_ms // 1000,
-        "awaited": sorted({state.name_of(each.holder) for each in losses if each.holder}),
+        "awaited": [],
         "is_recorded": any(each.index for each in losses),  # 0.7.0 reads it
     }
 

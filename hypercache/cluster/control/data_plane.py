@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Mapping
+    from collections.abc import Collection, Mapping
 
     from hypercache.cluster.control.plan_reports import PlanStats
     from hypercache.cluster_state.commands import MemberLevel, ReportCopies, ReportKeys
@@ -71,10 +71,6 @@ class DataPlane:
     def slot_counts(self) -> Mapping[int, int]:
         """Return the number of slots of each node in the active ring."""
         return {}
-
-    def neighbors_among(self, nodes: Iterable[int]) -> tuple[int, ...]:
-        """Return those of some nodes that may share a slot with this one in the active ring."""
-        return tuple(nodes)
 
     def suspects_changed(self, suspects: frozenset[int]) -> None:
         """Handle a change of the suspected members. The set is empty unless this node is cut off from the majority."""

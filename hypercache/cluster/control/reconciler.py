@@ -38,7 +38,6 @@ from hypercache.cluster_state.commands import (
     UpdateMember,
 )
 from hypercache.cluster_state.leader_actions import ChangeGroup, GroupView, Policy, next_action
-from hypercache.cluster_state.losses import unconfirmed_sources
 from hypercache.cluster_state.sharding import is_default_outdated, lacks_databases
 from hypercache.cluster_state.state import ControlState, Member, MemberState, NodeKind, Sharding
 from hypercache.cluster_state.zones import supports_zones
@@ -374,7 +373,7 @@ class Reconciler:
         if known.is_in_sync:
             self._indexing_since = None
         elif known.is_alive and self.is_in_sync() and not self._waits_for_indexes(state, known):
-            return self._in_sync_report(state, known)
+            return MemberLevel(own.node_id, own.boot, data_since=self._data.data_since(), version=state.ring_version)
         if not known.may_be_primary:
             return None
         return self._data.keys_report() or self._unsaved_report(state, known)
@@ -397,17 +396,6 @@ class Reconciler:
     def _lacks_majority(self, state: ControlState) -> bool:
         """Return True if a proposal could be committed only after the outage, when its reason may have ended."""
         return self._is_cut_off or 2 * len(self._unreachable().intersection(state.voters)) >= len(state.voters)
-
-    def _in_sync_report(self, state: ControlState, known: Member) -> MemberLevel:
-        data = self._data
-        # The link over which a member has joined has no Hello that describes it.
-        boots = {node_id: each.boot for node_id, each in state.members.items() if self._is_linked(node_id)}
-        running = list((boots | {each.node_id: each.boot for each in self._linked_members()}).items())
-        # In a large cluster, a node can be in sync before it has links to the members with which it shares no slot.
-        unconfirmed = data.neighbors_among(unconfirmed_sources(state, running))
-        return MemberLevel(
-            known.node_id, known.boot, data_since=data.data_since(), unconfirmed=unconfirmed, version=state.ring_version
-        )
 
     def _waits_for_indexes(self, state: ControlState, known: Member) -> bool:
         """Return whether to leave this node's slots with their acting primaries, which is safe only while all others are well."""

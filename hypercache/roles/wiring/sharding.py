@@ -207,7 +207,7 @@ class ShardingWiring(DataPlane):
         return serving_report(self.serving, self._reactor.seconds()) | {
             "failovers": self.replication.successor.overdue(),
             "short_of_replicas": self.ring.stores_short_of_replicas(self._state()),
-            "unlinked": [each for each in self.neighbors_among(others) if self.links.link_to(each) is None],
+            "unlinked": [each for each in self._neighbors_among(others) if self.links.link_to(each) is None],
         }
 
     def no_quorum_reason(self, *, has_leader: bool) -> str:
@@ -275,7 +275,7 @@ class ShardingWiring(DataPlane):
         """Return how many slots each node holds."""
         return self.ring.slot_counts()
 
-    def neighbors_among(self, nodes: Iterable[int]) -> tuple[int, ...]:
+    def _neighbors_among(self, nodes: Iterable[int]) -> tuple[int, ...]:
         """Return those of some nodes that are in a replica list with this one."""
         own = self.ring.own_id
         neighbors = {node for order in self.ring.view.table.orders if own in order for node in order}
