@@ -6,6 +6,8 @@ every committed write. The first of these that is still intact wins. Otherwise t
 
 The other holders then replace their copies by the winner's, and the wait ends when any holder is in sync. While a slot waits only
 for holders that are down, a node gets in sync without it. Such a node loses its mark again if another one wins.
+
+All numbered stores wait, because the cluster state learns only after a store's first write that it is in use.
 """
 
 from collections import defaultdict
@@ -15,9 +17,10 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from hypercache.cluster_state._holders import Holders, by_holders, in_sync, ring_stores_in_use, tables_of
+from hypercache.cluster_state._holders import Holders, by_holders, in_sync, ring_stores, tables_of
 from hypercache.cluster_state.commands import Code
 from hypercache.cluster_state.effects import Effect, refused
+from hypercache.cluster_state.sharding import is_ring_store, stores_in_use
 from hypercache.cluster_state.state import Claim, Loss, LossKind
 from hypercache.slots import from_bitmap, to_bitmap, without
 
@@ -28,7 +31,7 @@ if TYPE_CHECKING:
     from hypercache.cluster_state.state import Absence, ControlState, Rank
 
 _LOSSES: Final = {Claim.EMPTY: LossKind.TOTAL, Claim.DATED: LossKind.PARTIAL}
-"""What is recorded if the winner has such a claim. Undated copies are merged."""
+"""What is recorded if the winner has such a claim. Undated copies are merged, and lose nothing unless a holder is given up."""
 
 _Records = dict[Loss, int]
 """The waits of one store: each without its stores and slots, and those slots as a slot set."""
@@ -97,19 +100,24 @@ def report(state: ControlState, command: ReportCopies) -> Effect:
                 _add(records, Loss(LossKind.WAITING, (), holder=command.node_id, rank=each.rank), slots)
                 continue
             for key in [key for key in records if key.holder == command.node_id and key.rank is None]:
-                _move(records, key, replace(key, rank=each.rank), slots)
+                # A copy that is not intact does not become so when the winner's has replaced it.
+                is_intact = each.rank is not None and each.rank.claim is Claim.INTACT
+                _move(records, key, replace(key, rank=each.rank, intact_boot=key.intact_boot if is_intact else 0), slots)
     return Effect(replace(_with_records(state, by_store), ring_version=state.ring_version + 1))
 
 
 def end_wait(state: ControlState, store: str) -> Effect | None:
-    """Let a store's election end without the holders that are down. Return None if none of its slots waits for one."""
-    by_store = _by_store(state)
-    records = by_store[store]
-    absent = {key: slots for key, slots in _unreported(records).items() if not state.members[key.holder].is_alive}
-    if not absent:
-        return None
-    records |= {key: without(records[key], slots) for key, slots in absent.items()}
-    return Effect(replace(_with_records(state, by_store), ring_version=state.ring_version + 1))
+    """Let a store's election end without the holders that are down. Return None if none of its slots waits for one.
+
+    The store ``default`` stands for the numbered stores that are not in use too.
+    """
+    by_store, has_ended = _by_store(state), False
+    unused = by_store.keys() - stores_in_use(state) if store == "default" else ()
+    for records in (by_store[name] for name in (store, *unused)):
+        absent = {key: slots for key, slots in _unreported(records).items() if not state.members[key.holder].is_alive}
+        records |= {key: without(records[key], slots) for key, slots in absent.items()}
+        has_ended |= bool(absent)
+    return Effect(replace(_with_records(state, by_store), ring_version=state.ring_version + 1)) if has_ended else None
 
 
 # The steps of each entry
@@ -122,7 +130,8 @@ def decide(before: ControlState, after: ControlState) -> ControlState:
     by_store, earlier = _by_store(after), winners(before)
     for records in by_store.values():
         _follow_members(records, before, after)
-    table_of, marked, losers = tables_of(after), in_sync(after), set()
+    marked = {node_id for node_id, each in after.members.items() if each.is_in_sync}
+    table_of, losers = tables_of(after), set()
     for name, records in by_store.items():
         for winner, slots in _by_holder(_won(records)).items():
             if new := without(slots, earlier.get(name, {}).get(winner, 0)):
@@ -154,21 +163,30 @@ def follow(before: ControlState, after: ControlState) -> tuple[ControlState, lis
     """Return the state with its waits updated after a change of the absences, and the possible losses of those that have ended."""
     by_store, earlier, lost = _by_store(after), _by_store(before), {}
     if earlier:
-        table_of, marked, existing = tables_of(after), in_sync(after), ring_stores_in_use(after)
-        for name in sorted(earlier.keys() & existing):
+        table_of, marked = tables_of(after), in_sync(after)
+        for name in (each for each in sorted(earlier) if is_ring_store(after, each)):
             records, served = by_store[name], Holders(table_of(name), after.replicas_of(name)).held_by(marked)
             lost[name] = {Loss(LossKind.PARTIAL, ()): without(_union(earlier[name].values()), _union(records.values()))}
+            given_up = _given_up(earlier[name], records)
             for winner, slots in _won(records).items():
                 records |= {key: without(some, slots & served) for key, some in records.items()}
                 if winner.rank is not None and (kind := _LOSSES.get(winner.rank.claim)):
                     _add(lost[name], Loss(kind, ()), slots & served)
+                elif winner.rank is not None and winner.rank.claim is Claim.UNDATED:
+                    _add(lost[name], Loss(LossKind.PARTIAL, ()), slots & given_up)
     _begin_waits(by_store, after, after.absences.keys() - before.absences.keys())
     return _with_records(after, by_store), _as_losses(lost)
 
 
+def _given_up(earlier: _Records, records: _Records) -> int:
+    """Return the slots that no longer wait for a holder although it has not reported."""
+    held = _by_holder(records)
+    return _union(without(slots, held.get(key.holder, 0)) for key, slots in _unreported(earlier).items())
+
+
 def _begin_waits(by_store: defaultdict[str, _Records], state: ControlState, left: Collection[int]) -> None:
     """Add the records of the slots whose last holders in sync were among the members that have just ``left``."""
-    names = sorted(ring_stores_in_use(state))
+    names = ring_stores(state, state.databases_count)
     if not left or len(state.absences) < min(len(state.ring), *map(state.replicas_of, names)):
         return
     for holders, stores in by_holders(state, names, tables_of(state)).items():

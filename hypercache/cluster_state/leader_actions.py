@@ -28,6 +28,7 @@ from hypercache.cluster_state.state import MemberState, NodeKind
 from hypercache.cluster_state.worker_ids import workers_among
 from hypercache.cluster_state.zones import choose_voters
 from hypercache.limits import DATABASES_COUNT, RAFT_OUT_AFTER_SECONDS, RAFT_VOTERS_MAX_COUNT
+from hypercache.releases import WAITING_SLOTS_LEVEL
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -141,10 +142,11 @@ def _may_resume_leaving(state: ControlState, member: Member) -> bool:
 def _must_catch_up(state: ControlState, member: Member) -> bool:
     """Return True if a member returns without a restart, and must not be a primary before it has caught up.
 
-    It has missed writes, and may have some that must be discarded (consistency.md, rules 6 and 21).
+    It has missed writes, and may have some that must be discarded (consistency.md, rules 6 and 21). Without a successor, it must
+    report its copies to their election first.
     """
     has_successor = any(each.may_be_primary or each.synced_until > member.synced_until for each in state.members.values())
-    was_replaced = not member.is_alive and has_successor
+    was_replaced = not member.is_alive and (has_successor or state.feature_level >= WAITING_SLOTS_LEVEL)
     # A member that has lost its slots after `raft.out_after` still has their old copies.
     has_data = state.in_ring(member.node_id) or bool(member.synced_until)
     return was_replaced and member.is_in_sync and has_data

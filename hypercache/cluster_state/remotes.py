@@ -6,6 +6,7 @@ import msgspec
 import xxhash
 from msgspec.structs import replace
 
+from hypercache.cluster_state import elections
 from hypercache.cluster_state.commands import (
     ChangeLibraries,
     ChangeMetadata,
@@ -121,7 +122,8 @@ def fewest_copies(state: ControlState, remote: Remote) -> int:
 
 def missing_holder(state: ControlState, is_copied: Callable[[str], bool]) -> int:
     """Return a member that is down, and may have later writes to some stores than the cluster serves; 0 if there is none."""
-    awaited = (each.holder for each in state.awaited_copies if each.kind is LossKind.BEHIND and any(map(is_copied, each.stores)))
+    awaited = [each.holder for each in state.awaited_copies if each.kind is LossKind.BEHIND and any(map(is_copied, each.stores))]
+    awaited += [holder for name, holders in elections.awaited(state).items() if is_copied(name) for holder in holders]
     return next((node_id for node_id in awaited if node_id not in state.members or not state.members[node_id].is_alive), 0)
 
 

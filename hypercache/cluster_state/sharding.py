@@ -131,9 +131,8 @@ def is_default_outdated(state: ControlState, member: Member, configured: Shardin
 
 
 def lacks_databases(state: ControlState, databases: int) -> bool:
-    """Return True if a member must report its `resp.databases`, because the leader may not unshard all of them."""
-    is_needed = state.feature_level >= EXPLICIT_SHARDING_LEVEL and state.default_sharding is Sharding.OFF
-    return is_needed and databases > state.databases_count
+    """Return True if a member must report its `resp.databases`, so that the layout and the elections cover all of them."""
+    return state.feature_level >= EXPLICIT_SHARDING_LEVEL and databases > state.databases_count
 
 
 def stores_in_use(state: ControlState) -> set[str]:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from hypercache.cluster_state.losses import is_lineage_settled, lineage_of
+from hypercache.cluster_state.losses import lineage_of
 from tests.harness.simulated import SimulatedCluster
 
 
@@ -28,7 +28,6 @@ def test_a_restart_of_all_nodes_counts_unless_they_keep_their_data(end, size, du
     getattr(cluster, end)(*numbers, durable=durable)
     cluster.start(*numbers)
     cluster.wait(lambda: any(each.synced_boot == 2 for each in cluster.state.members.values()), step=0.001)
-    cluster.wait(lambda: is_lineage_settled(cluster.state), step=0.001)
     assert (lineage_of(cluster.state) == before) is durable
     assert (settled_losses(cluster) == 0) is durable
     assert cluster.is_filled(1) is durable

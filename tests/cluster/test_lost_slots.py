@@ -135,14 +135,6 @@ def test_a_plan_ends_without_the_only_holder_once_the_loss_is_accepted():
     assert losses(cluster) == {"single": (0, count, 0)}
 
 
-def test_a_holder_that_has_stayed_in_sync_rules_out_a_loss_whatever_the_history_says(monkeypatch):
-    # An election after a handover that has timed out drops the open epochs.
-    monkeypatch.setattr("hypercache.replication._copies.copies.Copies.slots_with", lambda *_: 0)
-    cluster = SimulatedCluster(3)
-    restart(cluster, 3)
-    assert cluster.state.data_losses == 0
-
-
 @pytest.mark.medium
 def test_a_store_that_was_created_during_an_absence_has_lost_nothing():
     cluster = SimulatedCluster(3)

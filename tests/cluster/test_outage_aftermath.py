@@ -70,22 +70,6 @@ def test_a_flush_that_has_begun_is_not_reported_as_refused(store):
     assert (client.is_closed, cluster.node(1).keyspace.stores[store].peek(KEYS[0].encode())) == (False, None)
 
 
-def test_no_loss_is_reported_while_a_replica_in_sync_is_still_on_the_link_over_which_it_has_joined():
-    cluster = SimulatedCluster(3)
-    cluster.fill()
-    cluster.pause(1)
-    cluster.wait(lambda: not cluster.state.members[1].is_alive)
-    reconciler = cluster.node(1).control._reconciler
-    reconciler._linked_members = tuple
-    with patch.object(reconciler, "is_in_sync", bool):
-        cluster.resume(1)
-        cluster.wait(lambda: cluster.state.members[1].is_alive)
-        cluster.kill(2)
-        cluster.wait(lambda: not cluster.state.members[2].is_alive)
-    settle(cluster)
-    assert cluster.state.awaited_copies == ()
-
-
 @pytest.mark.parametrize(("count", "expected"), [(1, 1), (2, 0)])
 def test_a_leader_without_a_majority_marks_no_member_down(count, expected):
     cluster = SimulatedCluster(3)

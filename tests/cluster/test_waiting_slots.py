@@ -2,8 +2,10 @@
 
 import pytest
 
-from hypercache.slots import SLOTS
-from hypercache.wire.messages import DONE
+from hypercache.cluster.control._loss_monitor import LossMonitor
+from hypercache.replication._requests import NOT_YET
+from hypercache.slots import ALL_SLOTS, SLOTS
+from hypercache.wire.messages import AwaitReplica
 from tests.cluster import loaded
 from tests.cluster.test_live_recovery import lose, recover
 from tests.cluster.test_lost_slots import key_held_by, losses, report_of
@@ -61,7 +63,6 @@ def test_two_empty_nodes_wait_for_a_frozen_one(sharded):
     assert_waits(cluster, 1, 3, "DBSIZE")
     reader = cluster.client(2)
     assert (reader.ask("READONLY"), str(reader.ask("GET", "counter"))[:11]) == (b"OK", "CLUSTERDOWN")
-    assert cluster.client(1, 1).ask("SET", "unused", "database") == b"OK"
     health = report_of(cluster, 1)["health"]
     assert (health["verdict"], "n3 may have acknowledged writes" in health["reasons"][0]["text"]) == ("unavailable", True)
     resume(cluster)
@@ -103,7 +104,10 @@ def test_an_older_copy_waits_and_brings_no_deleted_key_back(sharded):
 def test_after_an_accepted_loss_the_copy_of_the_holder_is_replaced(sharded):
     cluster = frozen_and_empty(sharded=sharded)
     assert cluster.ask(1, *ACCEPT) == b"OK"
-    assert (cluster.ask(2, "INCR", "counter"), losses(cluster)) == (1, {"default": (0, SLOTS, 0)})
+    # The node whose copy has lost must join again.
+    wait_in_sync(cluster, 1, 2)
+    assert cluster.client(1, 1).ask("SET", "unused", "database") == b"OK"
+    assert (cluster.ask(2, "INCR", "counter"), losses(cluster)) == (1, {"default": (SLOTS, 0, 0)})
     resume(cluster)
     assert (cluster.ask(3, "MGET", "counter", "other"), cluster.counts()) == ([b"1", None], [1, 1, 1])
 
@@ -189,7 +193,7 @@ def test_a_half_replaced_node_is_not_intact():
     write(cluster, "SET", "key", 1)
     cluster.kill(1)
     cluster.wait(lambda: not cluster.state.members[1].is_alive)
-    cluster.node(2).sharding.replication.copies.half_replaced()
+    cluster.node(2).sharding.replication.standings.spoil("default", ALL_SLOTS)
     cluster.kill(2, 3, durable=True)
     cluster.start(1, 2)
     wait_in_sync(cluster, 1, 2)
@@ -206,18 +210,6 @@ def test_a_primary_that_serves_nothing_evicts_for_a_full_replica():
     assert 0 < cluster.ask(1, "DBSIZE") < 200
 
 
-@pytest.mark.parametrize("is_needed", [False, True])
-def test_a_node_whose_handover_is_stuck_steps_down_only_if_half_of_the_holders_remain(is_needed, monkeypatch):
-    cluster = SimulatedCluster(3)
-    if is_needed:
-        cluster.kill(3)
-        cluster.wait(lambda: not cluster.state.members[3].is_alive)
-    groups = cluster.node(2).sharding.replication.groups
-    monkeypatch.setattr(type(groups), "is_stuck", property(lambda self: self is groups))
-    cluster.run(1)
-    assert cluster.state.members[2].is_in_sync is is_needed
-
-
 def test_an_awaited_holder_does_not_wait_for_its_indexes():
     cluster = frozen_and_empty()
     cluster.node(3).control.is_indexing = lambda: True
@@ -232,9 +224,40 @@ def test_a_restarted_node_that_is_still_marked_as_in_sync_lets_no_replica_join()
     cluster.run(0.5)
     sharding, responses = cluster.node(1).sharding, []
     assert cluster.state.members[1].is_in_sync
-    sharding.replication.joining.respond(2, sharding.ring.view.version).addCallback(responses.append)
-    cluster.wait(lambda: responses)
-    assert responses != [DONE] and not sharding.replication.replicator.joining
+    sharding.replication._joining.respond(2, AwaitReplica(0, False), sharding.ring.view.version).addCallback(responses.append)
+    assert responses == [NOT_YET]
+
+
+def test_the_first_write_to_a_database_is_not_lost_before_the_cluster_state_knows_of_it(monkeypatch):
+    monkeypatch.setattr(LossMonitor, "keys_report", lambda self: None)
+    cluster = SimulatedCluster(3)
+    cluster.fill(1)
+    cluster.pause(3)
+    cluster.kill(1, 2)
+    cluster.start(1, 2)
+    wait_in_sync(cluster, 1, 2)
+    resume(cluster)
+    assert cluster.is_filled(1, 1)
+
+
+def test_holders_that_were_only_marked_down_return_without_a_loss():
+    cluster = SimulatedCluster(5, "replication.replicas=2")
+    key = key_held_by(cluster, 4, 5)
+    write(cluster, "SET", key, 1)
+    cluster.pause(4, 5)
+    cluster.wait(lambda: cluster.state.awaited_copies)
+    cluster.resume(4, 5)
+    cluster.wait(lambda: cluster.world.is_healthy() and not cluster.state.awaited_copies)
+    assert (cluster.ask(1, "GET", key), cluster.state.data_losses) == (b"1", 0)
+
+
+def test_the_files_of_an_earlier_release_are_no_loss_even_without_keys():
+    cluster = SimulatedCluster(1)
+    cluster.world.hosts[1].disk.save_copies(b"histories")
+    cluster.kill(1, durable=True)
+    cluster.start(1)
+    wait_in_sync(cluster, 1)
+    assert cluster.state.data_losses == 0
 
 
 @pytest.mark.medium

@@ -55,7 +55,7 @@ class Candidacy:
         if ranked := list(self._ranked(state)):
             return ReportCopies(view.own_id, _as_copies(ranked), view.version)
         stalled = self._stalled_caches()
-        if not stalled or any(store.nonempty_slots() & slots for store, slots in stalled.items()):
+        if not stalled or any(_first_keys(store, slots, 1) for store, slots in stalled.items()):
             return None
         emptied = ((store.name, Rank(Claim.DATED), slots) for store, slots in stalled.items())
         return ReportCopies(view.own_id, _as_copies(emptied), view.version, is_emptied=True)
@@ -73,7 +73,7 @@ class Candidacy:
         for store, slots in stalled.items():
             if slots == ALL_SLOTS and store.count:
                 self._replication.replicator.take_floor(store, store.floor)
-            elif keys := list(islice(chain.from_iterable(map(store.slot_keys, _used(store, slots))), _DROPS_COUNT)):
+            elif keys := _first_keys(store, slots, _DROPS_COUNT):
                 changes.forget_keys(store, keys)
         if stalled:
             self.report_due()
@@ -94,8 +94,8 @@ class Candidacy:
         return found
 
 
-def _used(store: Store, slots: int) -> Iterable[int]:
-    return slots_in(store.nonempty_slots() & slots)
+def _first_keys(store: Store, slots: int, count: int) -> list[bytes]:
+    return list(islice(chain.from_iterable(map(store.slot_keys, slots_in(store.nonempty_slots() & slots))), count))
 
 
 def _as_copies(ranked: Iterable[tuple[str, Rank, int]]) -> tuple[Loss, ...]:

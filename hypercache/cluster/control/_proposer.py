@@ -150,7 +150,7 @@ def _describe(command: Command, state: ControlState) -> str:
     if isinstance(command, SetDefaultSharding):
         return f"the default sharding of stores is {command.mode}, as node {state.format_nodes(command.node_id)} is configured"
     if isinstance(command, ReportDatabases):
-        return f"the default sharding applies to {command.count} databases"
+        return f"the cluster has {command.count} databases"
     if isinstance(command, RaiseFeatureLevel):
         return f"the feature level is {command.level}"
     if isinstance(command, BeginPlan):

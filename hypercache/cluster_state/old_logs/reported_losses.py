@@ -53,7 +53,8 @@ def ended(state: ControlState, when_ms: int, index: int) -> ControlState:
     """Return the state without the records of these levels. The copy of a holder that is still awaited will be replaced."""
     behind = (each for each in state.awaited_copies if each.kind is LossKind.BEHIND)
     found = [(Loss(LossKind.PARTIAL, each.stores, each.slots), index - 1) for each in behind]
-    kept = {node_id: Absence(node_id, each.boot, index=each.index) for node_id, each in state.absences.items()}
+    # A single holder may have served since any of these absences began, so no absent copy is intact.
+    kept = {node_id: Absence(node_id, 0, index=each.index) for node_id, each in state.absences.items()}
     return with_findings(replace(state, absences=kept, awaited_copies=()), found, index, when_ms)
 
 

@@ -53,7 +53,7 @@ class Standings:
         stores = (self._keyspace.undefined | self._keyspace.stores).values()
         self._files, self._loaded = files, files.saved_copies()
         self._position = hlc_of(max((store.stamp for store in stores), default=0))
-        if any(store.nonempty_slots() for store in stores):
+        if self._loaded or any(store.nonempty_slots() for store in stores):
             self._default = Rank(Claim.UNDATED)
 
     def of(self, name: str, slots: int) -> Iterator[tuple[Rank, int]]:

@@ -112,15 +112,6 @@ def test_without_a_boot_id_a_crash_counts_as_a_power_loss():
     assert node.again(*LOG, machine_boot="").kept.data_since() == 2
 
 
-@pytest.mark.parametrize(("settings", "stops"), [(LOG, False), (LOG, True), (SNAPSHOT, True)])
-def test_files_that_were_half_replaced_do_not_count(settings, stops):
-    node = written(*settings)
-    node.kept.set_incomplete(is_incomplete=True)
-    if stops:
-        node.stop()
-    assert node.again(*settings).kept.data_since() == 2
-
-
 def test_a_log_ceases_to_count_as_soon_as_its_disk_is_full():
     node = written(*LOG)
     node.disk.full = True
