@@ -432,7 +432,7 @@ class RingReplicator(Sink):
 
     def overwrite(self, name: str, keys: Iterable[bytes]) -> None:
         """Make the next unit replace each replica's versions of some keys by those of this node, whatever their stamps."""
-        if name not in self._keyspace.stores:
+        if self._keyspace.by_name(name, create=True) is None:
             return
         self.queue_changes()
         by_targets = _by_targets(self.ring.view.of(name), self.count_of(name), dict.fromkeys(keys, COPIED))
@@ -706,8 +706,8 @@ class RingReplicator(Sink):
             if node_id not in held and peer.link is None:
                 del self._peers[node_id]
                 continue
-            if node_id in new.live - old.live:
-                # It has compared its copies with those of all its sources.
+            if node_id in new.live and node_id not in old.live and node_id not in self.joining:
+                # It has compared its copies with other sources. If this node is one, the overflow is later than the comparison.
                 peer.feed.overflowed = False
             # It may have refused changes because of the old ring.
             peer.feed.retry_now(self._now_ms())
