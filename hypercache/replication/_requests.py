@@ -26,24 +26,31 @@ def in_version(version: int) -> Extension:
 
 
 class Requests:
-    """Sends requests in the current ring version. After `cancel`, no handler is called."""
+    """Sends requests in the current ring version. Its owner calls `cancel` when the ring changes."""
 
     def __init__(self, replicator: RingReplicator, clock: IReactorTime) -> None:
         self._replicator = replicator
         self._clock = clock
-        self._extension = in_version(replicator.ring.view.version)
+        self._latest: dict[int, object] = {}  # by member, identifies the request whose response counts
         self._retries: dict[int, Any] = {}
-        self._is_cancelled = False
 
     def cancel(self) -> None:
-        """Send nothing more, and ignore the responses."""
-        self._is_cancelled = True
-        for timer in self._retries.values():
-            if timer.active():
-                timer.cancel()
+        """Stop repeating the requests so far, and ignore their responses."""
+        for node_id in list(self._latest):
+            self._forget(node_id)
+
+    def _forget(self, node_id: int) -> None:
+        self._latest.pop(node_id, None)
+        if (timer := self._retries.pop(node_id, None)) is not None and timer.active():
+            timer.cancel()
 
     def repeat(self, node_id: int, request: Message, handle: Callable[[object], bool], retries: int = 0) -> None:
-        """Send a member a request until ``handle`` returns True for its response or error. One request per member at a time."""
+        """Send a member a request until ``handle`` returns True for its response or error. It replaces any earlier request."""
+        self._forget(node_id)
+        self._latest[node_id] = attempt = object()
+
+        def counts() -> bool:
+            return self._latest.get(node_id) is attempt
 
         def retry() -> None:
             self._retries[node_id] = self._clock.callLater(
@@ -51,14 +58,14 @@ class Requests:
             )
 
         def on_response(number: int, response: object) -> None:
-            if not (self._is_cancelled or handle(response) or self._is_cancelled):
+            if counts() and not handle(response) and counts():
                 retry()
 
-        link = self._replicator.link_to(node_id)
+        link, extension = self._replicator.link_to(node_id), in_version(self._replicator.ring.view.version)
         if link is None:
             retry()
             return
         try:
-            link.ask(request, on_response, timeout=link.factory.settings.bulk_timeout, extension=self._extension)
+            link.ask(request, on_response, timeout=link.factory.settings.bulk_timeout, extension=extension)
         except HyperCacheError:
             retry()

@@ -93,7 +93,7 @@ class Epochs:
         if new.own_id not in new.live:
             # Its copies are compared, and a late unit of a former primary must not change them afterwards.
             self.departures, self.tails = {}, {}
-            for node_id in new.live | new.syncing | self._inbound.by_node.keys() - {new.own_id} if self._is_current() else ():
+            for node_id in (new.live | new.syncing | self._inbound.by_node.keys()) - {new.own_id} if self._is_current() else ():
                 self.close(node_id, new.version)
                 self._inbound.of_member(node_id).forget_received()
             return

@@ -114,7 +114,7 @@ class CatchUp:
     @property
     def is_complete(self) -> bool:
         """Whether this node has compared all that the ring assigns to it."""
-        return self.is_current and not self.behind
+        return self.is_current and not (self._undecided or any(any(each.missing.values()) for each in self._sources.values()))
 
     @property
     def behind(self) -> int:
@@ -152,7 +152,7 @@ class CatchUp:
         if not (self.is_running and self._is_current()) or view is before:
             return
         self._abort()
-        self._view, self._requests = view, Requests(self._replicator, self._anti_entropy.clock)
+        self._view = view
         self._standings.follow_ring(view)
         earlier = self._sources if before is not None and view.version <= before.version + 1 else {}
         if not earlier:
@@ -239,14 +239,14 @@ class CatchUp:
             return True
         if response.token != source.token:
             source.token, source.missing = response.token, dict(source.slots)
-        source.is_open, source.is_asked = True, False
+        source.is_open = source.is_asked = False
         opening = _OPENING.decode(response.opening)
         for member, epoch in opening.closed.items():
             if member != view.own_id:
                 self._epochs.close(member, epoch)
         for name in source.slots:
             self._take_floor(node_id, name, int.from_bytes(opening.floors.get(name, b"")))
-        changing = partial(self.spoil, node_id)
+        source.is_open, changing = True, partial(self.spoil, node_id)
         source.job = SyncJob(self._anti_entropy, node_id, source.missing, changing, self._on_compared, merges=source.merges)
         return True
 
@@ -271,11 +271,11 @@ class CatchUp:
         """Compare all slots of a store again, because it is about to be emptied."""
         self._standings.spoil(name, ALL_SLOTS)
         for node_id, source in self._sources.items():
-            if name in source.slots and source.missing[name] != source.slots[name]:
+            if name in source.slots:
                 source.missing[name] = source.slots[name]
                 if source.job is not None:
                     source.job.abort()
-                elif source.is_open and source.is_asked:
+                elif source.is_open:
                     self._open(node_id)
 
     def _on_compared(self, job: SyncJob, has_succeeded: bool) -> None:
@@ -329,4 +329,5 @@ class CatchUp:
 
 
 def _union(*slot_sets: int) -> int:
-    return reduce(or_, slot_sets, 0)
+    # Most stores share their slot sets, which are 16 KiB each.
+    return reduce(or_, {id(each): each for each in slot_sets}.values(), 0)

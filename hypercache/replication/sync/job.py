@@ -79,7 +79,7 @@ class SyncJob:
         self._extension = in_version(anti_entropy.replicator.ring.view.version)
         names = [name for name, slots in missing.items() if slots]
         # The stores that are empty here, until the member is asked which of them it has.
-        self._empty_stores = [name for name in names if len(names) > 1 and anti_entropy.is_empty(name)]
+        self._empty_stores = dict.fromkeys(filter(anti_entropy.is_empty, names if len(names) > 1 else ()))
         # (store, slots) to compare. Empty slots mean: first query which slots the member has.
         self._chunks = deque[tuple[str, tuple[int, ...]]]((name, ()) for name in names if name not in self._empty_stores)
         self._pulls: Pulls[str] = Pulls(ANTI_ENTROPY_PULLS_COUNT)
@@ -173,7 +173,7 @@ class SyncJob:
         """Send the digests of the next slots. Returns the cost in records."""
         self._digests_in_flight += 1
         if self._empty_stores:
-            names, self._empty_stores = self._empty_stores, []
+            names, self._empty_stores = list(self._empty_stores), {}
             self._request(USED_STORES_REQUEST, partial(self._on_used_stores, names))
             return 0
         name, due = self._chunks.popleft()

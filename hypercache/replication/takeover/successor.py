@@ -129,8 +129,7 @@ class Successor:
 
     def _begin(self) -> None:
         view = self._replicator.ring.view
-        self._requests, self._keys, self._leases_end = Requests(self._replicator, self._clock), {}, 0.0
-        self._began = self._clock.seconds()
+        self._keys, self._leases_end, self._began = {}, 0.0, self._clock.seconds()
         running = {each for each in self._earlier & (view.live | view.syncing) if not self._epochs.has_restarted(each)}
         for node_id in sorted(self._earlier - running):
             self._close_unheard(node_id)
