@@ -8,7 +8,7 @@ from unittest.mock import patch
 
 import hiredis
 
-from hypercache.replication.sync._lost_writes import LostWrites
+from hypercache.replication.takeover.lost_writes import LostWrites
 from hypercache.slots import slot_of
 from hypercache.testing._runner import Preset, play_phases
 from hypercache.testing.cluster.faults import ClusterFaults, ClusterNemesis
@@ -197,4 +197,4 @@ def _list_in(store: Any, key: bytes) -> list[bytes]:
 
 @mutant
 def every_lost_write_runs_again() -> list[Any]:
-    return [patch("hypercache.replication.sync._lost_writes.may_have_begun", lambda table, sender, number: False)]
+    return [patch("hypercache.replication.takeover.lost_writes.may_have_begun", lambda table, sender, number: False)]

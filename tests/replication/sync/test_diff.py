@@ -45,24 +45,27 @@ def test_compare_selects_exactly_the_missing_or_older_records_above_the_floor(
     for key, stamp in held.items():
         store.apply_put(key, b"v", 0, stamp)
     store.apply_flush(floor)
-    owed, wanted, _ = compare_slots(store, [SLOT], known(told))
+    kept = {key: stamp for key, stamp in held.items() if stamp > floor}
+    owed, wanted = compare_slots(store, [SLOT], known(told))
     assert set(owed) == {key for key, stamp in held.items() if stamp > floor and stamp > told.get(key, 0)}
-    assert set(wanted) == {xxh64_intdigest(key) for key, stamp in told.items() if stamp > floor and stamp > held.get(key, 0)}
+    assert set(wanted) == {xxh64_intdigest(key) for key, stamp in told.items() if stamp > kept.get(key, 0)}
     assert len(wanted) == len(set(wanted))
 
 
+def pull(replica: Store, source: Store) -> int:
+    """Give a replica the versions in a slot that it lacks. Return how many those are."""
+    owed, _ = compare_slots(source, [SLOT], listed_records(replica, [SLOT]))
+    for key in owed:
+        record = source.record(key)
+        if record is not None:
+            replica.apply_put(key, record.value, record.deadline, record.stamp)
+        else:
+            replica.apply_delete(key, source.tombstone(key))
+    return len(owed)
+
+
 def level(one: Store, other: Store) -> int:
-    """Bring two stores in sync in a slot; return how many records were sent."""
-    owed, wanted, _ = compare_slots(other, [SLOT], listed_records(one, [SLOT]))
-    moves = [(other, one, owed), (one, other, keys_of(one, [SLOT], set(wanted)))]
-    for source, target, keys in moves:
-        for key in keys:
-            record = source.record(key)
-            if record is not None:
-                target.apply_put(key, record.value, record.deadline, record.stamp)
-            else:
-                target.apply_delete(key, source.tombstone(key))
-    return sum(len(keys) for *_, keys in moves)
+    return pull(one, other) + pull(other, one)
 
 
 WRITES = st.lists(
@@ -72,7 +75,7 @@ WRITES = st.lists(
 
 @settings(deadline=None)
 @given(WRITES)
-def test_two_stores_converge_after_one_exchange(writes: list[tuple[int, bytes, str]]) -> None:
+def test_two_stores_converge_after_each_has_pulled_from_the_other(writes: list[tuple[int, bytes, str]]) -> None:
     stores = [make(5), make(9)]
     for number, (which, key, what) in enumerate(writes):
         store = stores[which]

@@ -2,15 +2,15 @@
 
 import pytest
 
-from hypercache.changes.apply import REFUSED
+from hypercache.changes.apply import REFUSED, RETRY_LATER
 from hypercache.changes.record_codec import RECORD, TOMBSTONE, entry
 from hypercache.replication.sync._packed_pull import KnownRecords, PackedPull
 from hypercache.replication.sync.diff import slot_pull
 from hypercache.replication.sync.record_packer import PackedRecords
 from hypercache.wire import ErrorCode
 from hypercache.wire.messages import KnownRecord, PulledSlot, SlotPull, SlotRecords
-from tests.cluster.nodes import GivenRing
-from tests.replication.test_ring import KEYS, ReplicaRing
+from tests.replication.holders import Holders
+from tests.replication.test_ring import ReplicaRing
 
 
 def packed(*kinds):
@@ -29,28 +29,26 @@ def test_has_only_tombstones(kinds):
     assert packed(*kinds)[1].has_only_tombstones() == (RECORD not in kinds)
 
 
-def test_a_node_that_catches_up_decodes_no_record(net, monkeypatch):
-    ring = GivenRing(2)
-    old = net.replica(1, ring=ring)
-    new = net.replica(2, join=(old,), ring=ring)
-    net.until(lambda: old.linked() and new.linked())
-    ring.become([old])
-    for key in KEYS:
-        old.store().put(key, b"v")
-    net.until(old.is_in_sync)
+def test_a_node_that_catches_up_decodes_no_record(monkeypatch):
+    cluster = Holders("replication.outbox=1")
+    cluster.fill()
+    cluster.kill(cluster.third)
     monkeypatch.setattr(SlotRecords, "decode_payload", None)
-    ring.become([old, new], live=[old], syncing=[new])
-    net.until(lambda: new.store().count == len(KEYS), 60)
+    cluster.start(cluster.third)
+    cluster.await_marks()
+    assert cluster.copy(cluster.third) == cluster.copy(cluster.first)
 
 
 @pytest.mark.parametrize("kind", [RECORD, TOMBSTONE])
-def test_truncated_records_are_refused(net, kind):
-    sender, receiver = ReplicaRing(net, 2, 2).nodes
-    data, responses = packed(kind, kind)[1].data, []
-    link = sender.replicator.link_to(receiver.identity.node_id)
-    link.ask(PackedRecords(2, "default", data[:-1]), lambda number, response: responses.append(response))
-    net.until(lambda: responses)
-    assert (responses, receiver.store().count) == ([REFUSED], 0)
+@pytest.mark.parametrize("is_pulling", [True, False])
+def test_truncated_records_and_those_outside_a_pull_are_refused(monkeypatch, kind, is_pulling):
+    cluster, responses = Holders(), []
+    expected, data = cluster.copy(cluster.third), packed(kind, kind)[1].data
+    if is_pulling:
+        monkeypatch.setattr(cluster.replication(cluster.third).catch_up, "takes_records", lambda *_: True)
+    link = cluster.replication(cluster.first).replicator.link_to(cluster.third)
+    link.ask(PackedRecords(2, "default", data[:-1] if is_pulling else data), lambda number, response: responses.append(response))
+    assert (cluster.wait_reply(responses), cluster.copy(cluster.third)) == (REFUSED if is_pulling else RETRY_LATER, expected)
 
 
 def test_packed_pull_is_the_same_on_the_wire():
