@@ -45,6 +45,11 @@ def winners(state: ControlState) -> dict[str, dict[int, int]]:
     return {name: _by_holder(_won(records)) for name, records in _by_store(state).items()}
 
 
+def undated_wins(state: ControlState, node_id: int, store: str) -> int:
+    """Return the slots of a store that a holder has won with an undated copy. It must merge those of the other holders."""
+    return _by_holder(_undated(_won(_by_store(state)[store]))).get(node_id, 0)
+
+
 def awaited(state: ControlState) -> dict[str, dict[int, int]]:
     """Return, by store and holder, the slots that wait for the holder: for its report, or for its copy if it has won."""
     return {name: _by_holder(_won(records) | _unreported(records)) for name, records in _by_store(state).items()}
@@ -72,6 +77,10 @@ def _won(records: _Records) -> _Records:
             won[key] = slots
         taken |= records[key]
     return won
+
+
+def _undated(records: _Records) -> _Records:
+    return {key: slots for key, slots in records.items() if key.rank is not None and key.rank.claim is Claim.UNDATED}
 
 
 def _order(entry: tuple[Rank, int, Loss]) -> tuple[Rank, int]:
@@ -124,7 +133,7 @@ def end_wait(state: ControlState, store: str) -> Effect | None:
 
 
 def decide(before: ControlState, after: ControlState) -> ControlState:
-    """Return the state after a command, without outdated reports, and without the marks of the holders that have just lost."""
+    """Return the state after a command, without outdated reports, and without the marks of the holders that must catch up."""
     if after is before or not any(each.kind is LossKind.WAITING for each in after.awaited_copies):
         return after
     by_store, earlier = _by_store(after), winners(before)
@@ -136,7 +145,10 @@ def decide(before: ControlState, after: ControlState) -> ControlState:
         for winner, slots in _by_holder(_won(records)).items():
             if new := without(slots, earlier.get(name, {}).get(winner, 0)):
                 table, count = table_of(name), after.replicas_of(name)
-                losers |= {node_id for node_id in marked - {winner} if new & table.slots_with(node_id, count)}
+                # A winner merges only while it is not in sync.
+                must_merge = new & _by_holder(_undated(_won(records))).get(winner, 0)
+                others = marked if must_merge else marked - {winner}
+                losers |= {node_id for node_id in others if new & table.slots_with(node_id, count)}
     members = {node_id: replace(each, synced_boot=0) if node_id in losers else each for node_id, each in after.members.items()}
     return replace(_with_records(after, by_store), members=members)
 

@@ -63,8 +63,17 @@ class Candidacy:
     def _ranked(self, state: ControlState) -> Iterable[tuple[str, Rank, int]]:
         for name, slots, intact_boot in elections.due_reports(state, self._ring.view.own_id):
             for rank, some in self._replication.standings.of(name, slots):
-                is_intact = rank.is_whole and self._data_since() <= intact_boot
-                yield name, replace(rank, claim=Claim.INTACT) if is_intact else rank, some
+                if rank.is_whole and self._data_since() <= intact_boot:
+                    yield name, replace(rank, claim=Claim.INTACT), some
+                elif rank.claim is Claim.DATED and self._has_storage_tier(name):
+                    # A holder that has restarted has no standing, but its queue may have later writes.
+                    yield name, replace(rank, claim=Claim.UNDATED), some
+                else:
+                    yield name, rank, some
+
+    def _has_storage_tier(self, name: str) -> bool:
+        store = self._keyspace.stores.get(name)
+        return store is not None and store.backing is not None
 
     def maintain(self) -> None:
         """Continue to empty the caches that wait for holders that are down. Call it several times per second."""

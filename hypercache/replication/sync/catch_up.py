@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from hypercache.cluster_state.state import Claim
+from hypercache.cluster_state import elections
 from hypercache.listeners import Listeners
 from hypercache.releases import WAITING_SLOTS_LEVEL
 from hypercache.replication._requests import Requests
@@ -203,8 +203,7 @@ class CatchUp:
     def _holders_to_merge(self, ring: View, name: str, count: int, own_slots: int) -> dict[int, int]:
         """Return, by other holder, the slots whose source is this node although no standing says that it has all their writes."""
         won, state = ring.winners.get(name, {}).get(ring.own_id, 0), self._state()
-        dated = _union(*(slots for rank, slots in self._standings.of(name, won) if rank.claim is not Claim.UNDATED))
-        slots = without(own_slots, dated)
+        slots = without(own_slots, won) | (own_slots & elections.undated_wins(state, ring.own_id, name) if won else 0)
         # Below that level, nothing else keeps a slot from being served without a holder that is down.
         holders = ring.syncing if state.feature_level >= WAITING_SLOTS_LEVEL else state.members.keys()
         table = ring.of(name).table
