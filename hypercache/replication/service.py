@@ -87,6 +87,7 @@ class Replication:
         epochs: decides from which of them this node takes units.
         slots: those that this node does not serve yet.
         successor: takes them over.
+        gave_up: called when this node has lost slots without committing its last writes.
         changed_primary: called when `is_changing_primary` may have become false.
         anti_entropy: answers the members' comparisons.
         catch_up: replaces this node's copies by those of their sources.
@@ -174,6 +175,7 @@ class Replication:
         replicator, committer, clock, is_current = self.replicator, self.committer, self._clock, self.is_current
         self.epochs = Epochs(replicator.ring, self.inbound, self._state, is_current)
         self._resignation = Resignation(replicator, committer, clock, is_current)
+        self.gave_up = self._resignation.gave_up
         self.slots = WaitingSlots(replicator.ring)
         self.successor = Successor(
             replicator, committer, self.epochs, self.slots, clock=clock, timeouts_of=self._timeouts_of, is_current=is_current

@@ -123,7 +123,7 @@ def assemble_node(env: NodeEnvironment) -> NodeParts:
     outside_writes = OutsideWrites(server.clients)
     server.clients.server.cluster.record_import = cluster.consensus.members.record_import
     gateway = serve_external_replicas(env, data.sharding, cluster.port, server.clients)
-    remote = RemoteWiring(env, data.sharding, cluster.consensus, cluster.port, cluster.routing.replica_acks, server.clients.server)
+    remote = RemoteWiring(env, data.sharding, cluster.consensus, cluster.port, server.clients.server)
     _guard_logins(env, cluster, remote, server.clients.server)
     control = cluster.consensus.control
     maintenance = Maintenance(env, data.sharding, control, server.clients, cluster.port.peers)
@@ -339,10 +339,6 @@ def _build_store_plugins(env: NodeEnvironment, keyspace: Keyspace, server: Serve
 def _build_tier(env: NodeEnvironment, sharding: ShardingWiring, server: ServerContext) -> StorageTier | None:
     if env.settings.persistence.mode != "storage":
         return None
-
-    def has_caught_up() -> bool:
-        return sharding.replication.catch_up.is_complete
-
     tier = StorageTier(
         env.settings,
         sharding.keyspace,
@@ -352,7 +348,7 @@ def _build_tier(env: NodeEnvironment, sharding: ShardingWiring, server: ServerCo
         reactor=env.reactor,
         file=env.queue_file(),
         make_journal=env.queue_journal,
-        gate=ReplicaGate(sharding.ring, sharding.serving, sharding.replication.anti_entropy, has_caught_up),
+        gate=ReplicaGate(sharding.ring, sharding.serving, sharding.replication),
     )
     server.stats.sections["storage"] = tier.stats
     sharding.attach_tier(tier)

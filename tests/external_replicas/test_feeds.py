@@ -12,7 +12,8 @@ from hypercache.external_replicas.outbound.merger import Merger
 from hypercache.external_replicas.outbound.messages import Commit, Move, Section
 from hypercache.external_replicas.stream import ReplicationStream
 from hypercache.limits import MIB
-from hypercache.replication.sync.handover import Handover
+from hypercache.replication.sync.catch_up import CatchUp
+from hypercache.replication.takeover.successor import Successor
 from hypercache.slots import numbered, slot_of
 from tests.external_replicas.simulated import SimulatedReplica, assert_equal, following, report, reports, sharded
 from tests.harness.simulated import SimulatedCluster
@@ -92,7 +93,8 @@ def test_node_that_learns_of_an_old_flush_during_its_handover_causes_no_full_cop
     cluster.ask(1, "SET", key, 1)
     cluster.stop(2)
     monkeypatch.setattr(Applier, "_apply_flush", lambda *_: None)
-    monkeypatch.setattr(Handover, "_on_response", lambda handover, source, *_: handover._schedule_retry(source))
+    monkeypatch.setattr(CatchUp, "_take_floor", lambda *_: None)
+    monkeypatch.setattr(Successor, "_on_resigned", lambda *_: False)
     cluster.start(2)
     cluster.wait(lambda: primary_of(cluster, key) == primary_of(cluster, key, 2) == 2)
     assert not store_of(cluster, 2).floor
@@ -121,7 +123,7 @@ def test_removed_node_stays_until_its_slots_are_claimed(monkeypatch):
     cluster = sharded(4)
     replica, host = following(cluster), cluster.world.hosts[4]
     # The new primaries ask again after a while.
-    monkeypatch.setattr(Handover, "_on_response", lambda handover, source, *_: handover._schedule_retry(source))
+    monkeypatch.setattr(Successor, "_on_resigned", lambda *_: False)
     cluster.node(1).control.propose(proposal(SetMemberState(4, MemberState.LEAVING, "a test")))
     cluster.wait(lambda: not cluster.state.in_ring(4))
     cluster.run(0.5)
@@ -152,7 +154,7 @@ def unfinished_handover(monkeypatch):
     """Return a cluster and its replica once node 2 has released its slots. It does not answer their new primaries."""
     cluster = sharded(3)
     replica, key = following(cluster), cluster.key_of(2)
-    monkeypatch.setattr(Handover, "_on_response", lambda *_: None)
+    monkeypatch.setattr(Successor, "_on_resigned", lambda *_: True)
     drain(cluster, 2)
     cluster.wait(lambda: primary_of(cluster, key) != 2)
     cluster.run(0.1)
@@ -161,8 +163,8 @@ def unfinished_handover(monkeypatch):
 
 
 def test_handover_that_times_out_causes_a_full_copy(monkeypatch):
-    monkeypatch.setattr("hypercache.replication.sync.handover.HANDOVER_MAX_SECONDS", 0.5)
-    monkeypatch.setattr("hypercache.replication.sync.handover.MARK_DOWN_SUSPICIONS_COUNT", 0)
+    monkeypatch.setattr("hypercache.replication.takeover.successor.TAKEOVER_SILENCE_SECONDS", 0.5)
+    monkeypatch.setattr("hypercache.replication.takeover.successor.MARK_DOWN_SUSPICIONS_COUNT", 0)
     cluster, replica = unfinished_handover(monkeypatch)
     cluster.wait(lambda: replica.full_copies == 2, 2)
 
@@ -172,13 +174,13 @@ def test_handover_that_ends_in_a_failover_causes_a_full_copy():
     replica, log = following(cluster), cluster.world.log
     log.lagging.add(2)
     log.append(MemberLevel(2, 1, level=False))
-    cluster.wait(lambda: 2 in cluster.node(1).sharding.replication.failover.failed)
+    cluster.wait(lambda: 2 in cluster.node(1).sharding.replication.epochs.tails)
     log.lagging.clear()
     cluster.wait(lambda: replica.full_copies == 2, 5)
 
 
 def test_handover_from_a_primary_that_fails_causes_a_full_copy(monkeypatch):
-    monkeypatch.setattr("hypercache.replication.sync.handover.HANDOVER_MAX_SECONDS", 60)
+    monkeypatch.setattr("hypercache.replication.takeover.successor.TAKEOVER_SILENCE_SECONDS", 60)
     cluster, replica = unfinished_handover(monkeypatch)
     cluster.kill(2)
     cluster.wait(lambda: replica.full_copies == 2, 10)

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from hypercache.changes.stamps import ORIGIN_MASK
+from hypercache.cluster_state.commands import MemberLevel
 from hypercache.slots import slot_of
 from tests.harness.simulated import STEP_SECONDS
 from tests.storage_tier.simulated import TierCluster
@@ -154,25 +154,6 @@ def test_a_discarded_flush_keeps_the_keys_that_only_the_tier_has() -> None:
     assert {key: cluster.ask(old, "GET", key) for key in values} == values
 
 
-@pytest.mark.medium
-def test_a_stale_swap_is_refused_until_the_keys_of_the_tier_are_rewritten() -> None:
-    cluster, old = with_confirmed(b"k")
-    cluster.run(3.0)
-    node, other = cluster.node(old), old % 3 + 1
-    store, gate = node.keyspace.stores["default"], node.sharding.replication.gate
-    # As after an eviction whose marker was dropped.
-    store.table.delete(b"k")
-    floor = store.next_stamp() | ORIGIN_MASK
-    cluster.partition([old], [cluster.storage.number])
-    gate.decide_on_floor(other, store, floor)
-    cluster.run(1.0)
-    assert store.floor < floor
-    cluster.heal()
-    cluster.wait(lambda: gate.decide_on_floor(other, store, floor) or store.floor == floor, step=0.5)
-    cluster.drain()
-    assert cluster.stored(b"k") == cluster.ask(old, "GET", "k") == b"old"
-
-
 def test_a_silent_replica_holds_the_queue_until_it_is_out_of_sync() -> None:
     cluster = TierCluster(3)
     key = cluster.key_of(1)
@@ -186,23 +167,13 @@ def test_a_silent_replica_holds_the_queue_until_it_is_out_of_sync() -> None:
     assert (cluster.stored(key), cluster.tier(1).stats()["storage_keys_held"]) == (b"v", 0)
 
 
-def test_a_replica_that_is_found_to_lack_changes_during_the_wait_is_resynced() -> None:
-    cluster = TierCluster(3, "replication.repair_interval=3600")
-    cluster.slow_down(1.2, [1], [3])
-    assert cluster.ask(1, "SET", cluster.key_of(1), "v") == b"OK"
-    cluster.run(0.6)
-    sharding = cluster.node(1).sharding
-    sharding.replication.anti_entropy._unsynced[3] = sharding.ring.view.tables
-    cluster.slow_down(0.0)
-    cluster.drain()
-
-
 def test_a_member_that_shares_no_slot_does_not_hold_the_queue() -> None:
     cluster = TierCluster(3, "replication.replicas=1")
-    sharding = cluster.node(1).sharding
-    sharding.replication.anti_entropy._unsynced[3] = sharding.ring.view.tables
-    assert cluster.ask(1, "SET", cluster.key_of(1), "v") == b"OK"
-    cluster.drain()
+    key = cluster.key_of(1)
+    cluster.pause(3)
+    assert cluster.ask(1, "SET", key, "v") == b"OK"
+    cluster.run(0.2)
+    assert (cluster.stored(key), cluster.state.members[3].may_be_primary) == (b"v", True)
 
 
 @pytest.mark.medium
@@ -481,12 +452,119 @@ def test_a_partition_under_load_loses_no_write_that_wait_has_confirmed(seed: int
     assert [(key, value) for key, value in confirmed if value not in lists[key]] == []
 
 
-def test_a_follower_drops_a_key_that_its_primary_lacks() -> None:
-    cluster, primary = with_confirmed(b"k", "memory.maxmemory=100mb", "memory.policy=lru")
-    follower = cluster.node(primary % 3 + 1)
-    store, replication = follower.keyspace.stores["default"], follower.sharding.replication
-    replication.anti_entropy.leftovers.drop(primary, store, [slot_of(b"k")], dict(store.slot_summary(slot_of(b"k"))))
-    assert not store.contains(b"k")
+def test_a_key_that_a_replica_drops_stays_in_the_tier() -> None:
+    cluster, primary = with_confirmed(b"k")
+    replica = cluster.node(primary % 3 + 1)
+    replica.sharding.replication.changes.forget_keys(replica.keyspace.stores["default"], [b"k"])
+    cluster.run(1.0)
+    assert cluster.ever_stored(b"k") == [b"old"]
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("sharding", ["off", "on"])
+@pytest.mark.parametrize("is_received", [False, True])
+def test_a_flush_reaches_the_tier_only_when_it_is_committed(sharding: str, is_received: bool) -> None:
+    cluster, _ = with_confirmed(b"k", "cluster.failover_after=10")
+    cluster.set_sharding(sharding)
+    cluster.run(2.0)
+    old = primary_of(cluster, b"k")
+    others = [each for each in (1, 2, 3) if each != old]
+    if is_received:
+        cluster.partition([old, others[0]], others[1:])
+    else:
+        cut_off(cluster, old)
+    node = cluster.node(old)
+    store = node.keyspace.stores["default"]
+    store.apply_flush(store.next_stamp())
+    node.sharding.replication.changes.schedule_dispatch()
+    cluster.run(0.5)
+    assert bool(cluster.node(others[0]).keyspace.stores["default"].floor) == is_received
+    assert cluster.stored(b"k") == b"old"
+    recover(cluster)
+    assert cluster.stored(b"k") is None
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("command", [["FLUSHDB"], ["DEL", "k"]])
+@pytest.mark.parametrize("keeps_queue", [False, True])
+def test_the_successor_sends_a_committed_removal_that_the_tier_lacks(command: list[str], keeps_queue: bool) -> None:
+    cluster, _ = with_confirmed(b"k", "cluster.sharding=off", "replication.repair_interval=2")
+    old = primary_of(cluster, b"k")
+    cluster.partition([old], [cluster.storage.number])
+    assert cluster.ask(old, *command) in (b"OK", 1)
+    cluster.run(8.0)
+    cluster.kill(old, durable=keeps_queue)
+    wait_until_down(cluster, old)
+    if keeps_queue:
+        cluster.start(old)
+        recover(cluster)
+    cluster.drain()
+    assert cluster.stored(b"k") is None
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("late", [2, 3])
+def test_queued_writes_survive_an_outage_of_all_nodes_if_one_returns_late(late: int) -> None:
+    cluster = TierCluster(3)
+    keys = [cluster.key_of(each) for each in (1, 2)]
+    cluster.kill(cluster.storage.number)
+    for key in keys:
+        assert cluster.ask(1, "SET", key, "v") == b"OK"
+    cluster.kill(1, 2, 3, durable=True)
+    cluster.start(*{1, 2, 3} - {late})
+    cluster.run(8.0)
+    cluster.start(late)
+    cluster.run(8.0)
+    cluster.start(cluster.storage.number)
+    recover(cluster)
+    assert [cluster.stored(key) for key in keys] == [cluster.ask(1, "GET", key) for key in keys] == [b"v"] * 2
+
+
+@pytest.mark.medium
+def test_queued_writes_survive_an_election_against_an_outdated_copy() -> None:
+    cluster, old = with_confirmed(b"k")
+    outdated = old % 3 + 1
+    others = cut_off(cluster, outdated)
+    wait_until_down(cluster, outdated)
+    cluster.kill(cluster.storage.number)
+    assert cluster.ask(old, "SET", "k", "new") == b"OK"
+    cluster.kill(*others, durable=True)
+    cluster.heal()
+    cluster.start(*others)
+    cluster.run(8.0)
+    cluster.start(cluster.storage.number)
+    recover(cluster)
+    assert cluster.stored(b"k") == cluster.ask(old, "GET", "k") == b"new"
+
+
+@pytest.mark.medium
+def test_a_queued_write_waits_for_the_election_of_its_slot() -> None:
+    cluster, old = with_confirmed(b"k")
+    restarted, intact = write_alone(cluster, old, [["SET", "k", "stale"]], replies=[b"OK"])
+    wait_until_down(cluster, old)
+    cluster.kill(old, restarted, durable=True)
+    cluster.heal()
+    cut_off(cluster, intact)
+    cluster.start(old, restarted)
+    cluster.run(10.0)
+    assert cluster.node(old).sharding.ring.view.stalled_slots("default")
+    recover(cluster)
+    assert (cluster.ever_stored(b"k"), cluster.ask(old, "GET", "k")) == ([b"old"], b"old")
+
+
+@pytest.mark.medium
+def test_a_write_that_is_given_up_by_a_node_that_stays_up_does_not_reach_the_tier() -> None:
+    cluster = TierCluster(3, "cluster.failover_after=10")
+    key, log = cluster.key_of(3), cluster.world.log
+    cluster.world.wires.separate([3], [1, 2], one_way=True)
+    cluster.send(3, "SET", key, "stale")
+    cluster.run(0.1)
+    log.append(MemberLevel(3, 1, level=False))
+    cluster.run(0.1)
+    for number in (1, 2):
+        cluster.node(number).sharding.replication.epochs.close(3, cluster.state.ring_version)
+    recover(cluster)
+    assert (cluster.ever_stored(key), cluster.ask(3, "GET", key)) == ([], None)
 
 
 def test_a_dropped_key_whose_change_is_released_does_not_count_as_deleted() -> None:

@@ -38,7 +38,7 @@ def unacknowledged_keys_are_not_sent_again() -> list[Any]:
 
 @mutant
 def a_unit_is_acknowledged_before_the_replicas_have_it() -> list[Any]:
-    return [patch.object(Receiver, "_when_replicated", lambda self, stores: succeed(None))]
+    return [patch.object(Receiver, "_when_committed", lambda self: succeed(None))]
 
 
 @mutant

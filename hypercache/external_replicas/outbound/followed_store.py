@@ -26,7 +26,7 @@ class _Gain(NamedTuple):
     ring_version: int
     slots: int
     former_primaries: dict[int, int | None]
-    given_up: int  # `SyncGroups.given_up` at that time
+    given_up: int  # `WaitingSlots.given_up` at that time
 
 
 class FollowedStore:

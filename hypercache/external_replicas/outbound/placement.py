@@ -70,6 +70,10 @@ class Placement:
         waiting = self.waiting_slots.waiting_of(name)
         return slots & (int.from_bytes(waiting or b"") | self.ring.view.awaiting_slots(name))
 
+    def lacks_replicas(self, name: str) -> bool:
+        """Return whether an assigned slot has too few replicas in sync, so that an election could miss its next writes."""
+        return bool(self.assigned(name) & self.ring.view.of(name).short_of_replicas(self._replicas_of(name)))
+
     def former_primaries(self, old: View, name: str, slots: int) -> dict[int, int | None]:
         """Return the boot number of each node that served some of these slots in the previous ring."""
         return {node_id: self.ring.boot_of(node_id) for node_id in old.of(name).by_primary(slots)}

@@ -1,7 +1,6 @@
-"""A primary of the standby. It applies its part of each unit at once, and acknowledges it when its replicas have it."""
+"""A primary of the standby. It applies its part of each unit at once, and acknowledges it when it is committed."""
 
 from collections import deque
-from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from twisted.internet.defer import Deferred, succeed
@@ -34,11 +33,6 @@ if TYPE_CHECKING:
     from hypercache.remote.local_cluster import LocalCluster
     from hypercache.remote.messages import Part, Section, Unit
     from hypercache.replication.service import Replication
-    from hypercache.replication.wait import ReplicaAcks
-    from hypercache.store import Store
-
-_CHECK_SECONDS: Final = 2.0
-"""A primary that waits for its replicas checks this often whether one is out of memory."""
 
 _VIEW_CHECK_SECONDS: Final = 0.02
 """A primary that must confirm its view checks this often whether it has."""
@@ -75,7 +69,6 @@ class Receiver:
         cluster: LocalCluster,
         replication: Replication,
         applier: apply.Applier,
-        acks: ReplicaAcks,
         scripts: Scripts,
         *,
         skew_max_seconds: float,
@@ -85,7 +78,6 @@ class Receiver:
         self._cluster = cluster
         self._replication = replication
         self._applier = applier
-        self._acks = acks
         self._scripts = scripts
         self._fits = fits  # whether the process may allocate some bytes
         self._skew_max_ms = skew_max_seconds * 1000
@@ -157,8 +149,8 @@ class Receiver:
             # The part has brought that flush itself. Its changes are sent again with the query, which does no harm.
             raise RemoteError(_UNSERVED)
         self._positions[unit.node_id] = unit.session, unit.number
-        stores = [keyspace.stores[each.store] for each in unit.sections if each.store in keyspace.stores]
-        return self._when_replicated(stores).addCallback(lambda _: Receipt(findings=findings))
+        receipt = Receipt(findings=findings)
+        return self._when_committed().addCallback(lambda _: receipt) if unit.sections else succeed(receipt)
 
     def _check(self, part: Part) -> None:
         cluster, unit, state = self._cluster, part.unit, self._cluster.state()
@@ -180,6 +172,8 @@ class Receiver:
                 raise RemoteError(f"the standby lacks the definition of store '{each.store}'")
             if self._has_hidden_records(each) or self._is_unserved(each):
                 raise RemoteError(_UNSERVED)
+            if cluster.placement.lacks_replicas(each.store):
+                raise RemoteError("too few replicas of the standby are in sync")
 
     def _has_hidden_records(self, section: Section) -> bool:
         """Return True if a section has a query that would miss the records which have survived a lazy flush."""
@@ -208,35 +202,21 @@ class Receiver:
             answer_query(store, section.query, unit.cut_ms, finding)
         return finding
 
-    def _when_replicated(self, stores: list[Store]) -> Deferred[None]:
-        """Fire when each replica that the cluster counts on has this node's changes so far."""
+    def _when_committed(self) -> Deferred[None]:
+        """Fire when this node's changes so far are committed. Until then a takeover can discard them."""
         result: Deferred[None] = Deferred()
-        acks, clock, eviction = self._acks, self._cluster.clock, self._replication.replicator.remote_eviction
-        store = max(stores, key=acks.max_replicas, default=None)
-        if store is None:
-            return succeed(None)
-        refusals, began, ring_version = eviction.refusals, clock.seconds(), self._cluster.ring.view.version
+        eviction = self._replication.replicator.remote_eviction
+        refusals = eviction.refusals
 
-        def ask(wanted: int) -> None:
-            acks.count(store, wanted, _CHECK_SECONDS, partial(counted, wanted, clock.seconds()), token=result)
-
-        def counted(asked_for: int, asked_at: float, count: int) -> None:
-            now, is_held = clock.seconds(), acks.holds_confirmations()
-            # That number is 0 while this node must confirm its view.
-            wanted = max(asked_for, acks.live_replicas(store))
-            if count >= wanted and not is_held and self._cluster.is_current:
+        def on_commit(is_committed: bool) -> None:
+            if is_committed:
                 result.callback(None)
             elif eviction.refusals != refusals:
                 result.errback(RemoteError(_OUT_OF_MEMORY, FULL))
-            elif (is_held or wanted > asked_for) and self._may_wait(ring_version, began):
-                clock.callLater(_VIEW_CHECK_SECONDS, ask, wanted)
-            elif now < asked_at + _CHECK_SECONDS / 2 or now > began + REMOTE_REPLICAS_SECONDS:
-                # The count ends early if a replica is out of reach.
-                result.errback(RemoteError("a replica at the standby does not acknowledge"))
             else:
-                ask(wanted)
+                result.errback(RemoteError("a replica at the standby does not acknowledge"))
 
-        ask(acks.live_replicas(store))
+        self._replication.committer.after_commit(on_commit)
         return result
 
 

@@ -39,12 +39,14 @@ class Resignation:
 
     Attributes:
         ended: called when this node is no longer resigning.
+        gave_up: called when it gives up its last writes.
     """
 
     def __init__(
         self, replicator: RingReplicator, committer: Committer, clock: IReactorTime, is_current: Callable[[], bool]
     ) -> None:
         self.ended: Listeners[[]] = Listeners()
+        self.gave_up: Listeners[[]] = Listeners()
         self._replicator = replicator
         self._committer = committer
         self._clock = clock
@@ -124,6 +126,7 @@ class Resignation:
         self._attempt = attempt = object()
         self._has_sent_all = False
         self._committer.discard()
+        self.gave_up()
 
         def end() -> None:
             if attempt is self._attempt:

@@ -32,7 +32,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from hypercache.net.peers.protocol import PeerLink
-    from hypercache.replication.wait import ReplicaAcks
     from hypercache.resp import ServerContext
     from hypercache.roles.environment import NodeEnvironment
     from hypercache.roles.wiring.cluster_port import ClusterPort
@@ -131,7 +130,6 @@ class RemoteWiring:
         sharding: ShardingWiring,
         consensus: RaftWiring,
         cluster_port: ClusterPort,
-        acks: ReplicaAcks,
         server: ServerContext,
     ) -> None:
         settings, self._clock = env.settings, env.reactor
@@ -154,7 +152,6 @@ class RemoteWiring:
             cluster,
             replication,
             sharding.applier,
-            acks,
             server.scheduler,
             skew_max_seconds=settings.replication.clock_skew_max,
             fits=lambda size: cluster_port.peers.memory.fits(size),

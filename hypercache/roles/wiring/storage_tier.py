@@ -88,7 +88,6 @@ class StorageTier:
             rate=rate,
             clock=reactor,
         )
-        self.queue.merged.subscribe(self.backfill.compare_later)
         self.warm_up = WarmUp(self.read_through, keyspace, rate=rate, clock=reactor)  # preloads empty slots
         self._started = False
         self._watch_task = PeriodicTask(self._watch, reactor)

@@ -1,16 +1,15 @@
-"""Holds queued changes back until no failover can discard them (docs/internals/write-behind.md, "Release").
+"""Holds queued changes back until they are committed (docs/internals/write-behind.md, "Release").
 
-Flushes of sharded stores need no release, but keep their place in the queue. A node that is
-catching up *parks* the changes in slots that it does not serve, so that they do not block the queue. If the primary discards a
-flush, the node removes all held changes of that store.
+A node that is catching up *parks* the changes in slots that it does not serve, so that they do not block the queue. If the primary
+discards a flush, the node removes all held changes of that store.
 """
 
 from collections import OrderedDict
-from functools import partial
 from typing import TYPE_CHECKING
 
-from twisted.internet.defer import Deferred, succeed
+from twisted.internet.defer import Deferred
 
+from hypercache.slots import slot_of
 from hypercache.storage_tier.write_behind._replica_gate import ReplicaGate, Standing
 from hypercache.store.replica import is_same_write
 
@@ -65,10 +64,10 @@ class Release:
         return reading.addCallback(self._on_read, after, self._returns)
 
     def advance(self) -> None:
-        """Release what the replicas have, even if no storage node is reachable. Call it periodically."""
-        if self.held and not self._is_advancing and self._gate.standing is Standing.IN_SYNC:
+        """Release what is committed, even if no storage node is reachable. Call it periodically."""
+        if self.held and not (self._is_advancing or self._index.parked) and self._gate.standing is Standing.IN_SYNC:
             self._is_advancing = True
-            self._release_all().addCallback(self._on_advanced)
+            self._await_commit().addCallback(self._on_advanced)
 
     def find_stale(self) -> list[Name]:
         """Return the held changes whose keys have a later version. Call it when this node is in sync again."""
@@ -103,23 +102,24 @@ class Release:
         if returns != self._returns or standing is Standing.UNCERTAIN or not self.readable(last):
             return nothing
         if standing is Standing.CATCHING_UP:
-            return [each for each in changes if not self._park(each)], last
-        if not any(each.number > self.released and self._discardable_in(each.name) is not None for each in changes):
+            unit = [each for each in changes if not self._park(each)], last
+        if not any(each.number > self.released and self._discardable_in(each.name) is not None for each in unit[0]):
             return unit
-        return self._release_all().addCallback(lambda is_released: unit if is_released else nothing)
+        return self._await_commit().addCallback(lambda is_committed: unit if is_committed else nothing)
 
-    def _release_all(self) -> Deferred[bool]:
-        if self._index.parked:
-            return succeed(False)
+    def _await_commit(self) -> Deferred[bool]:
+        """Fire with whether the changes so far are committed. A node that is in sync then releases them all."""
         done: Deferred[bool] = Deferred()
-        self._gate.when_replicated(partial(self._on_replicated, done, self._index.number, self._returns))
-        return done
+        number, returns, standing = self._index.number, self._returns, self._gate.standing
 
-    def _on_replicated(self, done: Deferred[bool], number: int, returns: int, is_replicated: bool) -> None:
-        is_released = is_replicated and returns == self._returns
-        if is_released:
-            self._release(number)
-        done.callback(is_released)
+        def on_commit(is_committed: bool) -> None:
+            is_valid = is_committed and returns == self._returns and standing is self._gate.standing
+            if is_valid and standing is Standing.IN_SYNC:
+                self._release(number)
+            done.callback(is_valid)
+
+        self._gate.after_commit(on_commit)
+        return done
 
     def _release(self, number: int) -> None:
         self.released, held = max(self.released, number), self.held
@@ -129,14 +129,16 @@ class Release:
     def _park(self, queued: QueuedChange) -> bool:
         """Return whether a change must wait until this node is in sync. If so, set it aside, so that the others can pass it."""
         store = self._discardable_in(queued.name) if queued.number > self.released else None
-        if store is None or (queued.number not in self._index.parked and self._gate.serves(store, queued.record.key)):
+        if store is None or (queued.number not in self._index.parked and is_served(store, queued.record.key)):
             return False
         self._index.park(queued)
         return True
 
     def _discardable_in(self, name: Name) -> Store | None:
-        """Return the store of a change, or None if a failover would not discard it."""
-        store = self._keyspace.by_name(name[0])
-        if store is None or name in self._copied:
-            return None
-        return None if name[2] and not self._gate.may_discard_flush(store) else store
+        """Return the store of a change, or None if a takeover would not discard it."""
+        return None if name in self._copied else self._keyspace.by_name(name[0])
+
+
+def is_served(store: Store, key: bytes) -> bool:
+    """Return whether this node is a key's primary, and has taken its slot over. Only then do its commits cover the key."""
+    return store.owned is None or bool(store.owned[slot_of(key)])

@@ -4,8 +4,8 @@ A node's write-behind queue is on its own disk. If that disk is lost, so is the 
 records. A node that takes over a slot therefore compares its records with each storage node and queues the missing ones. Until then
 nothing in the slot is evicted.
 
-A key that is in the queue is compared once the storage node has it, and so is each key that this node merges from a returning one.
-The tier may have a later version that the other nodes have evicted.
+A key that is in the queue is compared once the storage node has it. The tier may have a later version that the other nodes have
+evicted. The store's floor is queued without a comparison.
 
 A storage node that is new or has lost its backend lacks older data. Each one records its complete slots in its own backend, so that
 the marker is lost together with the data. For the other slots, the primary backfills from its own records and from the other
@@ -29,16 +29,17 @@ from hypercache.limits import STORAGE_COLLECT_SECONDS, STORAGE_RETRY_SECONDS, ST
 from hypercache.net.outage_log import Outage
 from hypercache.replication.sync.pulls import batch, later
 from hypercache.replication.sync.rate_limit import RateLimit
-from hypercache.slots import SLOTS, slot_of, slots_in
+from hypercache.slots import SLOTS, slot_of, slots_in, without
 from hypercache.storage_tier._limits import STORAGE_WARM_UP_COUNT
 from hypercache.storage_tier.records import HEAD_BYTES, StoredRecord
 from hypercache.storage_tier.write_behind._limits import STORAGE_COMPARED_COUNT, STORAGE_COMPARED_SLOTS_COUNT, STORAGE_FILLING_SHARE
+from hypercache.storage_tier.write_behind._release import is_served
 from hypercache.storage_tier.write_behind.eviction_guard import StoreBacking
 from hypercache.store._frozen_record import value_or_frozen
 from hypercache.store.replica import is_same_write
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable, Mapping
+    from collections.abc import Callable, Iterable, Mapping
 
     from twisted.internet.interfaces import IReactorTime
 
@@ -172,7 +173,10 @@ class Backfill:
             with_tombstones = frozenset(store.tombstone_slots())
             settled = self.progress.backings[store.name].settled
             # Only gained slots matter: nothing is evicted from lost ones.
-            for slot in slots_in(int.from_bytes(now) & ~int.from_bytes(before)):
+            gained = without(int.from_bytes(now), int.from_bytes(before))
+            if gained:
+                self._queue.flushed(store, store.floor)
+            for slot in slots_in(gained):
                 if store.count_in_slot(slot) or slot in with_tombstones:
                     settled[slot] = 0
                     for node in self.progress.nodes.values():
@@ -190,11 +194,6 @@ class Backfill:
                 node.todo &= self._served
                 node.lacking = set(slots_in(served & ~int.from_bytes(node.filled)))
         return empty
-
-    def compare_later(self, store: Store, keys: Collection[bytes]) -> None:
-        """Compare some queued keys with each storage node, once it has them."""
-        for node in self.progress.nodes.values():
-            node.queued.update((store.name, key) for key in keys)
 
     def maintain(self) -> None:
         """Track the set of storage nodes, and resume the backfill of each reachable one. Call this periodically."""
@@ -267,7 +266,9 @@ class Backfill:
     async def _compare_own(self, link: PeerLink, store: Store, slots: Iterable[int]) -> None:
         owned = self.progress.owned.get(store.name, _NONE)
         keys = [key for slot in slots if owned[slot] for key in store.slot_keys(slot) if not store.is_evicted(key)]
-        self.compare_later(store, [key for key in keys if self._queue.is_pending(store.name, key)])
+        queued = [(store.name, key) for key in keys if self._queue.is_pending(store.name, key)]
+        for node in self.progress.nodes.values():
+            node.queued.update(queued)
         await self._compare_keys(link, store, keys)
 
     async def _compare_queued(self, node_id: int, node: _StorageNode, link: PeerLink) -> None:
@@ -287,7 +288,8 @@ class Backfill:
             records = {
                 key: local
                 for key in chunk
-                if not self._queue.is_pending(store.name, key)
+                if is_served(store, key)
+                and not self._queue.is_pending(store.name, key)
                 and (local := _record_of(store, key)) is not None
                 and not is_same_write(theirs[key], local.stamp)
             }

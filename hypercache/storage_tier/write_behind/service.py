@@ -10,7 +10,7 @@ For a large value with small changes, the queue holds the value plus deltas, and
 Storage nodes get only whole transactions: a commit has whole ones, and a sender's unit ends with a commit. If a commit holds back a
 large value and has other keys too, no unit may end until the full value is queued.
 
-They also get no change that a failover can discard (`hypercache.storage_tier.write_behind._release`).
+They also get only committed changes (`hypercache.storage_tier.write_behind._release`).
 """
 
 from functools import partial
@@ -31,8 +31,7 @@ from hypercache.persistence._disk_watch import DiskWatch
 from hypercache.persistence.io_worker import JournalThread
 from hypercache.storage_tier._limits import STORAGE_BATCH_MAX_BYTES
 from hypercache.storage_tier.records import StoredRecord
-from hypercache.storage_tier.write_behind._merged import MergedRecords
-from hypercache.storage_tier.write_behind._release import Release
+from hypercache.storage_tier.write_behind._release import Release, is_served
 from hypercache.storage_tier.write_behind._replica_gate import ReplicaGate, Standing
 from hypercache.storage_tier.write_behind.blocked_writes import BlockedWrites
 from hypercache.storage_tier.write_behind.delta_merge import merge_deltas
@@ -135,8 +134,6 @@ class WriteBehind(Sink):
         self._is_probe_due = False
         self._gate = gate
         self._release = None if gate is None else Release(gate, self._index, keyspace, self._in_transit)
-        self._merged = MergedRecords(changes, self)
-        self.merged = self._merged.queued  # called with the keys that are queued because another node has sent them
         self._is_unparking = False
 
     # Start and stop
@@ -330,9 +327,10 @@ class WriteBehind(Sink):
                     self._buffer(queued)
 
     def flushed(self, store: Store, floor: int) -> None:
-        """Buffer the new floor. It supersedes earlier changes at or below it."""
-        if floor and self._is_backed(store) and (self._gate is None or self._gate.vouches_for_floor(store)):
+        """Buffer a floor, which supersedes the changes at or below it. Only a primary can tell when it is committed."""
+        if floor and self._is_backed(store) and (store.owned is None or any(store.owned)):
             self._buffer(QueuedChange(0, StoredRecord(store.name, b"", None, 0, floor), Kind.FLOOR))
+            self._changes.schedule_dispatch()
 
     def forgot(self, store: Store, keys: Collection[bytes] | None) -> None:
         """Remove the held changes of dropped keys, or all of a store whose flush is discarded. The primary queues what counts."""
@@ -528,11 +526,10 @@ class WriteBehind(Sink):
     def _follow_gate(self) -> None:
         """Send what the node's standing allows now."""
         gate = self._gate
-        if gate is not None and self._thread is not None:
-            self._merged.watch(is_wanted=gate.may_merge)
-            if self._index.parked and not self._is_unparking and gate.standing is Standing.IN_SYNC:
-                self._is_unparking = True
-                self._run(partial(self._file.find, list(self._index.parked))).addBoth(self._unpark)
+        is_in_sync = gate is not None and gate.standing is Standing.IN_SYNC
+        if is_in_sync and self._thread is not None and self._index.parked and not self._is_unparking:
+            self._is_unparking = True
+            self._run(partial(self._file.find, list(self._index.parked))).addBoth(self._unpark)
         self.go()
 
     def _unpark(self, found: list[QueuedChange] | Failure) -> None:
@@ -597,8 +594,10 @@ class WriteBehind(Sink):
         if lagging is None:
             return
         store = self._keyspace.by_name(name[0])
+        record = None
         # A key that is still in the journal was written by a script that has not ended.
-        record = store.record(name[1]) if store is not None and name[1] not in (store.dirty or ()) else None
+        if store is not None and is_served(store, name[1]) and name[1] not in (store.dirty or ()):
+            record = store.record(name[1])
         if store is not None and record is not None and record.stamp >= lagging:
             self._buffer(self._large_values.full_change(store, name[1], record))
             self._changes.schedule_dispatch()
