@@ -13,7 +13,7 @@ ROOT = Path(__file__).parents[1]
 PURE = {
     *("wire", "raft", "ring", "serving", "cluster_state", "store", "changes", "resp"),
     *("replication.stream.feed", "replication.stream.backfill", "replication.stream.full_copy"),
-    *(f"replication.stream.{name}" for name in ("background", "flushes", "recipient", "request_writer", "retries")),
+    *(f"replication.stream.{name}" for name in ("base_feed", "recipient", "request_writer")),
     *("replication.stream.unit_feed", "replication.stream.outgoing_unit"),
     *("replication.sync.pulls", "replication.sync.diff", "replication.sync.record_packer", "replication.sync.rate_limit"),
     *("replication.send_window", "proxy.near_cache.entries"),

@@ -36,11 +36,11 @@ if TYPE_CHECKING:
     from hypercache.raft_stores.gateway import _StoreLog
     from hypercache.replication.ring_view import RingView
     from hypercache.replication.stream._begun_requests import BegunRequests
-    from hypercache.replication.stream.feed import Sent
     from hypercache.replication.stream.handler import ReplicateHandler
     from hypercache.replication.stream.inbound import InboundStream
     from hypercache.replication.stream.peer_feed import PeerFeed
     from hypercache.replication.stream.replicator import RingReplicator
+    from hypercache.replication.stream.request_writer import Sent
     from hypercache.replication.stream.unit_feed import UnitFeed
     from hypercache.replication.takeover.waiting_slots import WaitingSlots
     from hypercache.replication.wait import ReplicaAcks

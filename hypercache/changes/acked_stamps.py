@@ -17,18 +17,17 @@ class AcknowledgedStamps:
     An entry may be wrong. The peer then rejects the delta and gets the full value.
 
     Attributes:
-        stamps: maps (store, key) to the last stamp sent and the stamp of the last full value. Usually empty.
+        stamps: maps (store, key) to the last stamp sent. Usually empty.
     """
 
     __slots__ = ("stamps",)
 
     def __init__(self) -> None:
-        self.stamps: dict[tuple[str, bytes], tuple[int, int]] = {}
+        self.stamps: dict[tuple[str, bytes], int] = {}
 
     def of(self, store: str, key: bytes) -> int:
         """Return the stamp at which the peer holds the value, or 0 if unknown."""
-        found = self.stamps.get((store, key))
-        return found[0] if found is not None else 0
+        return self.stamps.get((store, key), 0)
 
     def record_sent(self, store: str, key: bytes, stamp: int, *, is_full_value: bool) -> None:
         """Record that a delta or a full value was sent."""
@@ -40,7 +39,7 @@ class AcknowledgedStamps:
             return
         if len(stamps) >= ACKNOWLEDGED_MAX_COUNT:
             del stamps[next(iter(stamps))]
-        stamps[store, key] = stamp, stamp if is_full_value or previous is None else previous[1]
+        stamps[store, key] = stamp
 
     def forget(self, store: str, key: bytes) -> None:
         """Mark the peer's state of the key as unknown."""
@@ -56,8 +55,3 @@ class AcknowledgedStamps:
             store, outdated = stores[name]
             if key not in outdated and (stamp := store.table.stamp_of(key)):
                 self.record_sent(swap.other(store).name, key, swap.restamped(stamp), is_full_value=True)
-
-    def was_resent(self, store: str, key: bytes, stamp: int) -> bool:
-        """Return True if the peer was sent the full value since the change at ``stamp``, which it rejected."""
-        found = self.stamps.get((store, key))
-        return found is not None and found[1] >= stamp

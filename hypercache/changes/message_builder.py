@@ -30,8 +30,6 @@ _SET_TYPED: Final = int(Operation.SET_TYPED)
 _APPLY: Final = int(Operation.APPLY)
 _RECORDS: Final = int(Operation.RECORDS)
 SET_KEPT: Final = int(Operation.SET_KEPT)
-DELTA_APPLY: Final = -_APPLY
-"""The `EncodedRequest.operation` of a delta: an APPLY that changes one key."""
 
 
 class RecordLike(Protocol):
@@ -194,9 +192,9 @@ class RequestBuilder:
         self.oversized = 0
         self.reference_to = reference_to
 
-    def floor(self, store: SourceStore, number: int, flags: int = 0) -> EncodedRequest:
-        """Return the request that replicates a store's floor. For extended peers only."""
-        message = ReplicateData(_APPLY | flags, 0, store.name, b"", FLUSH_COMMAND)
+    def floor(self, store: SourceStore, number: int) -> EncodedRequest:
+        """Return the part of a unit that replicates a store's floor."""
+        message = ReplicateData(_APPLY | Operation.PART, 0, store.name, b"", FLUSH_COMMAND)
         return EncodedRequest(_APPLY, store.floor, stamped_head(number, store.floor) + message.encode_payload())
 
     def change(
@@ -239,7 +237,7 @@ class RequestBuilder:
             commands = store.operation_log.commands_since(key, base_stamp, stamp)
             if commands is not None and len(commands) < record.size // 2:
                 message = ReplicateData(_APPLY, ttl, store.name, key, commands)
-                return self._encode_request(store, message, stamp, base_stamp, route)._replace(operation=DELTA_APPLY)
+                return self._encode_request(store, message, stamp, base_stamp, route)
         if follows:
             return self._encode_request(store, ReplicateData(_EXPIRE, ttl, store.name, key, b""), stamp, follows, route)
         frozen = store.freeze_record(key) if self.extended and record.size >= DELTA_VALUE_MIN_BYTES else None

@@ -18,11 +18,10 @@ from hypercache.replication.full_mesh import FullMesh, standalone_state
 from hypercache.replication.lease_confirmation import LeaseConfirmation
 from hypercache.replication.stream.batched_acks import BatchedAcks, handle_batched_acks
 from hypercache.replication.stream.epochs import Epochs
-from hypercache.replication.stream.feed import Feed
+from hypercache.replication.stream.feed import FeedLimits
 from hypercache.replication.stream.handler import ReplicateHandler
 from hypercache.replication.stream.inbound import InboundStreams
 from hypercache.replication.stream.replicator import RingReplicator
-from hypercache.replication.stream.unit_feed import UnitFeed
 from hypercache.replication.sync._packed_pull import PackedPull
 from hypercache.replication.sync.anti_entropy import AntiEntropy
 from hypercache.replication.sync.catch_up import CatchUp
@@ -60,7 +59,6 @@ if TYPE_CHECKING:
     from hypercache.net.peers.factory import PeerContext
     from hypercache.net.tracing import Tracer
     from hypercache.replication.stream.handler import OutsideHandler, Sync
-    from hypercache.replication.stream.recipient import Recipient
     from hypercache.replication.stream.replicator import Ring
     from hypercache.store import Keyspace
     from hypercache.wire import Message
@@ -146,13 +144,6 @@ class Replication:
         return Timeouts(max(own.lease, member.lease_ms / 1000), max(own.failover_after, member.failover_ms / 1000), own.commit)
 
     def _add_stream(self, own_id: int, ring: Ring | None, max_frame: int, tracer: Tracer | None) -> None:
-        def new_feed(extended: bool, recipient: Recipient) -> Feed:
-            limits = {"window_count": settings.window, "window_bytes": settings.window_bytes, "outbox_max": settings.outbox}
-            if extended:
-                begun, tokens = self.replicator.begun, self.replicator.tokens
-                return UnitFeed(keyspace.stores, begun, tokens, max_frame=max_frame, recipient=recipient, **limits)
-            return Feed(extended=False, max_frame=max_frame, recipient=recipient, **limits)
-
         keyspace, settings, full_mesh = self._keyspace, self._settings, FullMesh(own_id)
         self.inbound: InboundStreams = InboundStreams()
         self.replicator: RingReplicator = RingReplicator(
@@ -161,7 +152,7 @@ class Replication:
             ring or full_mesh,
             clock=self._clock,
             wall=self._wall,
-            new_feed=new_feed,
+            limits=FeedLimits(max_frame, settings.window, settings.window_bytes, settings.outbox),
             replicas=settings.replicas if ring is not None else 0,
             skew_max_ms=int(settings.clock_skew_max * 1000),
             tracer=tracer,

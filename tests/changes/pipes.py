@@ -1,15 +1,21 @@
-"""Socketless nodes (stores, feeds and appliers) connected by queues that a test steps manually."""
+"""A primary and its replicas without sockets, connected by queues that a test steps manually."""
 
 import random
 from collections import deque
+from itertools import count
+from types import SimpleNamespace
 from typing import TYPE_CHECKING
 
 from hypercache.changes.apply import Applier
 from hypercache.changes.journal import drain_journal
 from hypercache.raft_stores.applier import Applier as Commands
 from hypercache.raft_stores.command_replay import Replayer
+from hypercache.replication.stream._begun_requests import BegunRequests
 from hypercache.replication.stream.backfill import Backfill
-from hypercache.replication.stream.feed import Feed
+from hypercache.replication.stream.feed import FeedLimits, is_success
+from hypercache.replication.stream.handler import ReplicateHandler
+from hypercache.replication.stream.inbound import InboundStreams
+from hypercache.replication.stream.unit_feed import UnitFeed
 from hypercache.replication.sync.diff import compare_slots, listed_records
 from hypercache.store import Keyspace
 from hypercache.wire import Decoder
@@ -47,6 +53,29 @@ def opened(payloads: Sequence[Payload]) -> list[Extended]:
     return found
 
 
+class Member:
+    """A `Recipient` that commits wait for. It records its calls of `on_full`."""
+
+    def __init__(self) -> None:
+        self.full: list[tuple[str, int]] = []
+
+    def epoch(self) -> int:
+        return 0
+
+    def needs_whole_units(self) -> bool:
+        return True
+
+    def reference_to(self, value: bytes) -> None:
+        return None
+
+    def on_full(self, store: str, count: int) -> None:
+        self.full.append((store, count))
+
+
+def unit_feed(keyspace: Keyspace, limits: FeedLimits) -> UnitFeed:
+    return UnitFeed(limits, Member(), keyspace.stores, BegunRequests(), count(1))
+
+
 class PureNode:
     """The replication components of a node."""
 
@@ -58,7 +87,7 @@ class PureNode:
         self.keyspace.start_journals(self._before_flush)
         self.applier = Applier(self.keyspace)
         self.applier.replay = replay
-        self.feeds: dict[int, Feed] = {}
+        self.feeds: dict[int, UnitFeed] = {}
         self._outbox = outbox
 
     def store(self) -> Store:
@@ -70,7 +99,7 @@ class PureNode:
     def link(self, peer: int, window: int = 4) -> None:
         """Start replicating to a peer, beginning with a full sync."""
         self.drain()
-        self.feeds[peer] = Feed(extended=True, max_frame=1 << 20, window_count=window, outbox_max=self._outbox)
+        self.feeds[peer] = unit_feed(self.keyspace, FeedLimits(1 << 20, window, outbox_count=self._outbox))
         self.feeds[peer].overflowed = True
 
     def drain(self) -> None:
@@ -84,14 +113,6 @@ class PureNode:
         # The floor is set right after this call and is looked up at send time.
         for feed in self.feeds.values():
             feed.flushed(store.name)
-
-    def forget(self) -> None:
-        """Start again without data."""
-        self.keyspace = Keyspace(origin=self.origin, rng=random.Random(self.origin))
-        self.keyspace.advance(self.now_ms)
-        self.keyspace.start_journals(self._before_flush)
-        self.applier = Applier(self.keyspace)
-        self.applier.replay = replay
 
     def contents(self) -> dict[bytes, tuple[bytes, int, int]]:
         store = self.store()
@@ -112,6 +133,18 @@ class Pipe:
         self.waiting: deque[Extended] = deque()
         self.answers: deque[tuple[int, ReplicateResponse]] = deque()
         self._next = 1
+        self._positions = count(1)
+        self._inbound = InboundStreams()
+        self._handler = ReplicateHandler(target.applier, None, inbound=self._inbound)
+        self._link = SimpleNamespace(node_id=source.origin, boot=1, member=True, extended=True, outgoing=SimpleNamespace(patient=0))
+
+    def _reserve(self, size: int) -> int:
+        self._next += size
+        return self._next - size
+
+    def _handle(self, event: Extended) -> ReplicateResponse:
+        context = SimpleNamespace(extension=event.extension, stream=None, link=self._link, now_ms=self.target.now_ms)
+        return self._handler.handle(context, event.message)
 
     def level(self) -> None:
         """Compare both stores and backfill the records that the target lacks."""
@@ -133,26 +166,28 @@ class Pipe:
         self.source.keyspace.advance(self.source.now_ms)
         if feed.overflowed and not feed.has_background:
             self.level()
-        payloads = feed.produce(self.source.keyspace.stores, self.source.now_ms, self._next)
-        self._next += len(payloads)
+        now_ms = self.source.now_ms
+        _, payloads = feed.next_unit(now_ms, next(self._positions), 0, self._reserve)
+        payloads += iter(lambda: feed.next_backfill(now_ms, self._reserve(1), 0), None)
         self.waiting += opened(payloads)
 
     def apply(self) -> None:
         if self.waiting:
             event = self.waiting.popleft()
-            answer = self.target.applier.apply(event.message, event.extension, self.target.now_ms)  # type: ignore[arg-type]
-            assert event.extension.exchange is not None
-            self.answers.append((event.extension.exchange, answer))
+            self.answers.append((event.extension.exchange, self._handle(event)))
 
     def answer(self) -> None:
         if self.answers:
-            self.source.feeds[self.target.origin].on_response(*self.answers.popleft(), self.source.now_ms)
+            feed, (number, response) = self.source.feeds[self.target.origin], self.answers.popleft()
+            if is_success(response):
+                feed.acknowledged(number)
+            else:
+                feed.on_failure(number, response, self.source.now_ms)
 
     def double(self) -> None:
         """Deliver a duplicate of the next message and discard its response."""
         if self.waiting:
-            event = self.waiting[0]
-            self.target.applier.apply(event.message, event.extension, self.target.now_ms)  # type: ignore[arg-type]
+            self._handle(self.waiting[0])
 
     def reorder(self) -> None:
         """Move the first in-flight message to the end of the queue."""
@@ -166,17 +201,11 @@ class Pipe:
         self.answers.clear()
         for number in unanswered:
             assert number is not None
-            feed.on_response(number, None, self.source.now_ms)
+            feed.on_failure(number, None, self.source.now_ms)
         feed.unlinked()
+        self._inbound.link_lost(self._link)
         feed.linked(restarted=False)
         feed.send_floors(self.source.keyspace.stores)
-
-    def restart(self) -> None:
-        """Restart the target without data. The source then syncs it."""
-        self.lose()
-        self.target.forget()
-        self.source.feeds[self.target.origin].linked(restarted=True)
-        self.source.feeds[self.target.origin].overflowed = True
 
     @property
     def is_in_sync(self) -> bool:
@@ -197,4 +226,4 @@ def settle(pipes: list[Pipe]) -> None:
                 pipe.answer()
         for node in {pipe.source.origin: pipe.source for pipe in pipes}.values():
             node.now_ms += 1 if all(pipe.source.feeds[pipe.target.origin].retry_at_ms == 0 for pipe in pipes) else 250
-    raise AssertionError("the nodes did not get level")
+    raise AssertionError("the nodes did not get in sync")

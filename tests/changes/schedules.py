@@ -1,4 +1,4 @@
-"""Random schedules for socketless nodes: writes, delayed or lost messages, and broken links."""
+"""Random schedules for a primary and its replicas: writes, delayed or lost messages, and broken links."""
 
 from typing import TYPE_CHECKING, Any
 
@@ -12,6 +12,7 @@ if TYPE_CHECKING:
 
     from hypercache.changes.merge import ConflictResolver
 
+PRIMARY = st.just(0)
 KEYS = st.sampled_from([b"a", b"b", b"c"])
 COMMANDS = st.one_of(
     st.tuples(st.just(b"SETBIT"), st.integers(0, 70_000).map(b"%d".__mod__), st.sampled_from([b"0", b"1"])),
@@ -22,17 +23,16 @@ COMMANDS = st.one_of(
 
 
 def steps(nodes: int) -> st.SearchStrategy[list[tuple[Any, ...]]]:
-    node = st.integers(0, nodes - 1)
-    pipe = st.integers(0, nodes * (nodes - 1) - 1)
+    pipe = st.integers(0, nodes - 2)
     return st.lists(
         st.one_of(
-            st.tuples(st.just("put"), node, KEYS, st.integers(0, 99)),
-            st.tuples(st.just("put for a while"), node, KEYS, st.integers(5_000, 9_000)),
-            st.tuples(st.just("delete"), node, KEYS),
-            st.tuples(st.just("expire"), node, KEYS, st.integers(5_000, 9_000)),
-            st.tuples(st.just("persist"), node, KEYS),
-            st.tuples(st.just("flush"), node),
-            st.tuples(st.just("wait"), node),
+            st.tuples(st.just("put"), PRIMARY, KEYS, st.integers(0, 99)),
+            st.tuples(st.just("put for a while"), PRIMARY, KEYS, st.integers(5_000, 9_000)),
+            st.tuples(st.just("delete"), PRIMARY, KEYS),
+            st.tuples(st.just("expire"), PRIMARY, KEYS, st.integers(5_000, 9_000)),
+            st.tuples(st.just("persist"), PRIMARY, KEYS),
+            st.tuples(st.just("flush"), PRIMARY),
+            st.tuples(st.just("wait"), st.integers(0, nodes - 1)),
             *[
                 st.tuples(st.just(what), pipe)
                 for what in ("produce", "apply", "apply", "answer", "answer", "lose", "double", "reorder")
@@ -44,19 +44,18 @@ def steps(nodes: int) -> st.SearchStrategy[list[tuple[Any, ...]]]:
 
 def changes_of_a_long_value(nodes: int) -> st.SearchStrategy[list[tuple[Any, ...]]]:
     """Scripts that replicate one large value to all nodes, then mostly make small changes to it."""
-    node = st.integers(0, nodes - 1)
-    pipes = nodes * (nodes - 1)
+    pipes = nodes - 1
     moves = [(what, number) for number in range(pipes) for what in ("produce", "apply", "answer")]
     begun = [("put much", 0, b"a", 0), *moves, ("put much", 0, b"a", 1), *moves, *moves]
-    change = st.tuples(st.just("change"), st.just(0) | node, st.just(b"a"), COMMANDS)
+    change = st.tuples(st.just("change"), PRIMARY, st.just(b"a"), COMMANDS)
     pipe = st.integers(0, pipes - 1)
     move = st.tuples(st.sampled_from(("produce", "apply", "apply", "answer", "answer", "double", "reorder")), pipe)
     rare = st.one_of(
-        st.tuples(st.just("put much"), node, st.just(b"a"), st.integers(0, 99)),
-        st.tuples(st.just("put"), node, st.just(b"a"), st.integers(0, 99)),
-        st.tuples(st.just("delete"), node, st.just(b"a")),
-        st.tuples(st.just("expire"), node, st.just(b"a"), st.integers(5_000, 9_000)),
-        st.tuples(st.just("wait"), node),
+        st.tuples(st.just("put much"), PRIMARY, st.just(b"a"), st.integers(0, 99)),
+        st.tuples(st.just("put"), PRIMARY, st.just(b"a"), st.integers(0, 99)),
+        st.tuples(st.just("delete"), PRIMARY, st.just(b"a")),
+        st.tuples(st.just("expire"), PRIMARY, st.just(b"a"), st.integers(5_000, 9_000)),
+        st.tuples(st.just("wait"), st.integers(0, nodes - 1)),
         st.tuples(st.just("lose"), pipe),
     )
     told = st.tuples(change, st.tuples(st.just("produce"), pipe))
@@ -68,11 +67,6 @@ def do(step: tuple[Any, ...], nodes: list[PureNode], pipes: list[Pipe]) -> None:
     what, number, *arguments = step
     if what in ("produce", "apply", "answer", "lose", "double", "reorder"):
         getattr(pipes[number], what)()
-        if what == "lose":
-            # Both directions of a link break together.
-            for pipe in pipes:
-                if pipe.source is pipes[number].target and pipe.target is pipes[number].source:
-                    pipe.lose()
         return
     node = nodes[number]
     store = node.store()
@@ -92,10 +86,6 @@ def do(step: tuple[Any, ...], nodes: list[PureNode], pipes: list[Pipe]) -> None:
         store.set_deadline(arguments[0], store.now_ms + arguments[1])
     elif what == "persist":
         store.set_deadline(arguments[0], 0)
-    elif what == "add":
-        # Read-modify-write, as a client would do it.
-        read = store.get(arguments[0])
-        store.put(arguments[0], b",".join([read, b"%d" % arguments[1]] if read else [b"%d" % arguments[1]]))
     elif what == "flush":
         store.flush()
     else:
@@ -105,7 +95,7 @@ def do(step: tuple[Any, ...], nodes: list[PureNode], pipes: list[Pipe]) -> None:
 def converge(
     script: list[tuple[Any, ...]], count: int, *, outbox: int, arbiter: Callable[[int], ConflictResolver] | None = None
 ) -> list[PureNode]:
-    """Run a script on linked nodes, let them settle, and assert that they converge.
+    """Run a script on a primary and its replicas, let them settle, and assert that they converge.
 
     Args:
         script: the steps.
@@ -116,7 +106,7 @@ def converge(
     nodes = [PureNode(origin, outbox=outbox) for origin in range(1, count + 1)]
     for node in nodes:
         node.store().conflict_resolver = arbiter(node.origin) if arbiter is not None else None
-    pipes = [Pipe(one, other) for one in nodes for other in nodes if one is not other]
+    pipes = [Pipe(nodes[0], other) for other in nodes[1:]]
     for pipe in pipes:
         pipe.source.link(pipe.target.origin)
     for step in script:

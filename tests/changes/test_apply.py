@@ -3,8 +3,8 @@ import random
 import pytest
 
 from hypercache.changes.apply import Applier
+from hypercache.changes.message_builder import FLUSH_COMMAND
 from hypercache.limits import STORES_MAX_COUNT
-from hypercache.replication.stream.feed import FLUSH_COMMAND
 from hypercache.store import Keyspace, Store
 from hypercache.wire import ErrorCode, Extension, More, Operation, Status
 from hypercache.wire.messages import BatchedRecord, ReplicateData, ReplicateResponse, SlotRecords

@@ -1,18 +1,20 @@
-"""Stores with version vectors: nodes converge, and no write is lost without reaching the resolver."""
+"""Stores with version vectors: merged copies converge, and no write is lost without reaching the resolver."""
 
 import random
+from itertools import permutations
 from typing import Any
 
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from hypercache.changes.merge import ConflictResolver
+from hypercache.changes.apply import DONE, RETRY_LATER
+from hypercache.changes.merge import ConflictResolver, receive
 from hypercache.changes.version_vectors import LaterStamp, Resolver, Version
 from tests.changes.pipes import Pipe, PureNode, settle
 from tests.changes.schedules import converge, steps
 
-TRAFFIC = ("produce", "apply", "apply", "answer", "answer", "lose")
+KEYS = (b"a", b"b")
 
 
 class Union:
@@ -52,49 +54,29 @@ def resolver_of(resolver: Resolver | None, told: list[str] | None = None) -> Con
     return ConflictResolver("some", resolver, (told if told is not None else []).append)
 
 
-def additions(nodes: int) -> st.SearchStrategy[list[tuple[Any, ...]]]:
-    pipe = st.integers(0, nodes * (nodes - 1) - 1)
-    add = st.tuples(st.just("add"), st.integers(0, nodes - 1), st.sampled_from([b"a", b"b"]), st.just(0))
-    wait = st.tuples(st.just("wait"), st.integers(0, nodes - 1))
-    drawn = st.lists(st.one_of(add, add, wait, *[st.tuples(st.just(what), pipe) for what in TRAFFIC]), max_size=70)
-    # Make each added value unique.
-    return drawn.map(lambda script: [(*step[:3], at) if step[0] == "add" else step for at, step in enumerate(script)])
+def nodes_with(*resolvers: ConflictResolver) -> list[PureNode]:
+    nodes = [PureNode(origin) for origin in range(1, len(resolvers) + 1)]
+    for node, resolver in zip(nodes, resolvers, strict=True):
+        node.store().conflict_resolver = resolver
+    return nodes
 
 
-@pytest.mark.medium
-@settings(max_examples=100, deadline=None, suppress_health_check=[HealthCheck.too_slow])
-@given(additions(3), st.sampled_from([2, 1000]))
-def test_no_write_is_lost_that_the_resolver_has_not_seen(script: list[tuple[Any, ...]], outbox: int) -> None:
-    nodes = converge(script, 3, outbox=outbox, arbiter=lambda number: resolver_of(Union()))
-    for key in (b"a", b"b"):
-        written = {b"%d" % step[3] for step in script if step[0] == "add" and step[2] == key}
-        for node in nodes:
-            assert set((node.store().get(key) or b"").split(b",")) - {b""} == written
+def merge(source: PureNode, target: PureNode, key: bytes = b"k") -> bool:
+    """Give one node the other's version of a key, as a versioned write or a merge of copies does."""
+    known = source.store().version(key)
+    return known is None or receive(
+        target.store(), key, Version(known.value, known.deadline, known.stamp, known.vector), relay=False
+    )
 
 
-@pytest.mark.medium
-@settings(max_examples=100, deadline=None, suppress_health_check=[HealthCheck.too_slow])
-@given(steps(3), st.sampled_from([2, 1000]))
-def test_nodes_converge_after_any_operations_flushes_and_deletions_included(script: list[tuple[Any, ...]], outbox: int) -> None:
-    converge(script, 3, outbox=outbox, arbiter=lambda number: resolver_of(LaterStamp()))
-
-
-@pytest.mark.medium
-@settings(max_examples=100, deadline=None, suppress_health_check=[HealthCheck.too_slow])
-@given(steps(3))
-def test_nodes_converge_despite_inconsistent_or_failing_resolvers(script: list[tuple[Any, ...]]) -> None:
-    converge(script, 3, outbox=1000, arbiter=lambda number: resolver_of(Unreliable(number) if number < 3 else None))
-
-
-def linked(*arbiters: ConflictResolver) -> tuple[list[PureNode], list[Pipe]]:
-    nodes = [PureNode(origin) for origin in range(1, len(arbiters) + 1)]
-    for node, arbiter in zip(nodes, arbiters, strict=True):
-        node.store().conflict_resolver = arbiter
-    pipes = [Pipe(one, other) for one in nodes for other in nodes if one is not other]
-    for pipe in pipes:
-        pipe.source.link(pipe.target.origin)
-    settle(pipes)
-    return nodes, pipes
+def merge_all(nodes: list[PureNode], key: bytes = b"k") -> None:
+    for _ in range(20):
+        for source, target in permutations(nodes, 2):
+            merge(source, target, key)
+        versions = [node.store().version(key) for node in nodes]
+        if len({each and (each.value, each.deadline, each.stamp) for each in versions}) == 1:
+            return
+    raise AssertionError("the nodes did not converge")
 
 
 def contend(nodes: list[PureNode]) -> None:
@@ -104,33 +86,71 @@ def contend(nodes: list[PureNode]) -> None:
         node.store().put(b"k", b"%d" % node.origin)
 
 
-def test_concurrent_writes_are_counted_and_merged_once_and_cause_no_endless_exchange() -> None:
+def scripts(*writes: str) -> st.SearchStrategy[list[tuple[Any, ...]]]:
+    node = st.integers(0, 2)
+    return st.lists(st.tuples(st.sampled_from((*writes, "wait", "merge", "merge")), node, node, st.sampled_from(KEYS)), max_size=50)
+
+
+def run(script: list[tuple[Any, ...]], nodes: list[PureNode]) -> None:
+    for at, (what, number, other, key) in enumerate(script):
+        store = nodes[number].store()
+        if what == "add":
+            store.put(key, b",".join(filter(None, (store.get(key), b"%d" % at))))
+        elif what == "delete":
+            store.delete(key)
+        elif what == "merge":
+            merge(nodes[other], nodes[number], key)
+        else:
+            nodes[number].now_ms += 1
+    for key in KEYS:
+        merge_all(nodes, key)
+
+
+@pytest.mark.medium
+@settings(max_examples=100, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+@given(scripts("add", "add"))
+def test_no_write_is_lost_that_the_resolver_has_not_seen(script: list[tuple[Any, ...]]) -> None:
+    nodes = nodes_with(*(resolver_of(Union()) for _ in range(3)))
+    run(script, nodes)
+    for key in KEYS:
+        written = {b"%d" % at for at, step in enumerate(script) if step[0] == "add" and step[3] == key}
+        assert set((nodes[0].store().get(key) or b"").split(b",")) - {b""} == written
+
+
+@pytest.mark.medium
+@settings(max_examples=100, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+@given(scripts("add", "delete"))
+def test_copies_converge_despite_inconsistent_or_failing_resolvers(script: list[tuple[Any, ...]]) -> None:
+    run(script, nodes_with(resolver_of(Unreliable(1)), resolver_of(Unreliable(2)), resolver_of(LaterStamp())))
+
+
+@pytest.mark.medium
+@settings(max_examples=100, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+@given(steps(3), st.sampled_from([2, 1000]))
+def test_replicas_converge_without_calling_the_resolver(script: list[tuple[Any, ...]], outbox: int) -> None:
+    nodes = converge(script, 3, outbox=outbox, arbiter=lambda number: resolver_of(Union() if number == 1 else None))
+    assert [node.store().conflict_resolver.conflicts for node in nodes] == [0] * 3
+
+
+def test_concurrent_writes_are_counted_and_merged_once() -> None:
     resolvers = [Union(), Union()]
-    nodes, pipes = linked(*[resolver_of(each) for each in resolvers])
+    nodes = nodes_with(*map(resolver_of, resolvers))
     contend(nodes)
-    for pipe in pipes:
-        pipe.produce()
-    settle(pipes)
+    merge_all(nodes)
     assert [node.store().get(b"k") for node in nodes] == [b"1,2"] * 2
-    assert [resolver.asked for resolver in resolvers] == [1, 1]
-    assert [node.store().conflict_resolver.conflicts for node in nodes] == [1, 1]
-    sent = [len(pipe.source.feeds[pipe.target.origin].window) for pipe in pipes]
-    for pipe in pipes:
-        pipe.produce()
-    assert sent == [0, 0]
-    assert not any(pipe.waiting for pipe in pipes)
+    assert [resolver.asked for resolver in resolvers] == [node.store().conflict_resolver.conflicts for node in nodes] == [0, 1]
     assert nodes[0].store().slot_digest(slot := next(iter(nodes[0].store().slots_in_use()))) == nodes[1].store().slot_digest(slot)
 
 
 def test_later_write_replaces_a_merged_value_without_a_conflict() -> None:
-    nodes, pipes = linked(*[resolver_of(Union()) for _ in range(3)])
+    nodes = nodes_with(*(resolver_of(Union()) for _ in range(3)))
     contend(nodes)
-    settle(pipes)
+    merge_all(nodes)
     before = [node.store().conflict_resolver.conflicts for node in nodes]
     nodes[2].store().put(b"k", b"new")
-    settle(pipes)
+    merge_all(nodes)
     nodes[0].store().delete(b"k")
-    settle(pipes)
+    merge_all(nodes)
     assert [node.contents() for node in nodes] == [{}] * 3
     assert [node.store().conflict_resolver.conflicts for node in nodes] == before
 
@@ -143,53 +163,38 @@ def test_concurrent_deletion_and_write_both_reach_the_resolver() -> None:
             seen.append((earlier.value, later.value))
             return earlier
 
-    nodes, pipes = linked(resolver_of(Watching()), resolver_of(Watching()))
+    nodes = nodes_with(resolver_of(Watching()), resolver_of(Watching()))
     nodes[0].store().put(b"k", b"old")
-    settle(pipes)
+    merge_all(nodes)
     nodes[0].now_ms += 1
     nodes[0].store().put(b"k", b"new")
     nodes[1].now_ms += 2
     nodes[1].store().delete(b"k")
-    for pipe in pipes:
-        pipe.produce()
-    settle(pipes)
-    assert seen == [(b"new", None)] * 2
+    merge_all(nodes)
+    assert seen == [(b"new", None)]
     assert [node.store().get(b"k") for node in nodes] == [b"new"] * 2
 
 
-def test_node_without_the_resolver_uses_the_later_stamp_until_it_gets_the_merge() -> None:
-    nodes, pipes = linked(resolver_of(Union()), resolver_of(None))
+def test_node_without_the_resolver_refuses_a_concurrent_version_and_takes_a_merged_one() -> None:
+    lacking, other = nodes = nodes_with(resolver_of(None), resolver_of(Union()))
     contend(nodes)
-    to_second = next(pipe for pipe in pipes if pipe.target is nodes[1])
-    to_second.produce()
-    to_second.apply()
-    assert nodes[1].store().get(b"k") == b"2"
-    assert nodes[1].store().conflict_resolver.lacks_resolver
-    settle(pipes)
-    assert [node.store().get(b"k") for node in nodes] == [b"1,2"] * 2
+    assert not merge(other, lacking)
+    assert lacking.store().get(b"k") == b"1"
+    assert merge(lacking, other)
+    assert merge(other, lacking)
+    assert lacking.store().get(b"k") == b"1,2"
 
 
-@pytest.mark.parametrize("queued", [True, False], ids=["queued", "outbox overflowed"])
-def test_node_without_the_resolver_passes_on_its_write_that_a_later_one_has_replaced(queued: bool) -> None:
-    nodes, pipes = linked(resolver_of(None), resolver_of(Union()))
+@pytest.mark.parametrize(("resolver", "value", "is_accepted"), [(Union(), b"1,2", True), (None, b"1", False)])
+def test_node_that_merges_copies_needs_the_resolver(resolver: Resolver | None, value: bytes, is_accepted: bool) -> None:
+    target, source = nodes = nodes_with(resolver_of(resolver), resolver_of(None))
     contend(nodes)
-    nodes[0].drain()
-    if not queued:
-        nodes[0].feeds[2].outbox.clear()
-    to_first = next(pipe for pipe in pipes if pipe.target is nodes[0])
-    to_first.produce()
-    to_first.apply()
-    assert nodes[0].store().get(b"k") == b"2"
-    settle(pipes)
-    assert [node.store().get(b"k") for node in nodes] == [b"1,2"] * 2
-    assert not nodes[0].store().conflict_resolver.displaced
-
-
-@pytest.mark.medium
-@settings(max_examples=50, deadline=None, suppress_health_check=[HealthCheck.too_slow])
-@given(steps(3), st.sampled_from([2, 1000]))
-def test_nodes_converge_if_none_has_the_resolver(script: list[tuple[Any, ...]], outbox: int) -> None:
-    converge(script, 3, outbox=outbox, arbiter=lambda number: resolver_of(None))
+    target.applier.is_merging = lambda: True
+    source.link(1)
+    pipe = Pipe(source, target)
+    pipe.produce()
+    pipe.apply()
+    assert (target.store().get(b"k"), pipe.answers[0][1]) == (value, DONE if is_accepted else RETRY_LATER)
 
 
 def test_resolver_exception_is_reported_and_the_later_stamp_wins() -> None:
@@ -198,34 +203,29 @@ def test_resolver_exception_is_reported_and_the_later_stamp_wins() -> None:
             raise RecursionError("too deep")
 
     told: list[str] = []
-    nodes, pipes = linked(resolver_of(Broken(), told), resolver_of(Broken()))
+    nodes = nodes_with(resolver_of(Broken(), told), resolver_of(Broken()))
     contend(nodes)
-    settle(pipes)
-    assert [node.store().get(b"k") for node in nodes] == [b"2"] * 2
+    merge(nodes[1], nodes[0])
+    assert nodes[0].store().get(b"k") == b"2"
     assert told == ["RecursionError: too deep"]
     assert nodes[0].store().conflict_resolver.failures == 1
 
 
 def test_merge_does_not_resurrect_a_flushed_key() -> None:
-    nodes, pipes = linked(*[resolver_of(Union()) for _ in range(3)])
+    nodes = nodes_with(*(resolver_of(Union()) for _ in range(3)))
     contend(nodes)
-    to_second = next(pipe for pipe in pipes if (pipe.source, pipe.target) == (nodes[0], nodes[1]))
-    to_second.produce()
-    to_second.apply()
-    assert nodes[1].store().get(b"k") == b"1,2"
+    merge(nodes[0], nodes[1])
     nodes[2].now_ms += 1000
     nodes[2].store().flush()
-    settle(pipes)
-    assert [node.contents() for node in nodes] == [{}] * 3
+    merge(nodes[1], nodes[2])
+    assert nodes[2].contents() == {}
 
 
 def test_versioned_change_is_deferred_until_the_store_definition_arrives() -> None:
-    nodes, pipes = linked(resolver_of(Union()), resolver_of(Union()))
+    nodes = nodes_with(resolver_of(Union()), resolver_of(Union()))
+    contend(nodes)
+    merge_all(nodes)
     third = PureNode(3)
-    for node in nodes:
-        node.now_ms += node.origin
-        node.store().put(b"k", b"%d" % node.origin)
-        settle(pipes)
     late = Pipe(nodes[0], third)
     nodes[0].link(3)
     late.produce()

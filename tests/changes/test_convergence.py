@@ -1,4 +1,4 @@
-"""Linked nodes converge after any operations in any order."""
+"""Replicas converge on their primary after any operations, whatever happens to the messages."""
 
 from typing import Any
 
@@ -25,7 +25,7 @@ def test_two_nodes_converge_after_any_operations_and_any_lost_links(script: list
 @pytest.mark.medium
 @settings(max_examples=100, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(steps(3))
-def test_three_nodes_converge_with_changes_arriving_over_two_links(script: list[tuple[Any, ...]]) -> None:
+def test_two_replicas_converge_independently(script: list[tuple[Any, ...]]) -> None:
     converge(script, 3, outbox=1000)
 
 
@@ -63,7 +63,7 @@ def test_field_expiry_in_a_large_hash_is_replicated_as_commands() -> None:
     nodes[0].store().maintain(lambda: False)
     commands.run(store, 2, [[b"HINCRBY", b"h", b"f1", b"1"]])
     pipe.produce()
-    (event,) = pipe.waiting
+    event, _ = pipe.waiting
     assert isinstance(event.message, ReplicateData)
     told = ([b"HDEL", b"h", b"f1", b"f2"], [b"HINCRBY", b"h", b"f1", b"1"])
     assert event.message.value == b"".join(map(bulks, told))
@@ -71,39 +71,10 @@ def test_field_expiry_in_a_large_hash_is_replicated_as_commands() -> None:
     assert nodes[0].contents() == nodes[1].contents()
 
 
-@pytest.mark.parametrize("first", [0, 1])
-def test_concurrent_expire_and_set_converge(first: int) -> None:
-    nodes = converge([("put", 0, b"a", 1)], 2, outbox=1000)
-    pipes = [Pipe(nodes[0], nodes[1]), Pipe(nodes[1], nodes[0])]
-    nodes[first].now_ms += 5
-    nodes[0].store().set_deadline(b"a", nodes[0].now_ms + 9_000)
-    nodes[1].store().put(b"a", b"new")
-    settle(pipes)
-    assert nodes[0].contents() == nodes[1].contents()
-
-
-def test_pending_expire_is_not_applied_to_a_later_value() -> None:
-    """The first node's deadline change is based on a value that another node has since replaced."""
-    converge(
-        [
-            ("put", 0, b"a", 1),
-            *[(what, number) for _ in range(3) for number in range(6) for what in ("produce", "apply", "answer")],
-            ("expire", 0, b"a", 5_000),
-            ("wait", 1),
-            ("put", 1, b"a", 2),
-            *[(what, number) for number in (2, 3) for what in ("produce", "apply")],
-            ("expire", 0, b"a", 6_000),
-            *[(what, number) for number in (0, 1) for what in ("produce", "apply", "answer")],
-        ],
-        3,
-        outbox=1000,
-    )
-
-
 def test_a_key_that_was_deleted_while_the_link_was_down_does_not_come_back() -> None:
     nodes = converge([("put", 0, b"a", 1)], 2, outbox=1000)
     nodes[0].store().delete(b"a")
-    pipes = [Pipe(nodes[0], nodes[1]), Pipe(nodes[1], nodes[0])]
+    pipes = [Pipe(*nodes)]
     for pipe in pipes:
         pipe.lose()
     settle(pipes)
@@ -115,13 +86,13 @@ def test_a_key_that_was_deleted_while_the_link_was_down_does_not_come_back() -> 
 @given(st.lists(st.tuples(st.sampled_from(MOVES), st.integers(0, 30))))
 def test_batches_converge_despite_lost_duplicated_and_reordered_messages(script: list[tuple[str, int]]) -> None:
     nodes = converge([], 2, outbox=1000)
-    pipe, back = Pipe(nodes[0], nodes[1]), Pipe(nodes[1], nodes[0])
+    pipe = Pipe(*nodes)
     for what, number in script:
         if what == "write":
             for key in range(number, number + 12):
-                nodes[number % 2].store().put(b"%d" % key, b"%d" % number)
-            nodes[number % 2].store().delete(b"%d" % number)
+                nodes[0].store().put(b"%d" % key, b"%d" % number)
+            nodes[0].store().delete(b"%d" % number)
         else:
-            getattr(pipe if number % 3 else back, what)()
-    settle([pipe, back])
+            getattr(pipe, what)()
+    settle([pipe])
     assert nodes[0].contents() == nodes[1].contents()

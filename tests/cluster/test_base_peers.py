@@ -80,7 +80,7 @@ def test_flush_is_sent_to_a_base_peer_as_one_delete_per_key(net: Network) -> Non
     assert received_changes(peer)[-1][0] == Operation.DELETE or (Operation.SET, b"3", b"again") in received_changes(peer)
 
 
-def test_flush_larger_than_the_outbox_is_incomplete_at_a_base_peer_and_counted(net: Network) -> None:
+def test_flush_larger_than_the_outbox_is_incomplete_at_a_base_peer(net: Network) -> None:
     node = net.replica(1, outbox=100)
     for number in range(150):
         node.store().put(b"%d" % number, b"v")
@@ -89,7 +89,6 @@ def test_flush_larger_than_the_outbox_is_incomplete_at_a_base_peer_and_counted(n
     node.store().flush()
     net.run(0.5)
     assert len(received_changes(peer)) == 100
-    assert [feed.incomplete_flushes for feed in node.replicator.feeds.values()] == [1]
 
 
 def test_non_member_gets_no_replication_but_its_writes_reach_every_member(net: Network) -> None:

@@ -299,7 +299,7 @@ class StoreLog(Sink):
     def note_snapshot(self) -> None:
         """Forget the logged versions of large values that a snapshot taken now would lack, for example after an eviction."""
         stores = {store.name: store for store in self._stores()}
-        for (name, key), (logged, _) in list(self._acknowledged.stamps.items()):
+        for (name, key), logged in list(self._acknowledged.stamps.items()):
             stamp = stores[name].table.stamp_of(key) if name in stores else 0
             if not stamp or (stamp != logged and not stores[name].operation_log.leads_to(key, stamp)):
                 self._acknowledged.forget(name, key)

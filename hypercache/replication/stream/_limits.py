@@ -11,9 +11,6 @@ SCRIPT_SENDS_PER_SECOND: Final = 500
 SCRIPT_SENDS_BURST_COUNT: Final = 200
 REPLICATION_SLICE_COUNT: Final = 512
 REPLICATION_PUT_OFF_MAX_COUNT: Final = 4096
-# If at least this many keys are queued, their records are sent in batches of up to this many records.
-REPLICATION_RUN_MIN_COUNT: Final = 2
-REPLICATION_RUN_COUNT: Final = 128
 # The most keys, and about the most bytes, in a unit for a replica that no commit waits for.
 PARTIAL_UNIT_KEYS_COUNT: Final = 4096
 PARTIAL_UNIT_BYTES: Final = 4 * MIB

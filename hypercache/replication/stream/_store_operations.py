@@ -7,6 +7,7 @@ from twisted.logger import Logger
 
 from hypercache.changes.outbox import Change
 from hypercache.replication.stream._limits import SWAP_HINTS_MAX_COUNT
+from hypercache.replication.stream.base_feed import BaseFeed
 from hypercache.replication.stream.unit_feed import UnitFeed
 from hypercache.slots import slot_of
 from hypercache.store._relocation import is_swap_floor
@@ -54,19 +55,14 @@ class StoreOperations:
         for node_id in self._ring.view.other_nodes():
             self._peer_of(node_id)
         for peer in self._peers.values():
-            if peer.feed.extended:
-                peer.feed.floors.add([store.name])
+            if isinstance(peer.feed, UnitFeed):
+                peer.feed.add_floor(store.name)
 
     def queue_deletions(self, store: Store) -> None:
         """Queue a deletion of each key for the base peers, which do not support floors."""
         change = Change(0, store.next_stamp(), store.floor)
         for peer in self._peers.values():
-            feed = peer.feed
-            if feed.extended:
-                continue
-            before = feed.incomplete_flushes
-            feed.emptied(store.name, store.keys(), change)
-            if feed.incomplete_flushes > before:
+            if isinstance(peer.feed, BaseFeed) and not peer.feed.emptied(store.name, store.keys(), change):
                 _log.warn(
                     "node {id} does not support flushes, and {store} has too many keys to delete them all there",
                     id=peer.node_id,

@@ -1,7 +1,4 @@
-"""Full copy of the data for a base peer (one that speaks only protocol version 0x01).
-
-That version has no write timestamps or digests, so the peer cannot report which records it lacks.
-"""
+"""Full copy of the data for a base peer (`hypercache.replication.stream.base_feed`)."""
 
 from collections import deque
 from typing import TYPE_CHECKING
@@ -17,14 +14,12 @@ class FullCopy:
 
     Attributes:
         wanted: whether a copy is scheduled.
-        begun: number of copies started.
     """
 
-    __slots__ = ("_keys", "_owned", "_slots", "_store", "_stores", "begun", "wanted")
+    __slots__ = ("_keys", "_owned", "_slots", "_store", "_stores", "wanted")
 
     def __init__(self) -> None:
         self.wanted = False
-        self.begun = 0
         self._owned: Callable[[str], Sequence[int]] | None = None
         self._stores: deque[str] = deque()
         self._slots: deque[int] = deque()
@@ -43,7 +38,6 @@ class FullCopy:
     def begin(self, stores: Mapping[str, SourceStore]) -> None:
         """Start the scheduled copy. It supersedes any copy in progress."""
         self.wanted = False
-        self.begun += 1
         self._keys.clear()
         self._slots.clear()
         self._stores = deque(stores)

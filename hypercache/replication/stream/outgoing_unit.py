@@ -71,7 +71,7 @@ class OutgoingUnit(msgspec.Struct):
         for step in self.relocations.steps:
             self._add(writer.framer.part(stores[step.message.store], *step, self._next_number))
         for name in self.floors:
-            self._add(writer.framer.floor(stores[name], self._next_number, PART))
+            self._add(writer.framer.floor(stores[name], self._next_number))
         batches: list[tuple[str, bytes]] = []
         for name, changes in self.keys.items():
             self._encode_keys(writer, stores[name], changes, now_ms, batches)

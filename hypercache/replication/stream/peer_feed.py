@@ -1,4 +1,4 @@
-"""Sends one member's replication feed over its current link, with background traffic on a separate stream."""
+"""Sends one member's replication feed over its current link, with backfills on a separate stream."""
 
 from functools import partial
 from typing import TYPE_CHECKING
@@ -11,6 +11,7 @@ from hypercache.errors import RequestError
 from hypercache.net.streams.stream import FINISHED
 from hypercache.replication.commit_wait import await_commit
 from hypercache.replication.stream._limits import REPLICATION_SLICE_COUNT
+from hypercache.replication.stream.base_feed import BaseFeed
 from hypercache.replication.stream.unit_feed import UnitFeed
 from hypercache.wire import Status
 from hypercache.wire.messages import ReplicateData, ReplicateResponse
@@ -101,7 +102,8 @@ class PeerFeed:
                 assert self.link is not None
                 self.link.conn.request_acks(next(iter(window.requests.values())).store, window.last_sent)
         elif not self.feed.is_in_sync:
-            self.feed.prompt()
+            if isinstance(self.feed, UnitFeed):
+                self.feed.prompt()
             self._schedule_flush()
 
     def leave(self) -> None:
@@ -122,28 +124,26 @@ class PeerFeed:
         """
         link, feed = self.link, self.feed
         assert link is not None
-        if self._awaits_commit:
-            return False
+        if isinstance(feed, BaseFeed):
+            return self._send_to_base_peer(link, feed, stores, now_ms)
+        assert isinstance(feed, UnitFeed)
         stream = self._stream_for(link) if feed.has_background else None
-        more = False
-        if isinstance(feed, UnitFeed):
-            if positions is not None:
-                more = self._send_unit(link, feed, stores, now_ms, positions)
-            if stream is None:
-                more |= self._send_background_inline(link, stores, now_ms)
-        elif feed.can_send_changes or feed.retry_at_ms or (feed.can_send_background and stream is None):
-            first = link.factory.numbers.take(REPLICATION_SLICE_COUNT + 1)
-            payloads = feed.produce(stores, now_ms, first, background=stream is None)
-            payloads += feed.next_prompt(stores, first + len(payloads))
-            if payloads and not feed.extended:
-                self._awaits_commit = await_commit(stores.values(), partial(self._on_commit, link, first, payloads))
-            if payloads and not self._awaits_commit:
-                self._send_requests(link, first, payloads)
-            # One slice at a time, so that clients are served in between.
-            more = link.writable and (feed.can_send_changes or (feed.can_send_background and stream is None))
-        if stream is not None:
-            self._send_background(stream, link, stores, now_ms)
+        more = positions is not None and self._send_unit(link, feed, now_ms, positions)
+        if stream is None:
+            return self._send_backfills_inline(link, feed, now_ms) or more
+        self._send_backfills(stream, link, feed, now_ms)
         return more
+
+    def _send_to_base_peer(self, link: PeerLink, feed: BaseFeed, stores: Mapping[str, Store], now_ms: int) -> bool:
+        """Send one slice, so that clients are served in between. It leaves when its writes are committed."""
+        if self._awaits_commit or not (feed.can_produce or feed.retry_at_ms):
+            return False
+        first = link.factory.numbers.take(REPLICATION_SLICE_COUNT)
+        if payloads := feed.produce(stores, now_ms, first):
+            self._awaits_commit = await_commit(stores.values(), partial(self._on_commit, link, first, payloads))
+            if not self._awaits_commit:
+                self._send_requests(link, first, payloads)
+        return link.writable and feed.can_produce
 
     def _on_commit(self, link: PeerLink, first: int, payloads: Sequence[Payload], is_committed: bool) -> None:
         self._awaits_commit = False
@@ -155,9 +155,7 @@ class PeerFeed:
         if not self.feed.is_idle:
             self._schedule_flush()
 
-    def _send_unit(
-        self, link: PeerLink, feed: UnitFeed, stores: Mapping[str, Store], now_ms: int, positions: tuple[int, int]
-    ) -> bool:
+    def _send_unit(self, link: PeerLink, feed: UnitFeed, now_ms: int, positions: tuple[int, int]) -> bool:
         """Send the next requests of a unit. Returns True if another unit could follow immediately."""
         reserve = link.factory.numbers.take
         first, payloads = feed.next_unit(now_ms, *positions, reserve)
@@ -165,7 +163,7 @@ class PeerFeed:
             self._send_requests(link, first, payloads)
         if payloads or feed.wants_acks:
             number = reserve(1)
-            if prompt := feed.next_prompt(stores, number):
+            if prompt := feed.next_prompt(number):
                 self._send_requests(link, number, prompt)
         return bool(payloads and feed.outbox.count) and link.writable and feed.window.is_open
 
@@ -219,22 +217,21 @@ class PeerFeed:
         elif isinstance(response, RequestError):
             self._failed(number)
         else:
-            self.feed.on_response(number, response, self._now_ms())
+            self.feed.on_failure(number, response, self._now_ms())
             self._schedule_flush()
 
     def _failed(self, number: int) -> None:
         """Handle a request whose outcome is unknown."""
-        self.feed.on_response(number, None, self._now_ms())
+        self.feed.on_failure(number, None, self._now_ms())
         self._schedule_flush()
 
-    # Background traffic
+    # Backfills
 
-    def _send_background(self, stream: Stream, link: PeerLink, stores: Mapping[str, Store], now_ms: int) -> None:
+    def _send_backfills(self, stream: Stream, link: PeerLink, feed: UnitFeed, now_ms: int) -> None:
         """Send until the stream is full. The stream resumes the producer when it can accept more."""
-        feed = self.feed
-        while feed.can_send_background and not (stream.full or self._waiting_background):
+        while feed.has_background and not (stream.full or self._waiting_background):
             number = link.factory.numbers.take(1)
-            payload = feed.next_background(stores, now_ms, number, stream.stream_id)
+            payload = feed.next_backfill(now_ms, number, stream.stream_id)
             if payload is None:
                 break
             self._send_requests(link, number, [payload], stream)
@@ -244,13 +241,13 @@ class PeerFeed:
         if not (self.feed.has_background or self._waiting_background):
             self._end_stream()
 
-    def _send_background_inline(self, link: PeerLink, stores: Mapping[str, Store], now_ms: int) -> bool:
+    def _send_backfills_inline(self, link: PeerLink, feed: UnitFeed, now_ms: int) -> bool:
         """Send a slice between the units, because the link has no stream for it. Returns True if more could be sent."""
         for _ in range(REPLICATION_SLICE_COUNT):
-            if not (link.writable and self.feed.can_send_background):
+            if not (link.writable and feed.has_background and feed.window.is_open):
                 return False
             number = link.factory.numbers.take(1)
-            payload = self.feed.next_background(stores, now_ms, number, 0)
+            payload = feed.next_backfill(now_ms, number, 0)
             if payload is not None:
                 self._send_requests(link, number, [payload])
         return True

@@ -35,9 +35,10 @@ from hypercache.replication.stream._limits import (
     SCRIPT_SENDS_PER_SECOND,
 )
 from hypercache.replication.stream._plan_cache import PlanCache
-from hypercache.replication.stream._ring_member import RingMember
 from hypercache.replication.stream._store_operations import StoreOperations
+from hypercache.replication.stream.base_feed import BaseFeed
 from hypercache.replication.stream.peer_feed import AckWatch, PeerFeed
+from hypercache.replication.stream.recipient import Recipient
 from hypercache.replication.stream.request_writer import Sent
 from hypercache.replication.stream.unit_feed import UnitFeed
 from hypercache.replication.write_history import failed_between
@@ -59,8 +60,7 @@ if TYPE_CHECKING:
     from hypercache.net.peers.factory import PeerLink
     from hypercache.net.tracing import Tracer
     from hypercache.replication.stream.backfill import Backfill
-    from hypercache.replication.stream.feed import Feed
-    from hypercache.replication.stream.recipient import Recipient
+    from hypercache.replication.stream.feed import Feed, FeedLimits
     from hypercache.ring import Replicas
     from hypercache.store import Keyspace, Store
     from hypercache.store._relocation import Move, Swap
@@ -95,7 +95,7 @@ class RingReplicator(Sink):
     member must compare its copies before it is in sync again.
 
     Args:
-        new_feed: creates a feed. Its first argument says whether the peer is extended.
+        limits: those of each feed.
         replicas: the default replication factor; 0 for the length of the ring's replica lists.
         skew_max_ms: the clock in a peer's greeting is ignored if it is further ahead than this.
         tracer: tracks which changes are traced; None if tracing is off.
@@ -109,7 +109,6 @@ class RingReplicator(Sink):
         epoch: the oldest ring version in which this node may have made a change that is queued.
         is_resigning: whether it has lost slots whose last writes are neither committed nor given up.
         commit_position: returns the position up to which all awaited members have acknowledged their changes.
-        tokens: the source of `UnitFeed.token`.
         remote_eviction: evicts on behalf of members that are out of memory.
         progress: waits for conditions on the feeds, and for the end of a suspended script.
         lost_ms: when a ring member last went down or returned from a restart, in Unix milliseconds; 0 for never.
@@ -129,7 +128,7 @@ class RingReplicator(Sink):
         *,
         clock: IReactorTime,
         wall: Callable[[], float],
-        new_feed: Callable[[bool, Recipient], Feed],
+        limits: FeedLimits,
         replicas: int = REPLICAS_COUNT,
         skew_max_ms: int = _SKEW_MAX_MS,
         tracer: Tracer | None = None,
@@ -147,7 +146,7 @@ class RingReplicator(Sink):
         self.changes = changes
         self._clock = clock
         self._wall = wall
-        self._new_feed = new_feed
+        self._limits = limits
         self._replicas = replicas
         self._skew_max_ms = skew_max_ms
         self._peers: dict[int, PeerFeed] = {}
@@ -165,7 +164,7 @@ class RingReplicator(Sink):
         self._collected: list[_Collected] = []
         # Positions start at the time, so that those of two boots differ.
         self.position = StreamPosition(self._now_ms() * _POSITIONS_PER_MS)
-        self.tokens = itertools.count(self.position.last)
+        self._tokens = itertools.count(self.position.last)
         self.commits: _compiled.Commits | None = None
         self.joining: set[int] = set()
         self.begun = BegunRequests()
@@ -254,26 +253,28 @@ class RingReplicator(Sink):
         self.queue_changes()
         if not link.extended:
             # A base peer has no stamps and cannot report what it holds, so it gets a full copy of this node's primary slots.
-            peer = self._peers[link.node_id] = self._new_peer(link.node_id, extended=False)
-            peer.follow(link)
-            view = self.ring.view
-            peer.feed.start_copy((lambda name: view.of(name).owned) if view.other_nodes() else None)
+            view, base_feed = self.ring.view, BaseFeed(self._limits)
+            self._add_peer(link.node_id, base_feed).follow(link)
+            base_feed.start_copy((lambda name: view.of(name).owned) if view.other_nodes() else None)
             self.poke()
             return
         self.met(link.node_id)
         self.linked(link)
-        known = self._peers.get(link.node_id)
-        peer = known if known is not None and known.feed.extended else self._new_peer(link.node_id, extended=True)
-        self._peers[link.node_id] = peer
+        if link.node_id in self._peers and not self._peers[link.node_id].feed.extended:
+            del self._peers[link.node_id]
+        peer = self._peer_of(link.node_id)
+        feed = peer.feed
+        assert isinstance(feed, UnitFeed)
         if greeting is not None:
-            peer.feed.limit_frame(link.carries(ReplicateData.TYPE))
+            # The link fragments the payloads that are larger than a frame.
+            feed.framer.max_frame = link.carries(ReplicateData.TYPE)
             self._observe_clock(link, greeting.clock)
         same = peer.boot == link.boot
         if peer.boot and not same:
             self._note_lost(link.node_id, self.ring.view)
         peer.boot = link.boot
         peer.follow(link)
-        peer.feed.linked(restarted=not same)
+        feed.linked(restarted=not same)
         self._greet(peer)
 
     def link_down(self, link: PeerLink) -> None:
@@ -283,7 +284,8 @@ class RingReplicator(Sink):
             return
         self._plans.forget()
         peer.leave()
-        peer.feed.unlinked()
+        if isinstance(peer.feed, UnitFeed):
+            peer.feed.unlinked()
         self.remote_eviction.forget(peer.node_id)
         if not peer.feed.extended or peer.node_id not in self.ring.view.other_nodes():
             del self._peers[peer.node_id]
@@ -416,7 +418,7 @@ class RingReplicator(Sink):
     def add_backfill(self, node_id: int, backfill: Backfill) -> bool:
         """Queue a backfill for a member. Returns False if it is offline."""
         peer = self._peers.get(node_id)
-        if peer is None or peer.link is None:
+        if peer is None or peer.link is None or not isinstance(peer.feed, UnitFeed):
             return False
         peer.feed.add_backfill(backfill)
         self.poke()
@@ -425,7 +427,7 @@ class RingReplicator(Sink):
     def _greet(self, peer: PeerFeed) -> None:
         """Send a member the flushes that it may have missed, and a first unit on which the compiled core can build."""
         view = self.ring.view
-        if view.own_id in view.live:
+        if view.own_id in view.live and isinstance(peer.feed, UnitFeed):
             peer.feed.send_floors(self._operations.shared_floors(self._keyspace.stores.values()))
             peer.want_unit()
         self.poke()
@@ -670,18 +672,11 @@ class RingReplicator(Sink):
         self.lost_ms = self.lost_at[node_id] = self._now_ms()
         self.lost(node_id, view, self.lost_ms)
 
-    def _new_peer(self, node_id: int, *, extended: bool) -> PeerFeed:
-        feed = self._new_feed(extended, RingMember(self, node_id, extended=extended))
+    def _add_peer(self, node_id: int, feed: Feed) -> PeerFeed:
         flush, settled = partial(self._poke_for, node_id), partial(self._settled, node_id)
-        return PeerFeed(
-            node_id,
-            feed,
-            self,
-            schedule_flush=flush,
-            settled=settled,
-            now_ms=self._now_ms,
-            encoder=self._encoder,
-        )
+        peer = PeerFeed(node_id, feed, self, schedule_flush=flush, settled=settled, now_ms=self._now_ms, encoder=self._encoder)
+        self._peers[node_id] = peer
+        return peer
 
     def _settled(self, node_id: int, feed: Feed) -> None:
         """Schedule a send after a success response, but only if it unblocks something: a dispatch costs more than a response."""
@@ -693,7 +688,8 @@ class RingReplicator(Sink):
         """Return a member's `PeerFeed`, creating it if necessary, even if the member is offline."""
         peer = self._peers.get(node_id)
         if peer is None:
-            peer = self._peers[node_id] = self._new_peer(node_id, extended=True)
+            feed = UnitFeed(self._limits, Recipient(self, node_id), self._keyspace.stores, self.begun, self._tokens)
+            peer = self._add_peer(node_id, feed)
         return peer
 
     def _ring_changed(self, old: View, new: View) -> None:
@@ -720,10 +716,11 @@ class RingReplicator(Sink):
         assert self.tracer is not None
         targets = self.ring.view.of(store.name).targets(slot_of(key), self.replicas_of(store))
         for peer in self._peers.values():
-            link = peer.link
-            if link is not None and link.capabilities & Capability.TRACING and peer.node_id in targets:
+            link, feed = peer.link, peer.feed
+            is_tracing = link is not None and link.capabilities & Capability.TRACING
+            if is_tracing and peer.node_id in targets and isinstance(feed, UnitFeed):
                 try:
-                    peer.feed.traced(store.name, key, self.tracer.child(trace))
+                    feed.traced(store.name, key, self.tracer.child(trace))
                 except TraceLoopError:
                     return
 

@@ -6,9 +6,8 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from hypercache.changes.acked_stamps import AcknowledgedStamps
-from hypercache.changes.message_builder import EncodedRequest, RequestBuilder, SourceStore, records_request
-from hypercache.changes.outbox import COPIED, Change, KeyBatch
-from hypercache.changes.record_batches import encode_records_batch
+from hypercache.changes.message_builder import EncodedRequest, RequestBuilder, SourceStore
+from hypercache.changes.outbox import Change, KeyBatch
 from hypercache.changes.traced_keys import TracedKeys
 from hypercache.limits import DELTA_VALUE_MIN_BYTES, REPLICATION_RUN_BYTES
 from hypercache.replication.stream.backfill import Backfill
@@ -34,7 +33,7 @@ class Sent(msgspec.Struct, frozen=True, gc=False):
     stamp: int
     change: Change
     backfill: Backfill | None
-    batch: Batch = ()
+    batch: Batch = ()  # the keys of a unit that the compiled core has sent
 
 
 class RequestWriter:
@@ -47,12 +46,11 @@ class RequestWriter:
         versions: the versions of large values that the peer was sent, which are the bases of deltas.
     """
 
-    __slots__ = ("extended", "framer", "number", "stream", "traced", "versions", "window")
+    __slots__ = ("framer", "number", "stream", "traced", "versions", "window")
 
     def __init__(self, framer: RequestBuilder, window: SendWindow[Sent]) -> None:
         self.framer = framer
         self.window = window
-        self.extended = framer.extended
         self.number = 1
         self.stream = 0
         self.traced = TracedKeys()
@@ -66,19 +64,12 @@ class RequestWriter:
     def write_key(
         self, store: SourceStore, key: bytes, change: Change, now_ms: int, frames: list[Payload], backfill: Backfill | None = None
     ) -> None:
-        """Write the request for one key, if there is anything to send."""
-        trace = self.traced.traces.pop((store.name, key), None) if self.traced.traces else None
-        versions = self.versions
-        # A backfill sends full values, because the peer's copy is known to differ.
-        base_stamp = versions.of(store.name, key) if versions.stamps and backfill is None else 0
-        framed = self.framer.change(store, key, change, now_ms, self.number, stream=self.stream, trace=trace, base_stamp=base_stamp)
-        if framed is None:
-            return
-        self.write(store.name, key, framed, change, backfill, frames)
-        if backfill is None and self.extended:
-            self.note_version(store.name, key, framed)
+        """Write the request for one key outside a unit, if there is anything to send. It is never a delta."""
+        framed = self.framer.change(store, key, change, now_ms, self.number, stream=self.stream)
+        if framed is not None:
+            self.write(store.name, key, framed, change, backfill, frames)
 
-    def note_version(self, name: str, key: bytes, request: EncodedRequest, value_bytes: int = 0) -> None:
+    def note_version(self, name: str, key: bytes, request: EncodedRequest, value_bytes: int) -> None:
         """Remember which version of a large value the peer was sent, as the base of the next delta.
 
         ``value_bytes`` is the value's memory use. It decides which changes are logged, and may be several times the encoded size.
@@ -89,21 +80,6 @@ class RequestWriter:
         elif request.is_large or value_bytes >= DELTA_VALUE_MIN_BYTES or (name, key) in versions.stamps:
             versions.record_sent(name, key, request.stamp, is_full_value=request.is_full_value)
 
-    def write_batch(self, store: SourceStore, keys: list[tuple[bytes, Change]], now_ms: int, frames: list[Payload]) -> None:
-        """Write the requests for keys of one store, batching small records."""
-        name = store.name
-        start = 0
-        while start < len(keys):
-            if store.conflict_resolver is None:
-                payload, batch, individual, start = encode_records_batch(store, keys, start, self.versions.stamps)
-            else:
-                # Version vectors can only be sent in single-record messages.
-                payload, batch, individual, start = b"", [], keys, len(keys)
-            for key, change in individual:
-                self.write_key(store, key, change, now_ms, frames)
-            if batch:
-                self.write(name, b"", records_request(name, payload, self.number), COPIED, None, frames, batch)
-
     def write(
         self,
         store: str,
@@ -112,13 +88,12 @@ class RequestWriter:
         change: Change,
         backfill: Backfill | None,
         frames: list[Payload],
-        batch: Batch = (),
     ) -> None:
         """Write a request that was encoded with the current `number`."""
         operation, stamp, payload = framed
         # Count a huge message as half the window, so that others can still be sent.
         size = min(len(payload), self.window.max_bytes // 2)
-        self.window.add(self.number, Sent(store, key, operation, size, stamp, change, backfill, batch))
+        self.window.add(self.number, Sent(store, key, operation, size, stamp, change, backfill))
         self.number += 1
         if backfill is not None:
             backfill.sent(len(payload))

@@ -4,14 +4,17 @@ A unit has every key that is queued, read between two commands, so it never has 
 previous one. If one fails, the keys of all unacknowledged units are queued again, and the next unit includes them.
 
 A member that commits wait for gets whole units of any size. Any other is catching up, so its backlog leaves in parts.
+
+A feed outlives its link: the keys that accumulate while the member is offline are its hints (hinted handoff).
 """
 
 from collections import deque
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from hypercache.changes._relocation_codec import Side
-from hypercache.changes.message_builder import EncodedRequest, FrozenPayload
+from hypercache.changes.message_builder import EncodedRequest, FrozenPayload, records_request
 from hypercache.changes.outbox import COPIED, Change
+from hypercache.changes.record_batches import PROMPT
 from hypercache.changes.units import PART, UNIT, UNIT_GAP_COUNT
 from hypercache.replication.stream._limits import (
     PARTIAL_UNIT_BYTES,
@@ -21,10 +24,8 @@ from hypercache.replication.stream._limits import (
 )
 from hypercache.replication.stream._relocations import Relocations
 from hypercache.replication.stream.epochs import CLOSED
-from hypercache.replication.stream.feed import Feed, is_full, is_retryable, is_success
-from hypercache.replication.stream.flushes import FloorQueue
+from hypercache.replication.stream.feed import Feed, FeedLimits, backoff_ms, is_full, is_retryable
 from hypercache.replication.stream.outgoing_unit import OutgoingUnit
-from hypercache.replication.stream.retries import backoff_ms
 from hypercache.wire.parts import needs_fragments
 
 if TYPE_CHECKING:
@@ -32,15 +33,18 @@ if TYPE_CHECKING:
 
     from hypercache.changes.record_batches import Keys
     from hypercache.replication.stream._begun_requests import BegunRequests
+    from hypercache.replication.stream.backfill import Backfill
+    from hypercache.replication.stream.recipient import Recipient
     from hypercache.replication.stream.request_writer import Batch
     from hypercache.store import Store
     from hypercache.store._relocation import Move, Swap
     from hypercache.wire import Message
+    from hypercache.wire.extension import Trace
     from hypercache.wire.parts import Payload
 
 
 class UnitFeed(Feed):
-    """The stream of changes to a member. The other arguments are those of `Feed`.
+    """The stream of changes to a member, and the backfills that it has asked for.
 
     Args:
         stores: the node's stores by name.
@@ -50,11 +54,18 @@ class UnitFeed(Feed):
     Attributes:
         was_linked: whether the member has had a link since this node started. Until then, its keys are only queued.
         frame_bytes: the largest payload that the link does not fragment.
+        wants_acks: whether a caller is waiting for acks.
         token: changes whenever the feed drops changes (`hypercache.replication.sync.joining`).
     """
 
-    def __init__(self, stores: Mapping[str, Store], begun: BegunRequests, tokens: Iterator[int], **options: Any) -> None:
-        super().__init__(extended=True, **options)
+    extended = True
+
+    def __init__(
+        self, limits: FeedLimits, recipient: Recipient, stores: Mapping[str, Store], begun: BegunRequests, tokens: Iterator[int]
+    ) -> None:
+        super().__init__(limits, recipient.reference_to)
+        self.recipient = recipient
+        self.wants_acks = False
         self.was_linked = False
         self.frame_bytes = self.framer.max_frame
         self.token = next(tokens)
@@ -70,21 +81,23 @@ class UnitFeed(Feed):
         self._last_empty = (0, 0)
         # Units up to this position have failed, and their keys were queued again.
         self._failed_up_to = 0
-        # After a refusal, when the next unit is due, in Unix milliseconds; otherwise 0.
-        self._resume_ms = 0
-        # For the next unit:
+        self._last_prompt = 0  # the number of the last ack request
+        self._backfills: deque[Backfill] = deque()  # those with keys that are not sent yet
+        self._acknowledged_floors: dict[str, int] = {}  # by store, since the member was last linked
+        # For the next unit. The floors are an ordered set of store names, and are read when it is built:
+        self._floors: dict[str, None] = {}
         self._relocations = Relocations()
         self._overwritten: dict[str, set[bytes]] = {}
 
     @property
     def is_steady(self) -> bool:
         """Whether nothing is queued, so that the compiled core may send the next unit. Its units must build on another."""
-        return bool(self.window.last_sent) and self.is_idle and not self._resume_ms
+        return bool(self.window.last_sent) and self.is_idle and not self.retry_at_ms
 
     @property
     def is_confirmed(self) -> bool:
         """Whether the member has acknowledged every change that was queued for it."""
-        return self._last_with_changes <= self.window.last_confirmed and not (self.outbox.count or self.floors.queued)
+        return self._last_with_changes <= self.window.last_confirmed and not (self.outbox.count or self._floors)
 
     @property
     def _last_with_changes(self) -> int:
@@ -107,23 +120,26 @@ class UnitFeed(Feed):
     def queued_position(self) -> int:
         """The lowest position of a unit that has, or builds on, all changes queued so far."""
         window = self.window
-        return max(window.last_sent, window.last_confirmed, self._failed_up_to) + bool(self.outbox.count or self.floors.queued)
+        return max(window.last_sent, window.last_confirmed, self._failed_up_to) + bool(self.outbox.count or self._floors)
 
     def is_delivering(self, position: int) -> bool:
         """Return True if the member has not acknowledged a `queued_position` yet, and can be expected to. One refusal is normal."""
-        is_accepting = self.was_linked and self.retries.attempts <= 1
+        is_accepting = self.was_linked and self.attempts <= 1
         return is_accepting and self.window.last_confirmed < position and not self.is_in_sync
 
     @property
-    def retry_at_ms(self) -> int:
-        """When refused changes are retried, in Unix milliseconds; 0 if there are none."""
-        return self._resume_ms or super().retry_at_ms
+    def has_unsent(self) -> bool:
+        """Whether a unit or an ack request is due, or a unit is partly sent."""
+        return self._is_unit_due or self.wants_acks or self._sending is not None
 
     @property
-    def has_changes(self) -> bool:
-        """Whether changes are queued, or a unit is due or partly sent."""
-        is_due = bool(self._relocations.steps) or self._wants_unit
-        return is_due or super().has_changes or self._sending is not None
+    def _is_unit_due(self) -> bool:
+        return bool(self.outbox.count or self._floors or self._wants_unit or self._relocations.steps)
+
+    @property
+    def has_background(self) -> bool:
+        """Whether a backfill has keys that are not sent yet."""
+        return bool(self._backfills)
 
     @property
     def takes_relocations(self) -> bool:
@@ -139,9 +155,39 @@ class UnitFeed(Feed):
         self, store: str, whole: Mapping[bytes, Change], deadlines: Mapping[bytes, Change] | None, *, discount: bool
     ) -> None:
         # The outbox of a member that keeps refusing units must not grow without limit.
-        discount = discount and self.was_linked and self.retries.attempts < UNIT_REFUSALS_MAX_COUNT
+        discount = discount and self.was_linked and self.attempts < UNIT_REFUSALS_MAX_COUNT
         if not self.outbox.add(store, whole, deadlines, discount=discount):
             self.on_overflow()
+
+    def traced(self, store: str, key: bytes, trace: Trace) -> None:
+        """Attach a trace to the next request for a changed key."""
+        self.writer.traced.add(store, key, trace)
+
+    def add_floor(self, store: str) -> None:
+        """Queue a store's floor."""
+        self._floors[store] = None
+
+    def send_floors(self, stores: Mapping[str, Store]) -> None:
+        """Queue the floors that the member has not acknowledged yet."""
+        for name, store in stores.items():
+            if store.floor and self._acknowledged_floors.get(name) != store.floor:
+                self.add_floor(name)
+
+    def flushed(self, store: str) -> None:
+        """Queue a store's floor, and drop the store's queued keys, which the floor covers."""
+        self.outbox.forget(store)
+        self.writer.traced.forget_store(store)
+        self.add_floor(store)
+
+    def add_backfill(self, backfill: Backfill) -> None:
+        """Queue a backfill, to be sent alongside the units. An empty one completes at once."""
+        if backfill.keys:
+            self._backfills.append(backfill)
+        backfill.check()
+
+    def prompt(self) -> None:
+        """Request immediate acks, which a member otherwise delays, for the requests in flight and the next ones."""
+        self.wants_acks = not self.is_in_sync
 
     def move(self, move: Move) -> None:
         """Queue a move, if that saves sending the value. The caller queues both keys in any case."""
@@ -183,7 +229,7 @@ class UnitFeed(Feed):
             self._forget_placed(each)
         swapped = {store for each in dropped for store in each.swapped if self._stores.get(store.name) is store}
         for store in sorted(swapped, key=lambda each: each.name):
-            self.floors.add([store.name])
+            self.add_floor(store.name)
             # After an overflow, a comparison sends the keys.
             if not self.overflowed:
                 self._queue(store.name, dict.fromkeys(store.keys(), COPIED), None, discount=True)
@@ -201,8 +247,8 @@ class UnitFeed(Feed):
         """Drop all changes that the member has not acknowledged. It must compare its copies before it joins."""
         self._requeue()
         self.outbox.clear()
-        self.floors = FloorQueue()
-        self._overwritten, self._resume_ms, self.overflowed = {}, 0, False
+        self._floors, self._acknowledged_floors, self._overwritten = {}, {}, {}
+        self.retry_at_ms, self.overflowed = 0, False
         self.token = next(self._tokens)
 
     def want_unit(self) -> None:
@@ -210,23 +256,26 @@ class UnitFeed(Feed):
         self._wants_unit = self.was_linked
 
     def unlinked(self) -> None:
-        """Handle the loss of the link (`Feed.unlinked`)."""
-        super().unlinked()
+        """Handle the loss of the link: backfills fail, and changes stay queued for the next link."""
+        backfills, self._backfills = self._backfills, deque()
+        for each in backfills:
+            each.abort()
         self._requeue()
         self._wants_unit = False
 
     def linked(self, *, restarted: bool) -> None:
-        """Handle a new link (`Feed.linked`)."""
-        super().linked(restarted=restarted)
+        """Handle a new link. A member that has ``restarted`` may have lost everything that it was sent."""
+        # Also if it has the same boot number: a start on an old copy of its directory reuses one.
+        self._acknowledged_floors.clear()
+        self.attempts = self.retry_at_ms = 0
         self._requeue()
-        self._resume_ms = 0
         if restarted:
             self.writer.versions.stamps.clear()
 
     def retry_now(self, now_ms: int) -> None:
         """Retry with the next send, without waiting for the back-off."""
-        super().retry_now(now_ms)
-        self._resume_ms = 0
+        if self.retry_at_ms:
+            self.attempts = self.retry_at_ms = 0
 
     # Sending
 
@@ -266,18 +315,44 @@ class UnitFeed(Feed):
             self._sending = None
         return first, frames
 
+    def next_prompt(self, number: int) -> list[Payload]:
+        """Return an ack request if a caller is waiting for acks or the window is full, and otherwise nothing."""
+        frames: list[Payload] = []
+        last = next(reversed(self.window.requests), None)
+        # Ack requests count towards the window, so repeated ones could keep it full.
+        is_due = self.wants_acks if self.window.is_open else last != self._last_prompt
+        if last is not None and is_due and (name := self.window.requests[last].store) in self._stores:
+            self.writer.number = self._last_prompt = number
+            self.writer.write(name, b"", records_request(name, PROMPT, number), COPIED, None, frames)
+        self.wants_acks = False
+        return frames
+
+    def next_backfill(self, now_ms: int, number: int, stream: int) -> Payload | None:
+        """Return the next request of a backfill, for a stream or for 0, or None if there is nothing to send now."""
+        self.writer.number, self.writer.stream = number, stream
+        frames: list[Payload] = []
+        # A key that no longer exists needs no request.
+        while self._backfills and self.window.is_open and not frames:
+            backfill = self._backfills[0]
+            key = backfill.keys.popleft()
+            if not backfill.keys:
+                self._backfills.popleft()
+            self.writer.write_key(self._stores[backfill.store], key, COPIED, now_ms, frames, backfill)
+            backfill.check()
+        return frames[0] if frames else None
+
     def _may_begin(self, now_ms: int) -> bool:
-        if self._resume_ms <= now_ms:
-            self._resume_ms = 0
-        is_due = bool(self.outbox.count or self.floors.queued or self._wants_unit or self._relocations.steps)
-        return is_due and not self._resume_ms and self.window.is_open
+        if self.retry_at_ms <= now_ms:
+            self.retry_at_ms = 0
+        return self._is_unit_due and not self.retry_at_ms and self.window.is_open
 
     def _begin(self, now_ms: int, position: int, settled: int, reserve: Callable[[int], int]) -> None:
         """Turn what is queued into a unit."""
         stores = self._stores
         if any(stores.get(each.name) is not each for each in self._relocations.stores):
             self.drop_relocations()
-        unit = OutgoingUnit(position, 0, self._pop_keys(), self.floors.pop_all(stores), deque())
+        floors = {name: stores[name].floor for name in self._floors if name in stores and stores[name].floor}
+        unit, self._floors = OutgoingUnit(position, 0, self._pop_keys(), floors, deque()), {}
         unit.relocations, self._relocations = self._relocations, Relocations()
         unit.overwritten, self._overwritten = {name: keys for name, keys in self._overwritten.items() if name in stores}, {}
         unit.begun = self._begun.encode(self.window.replies_sent, self.frame_bytes)
@@ -305,8 +380,8 @@ class UnitFeed(Feed):
         return {name: some for name, some in keys.items() if name in stores}
 
     def on_overflow(self) -> None:
-        """Handle dropped changes (`Feed.on_overflow`). The member must compare its copies."""
-        super().on_overflow()
+        """Handle dropped changes. The member must compare its copies."""
+        self.overflowed = True
         self.token = next(self._tokens)
         self.drop_relocations()
 
@@ -314,44 +389,48 @@ class UnitFeed(Feed):
 
     def acknowledged(self, number: int) -> None:
         """Handle a success response."""
-        sent = self.window.requests[number]
-        if sent.operation not in (UNIT, PART):
-            retries = self.retries.attempts
-            super().acknowledged(number)
-            self.retries.attempts = retries
-            return
-        self.window.pop(number)
-        if sent.operation == UNIT and sent.stamp > self._failed_up_to:
+        sent = self.window.pop(number)
+        if sent.backfill is not None:
+            sent.backfill.on_response(accepted=True)
+        elif sent.operation == UNIT and sent.stamp > self._failed_up_to:
             self.window.last_confirmed = max(self.window.last_confirmed, sent.stamp)
-            self.retries.attempts = 0
+            self.attempts = 0
             unit = self._units.pop(sent.stamp, None)
             if unit is not None:
-                self.floors.acknowledged.update(unit.floors)
+                self._acknowledged_floors.update(unit.floors)
 
-    def on_response(self, number: int, response: Message | None, now_ms: int) -> None:
-        """Handle the response to a request. ``response`` is None if none arrived and the outcome is unknown."""
+    def on_failure(self, number: int, response: Message | None, now_ms: int) -> None:
+        """Send a failed unit's changes again, or end a backfill. An ack request needs no retry."""
         sent = self.window.requests[number]
-        if sent.operation not in (UNIT, PART) or is_success(response):
-            super().on_response(number, response, now_ms)
-            return
-        if sent.stamp > self._failed_up_to:
+        if sent.operation in (UNIT, PART) and sent.stamp > self._failed_up_to:
             unit = self._units.get(sent.stamp)
             keys: Mapping[str, Batch] = {sent.store: sent.batch} if unit is None else unit.keys
             self._requeue()
             self._refused(response, keys, now_ms)
         self.window.pop(number)
-        if response == CLOSED:
+        if sent.backfill is not None:
+            self._backfill_failed(sent.backfill, sent.key, response)
+        elif response == CLOSED:
             self.recipient.on_closed()
+
+    def _backfill_failed(self, backfill: Backfill, key: bytes, response: Message | None) -> None:
+        self.failures += 1
+        if is_full(response):
+            self.recipient.on_full(backfill.store, 1)
+        self.writer.versions.forget(backfill.store, key)
+        backfill.on_response(accepted=False)
+        if backfill in self._backfills:
+            self._backfills.remove(backfill)
 
     def _refused(self, response: Message | None, keys: Mapping[str, Batch], now_ms: int) -> None:
         """Decide when to send the changes of a failed unit again."""
         if is_full(response):
             self._report_full(keys)
         self.refused += not (response is None or is_retryable(response))
-        if self.retries.attempts or is_full(response):
+        if self.attempts or is_full(response):
             # The first retry is immediate: most often the member lacked the base of a delta, and now gets the full value.
-            self._resume_ms = now_ms + backoff_ms(self.retries.attempts - 1)
-        self.retries.attempts += 1
+            self.retry_at_ms = now_ms + backoff_ms(self.attempts - 1)
+        self.attempts += 1
 
     def _report_full(self, keys: Mapping[str, Batch]) -> None:
         """Report the records that the member had no memory for. Stores with a limit of their own are the likely cause."""
@@ -386,7 +465,7 @@ class UnitFeed(Feed):
             self.writer.versions.forget(name, key)
 
     def _put_back(self, unit: OutgoingUnit) -> None:
-        self.floors.add(unit.floors)
+        self._floors |= dict.fromkeys(unit.floors)
         for name, overwritten in unit.overwritten.items():
             self._overwritten.setdefault(name, set()).update(overwritten)
         for name, keys in unit.keys.items():

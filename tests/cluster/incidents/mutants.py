@@ -13,7 +13,7 @@ from hypercache.proxy.any_node import AnyNode
 from hypercache.proxy.stall_monitor import StallMonitor
 from hypercache.raft_stores.read_barrier import ReadBarrier
 from hypercache.replication.commits import Committer
-from hypercache.replication.stream._ring_member import RingMember
+from hypercache.replication.stream.recipient import Recipient
 from hypercache.replication.stream.replicator import RingReplicator
 from hypercache.replication.wait import ReplicaAcks
 from hypercache.replication.write_history import WriteHistory
@@ -45,7 +45,7 @@ def replies_wait_for_no_commit() -> list[Any]:
 
 @mutant
 def a_large_transaction_is_replicated_change_by_change() -> list[Any]:
-    return [patch.object(RingMember, "needs_whole_units", lambda *given: False)]
+    return [patch.object(Recipient, "needs_whole_units", lambda *given: False)]
 
 
 @mutant

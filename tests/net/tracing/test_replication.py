@@ -1,22 +1,20 @@
 """Trace propagation to replicas: a traced command's changes carry a child of its trace."""
 
-import random
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from hypercache.changes.journal import drain_journal
 from hypercache.changes.traced_keys import TracedKeys
-from hypercache.replication.stream.feed import Feed
-from hypercache.store import Keyspace
+from hypercache.changes.units import PART
 from hypercache.wire import Capability, Extension, Operation
 from hypercache.wire.messages import ReplicateData
 from hypercache.wire.tracing import parent_span_id, span_id, trace_id
-from tests.changes.pipes import NOW_MS, opened
+from tests.changes.pipes import NOW_MS
 from tests.cluster.network import Network
 from tests.cluster.nodes import Replica
 from tests.cluster.test_base_peers import join
 from tests.net.tracing.recording import TRACE_ID, TRACEPARENT, RecordingTracer
+from tests.replication.stream.feeds import SMALL_FRAME, Source
 from tests.resp.exchange import EngineClient, request
 
 if TYPE_CHECKING:
@@ -190,28 +188,8 @@ def test_trace_at_the_hop_limit_is_dropped_and_the_change_replicates(net: Networ
 # Feed only
 
 
-class Source:
-    """A store, and a feed of it."""
-
-    def __init__(self, max_frame: int = 1 << 20) -> None:
-        self.keyspace = Keyspace(origin=5, rng=random.Random(5))
-        self.keyspace.advance(NOW_MS)
-        self.keyspace.start_journals(self._before_flush)
-        store = self.keyspace.by_name("default")
-        assert store is not None
-        self.store = store
-        self.feed = Feed(extended=True, max_frame=max_frame)
-        self._next = 1
-
-    def _before_flush(self, store: Any) -> None:
-        self.feed.changed(store.name, *drain_journal(store))
-        self.feed.flushed(store.name)
-
-    def produce(self) -> list[tuple[int, bytes, Extension]]:
-        self.feed.changed("default", *drain_journal(self.store))
-        payloads = self.feed.produce(self.keyspace.stores, NOW_MS, self._next)
-        self._next += len(payloads)
-        return [(event.message.operation, event.message.key, event.extension) for event in opened(payloads)]  # type: ignore[attr-defined]
+def parts_of(source: Source) -> list[tuple[int, bytes, Extension]]:
+    return [(each.message.operation & ~PART, each.message.key, each.extension) for each in source.events()]
 
 
 def some_trace(hops: int = 1) -> Trace:
@@ -222,32 +200,32 @@ def some_trace(hops: int = 1) -> Trace:
 
 
 def test_each_kind_of_change_can_carry_a_trace_beside_its_stamp() -> None:
-    source, trace = Source(), some_trace()
+    source, trace = Source(SMALL_FRAME), some_trace()
     source.store.put(b"set", b"v")
     source.feed.traced("default", b"set", trace)
-    ((operation, _, extension),) = source.produce()
+    ((operation, _, extension),) = parts_of(source)
     record = source.store.record(b"set")
     assert record is not None
     assert (operation, extension) == (Operation.SET, Extension(1, stamp=record.stamp, trace=trace))
     source.store.set_deadline(b"set", NOW_MS + 1000)
     source.feed.traced("default", b"set", trace)
-    ((operation, _, extension),) = source.produce()
-    assert (operation, extension.exchange, extension.trace) == (Operation.EXPIRE, 2, trace)
+    ((operation, _, extension),) = parts_of(source)
+    assert (operation, extension.trace) == (Operation.EXPIRE, trace)
     assert extension.more is not None
     assert extension.more.follows == record.stamp
     source.store.delete(b"set")
     source.feed.traced("default", b"set", trace)
-    ((operation, _, extension),) = source.produce()
-    assert (operation, extension.exchange, extension.trace) == (Operation.DELETE, 3, trace)
+    ((operation, _, extension),) = parts_of(source)
+    assert (operation, extension.trace) == (Operation.DELETE, trace)
 
 
 def test_flush_discards_the_stores_traces() -> None:
-    source = Source()
+    source = Source(SMALL_FRAME)
     source.store.put(b"k", b"v")
     source.feed.traced("default", b"k", some_trace())
     source.store.flush()
     source.store.put(b"k", b"w")
-    assert [extension.trace for _, _, extension in source.produce()] == [None, None]
+    assert [extension.trace for _, _, extension in parts_of(source)] == [None, None]
 
 
 def test_trace_is_omitted_if_the_record_only_fits_without_it() -> None:
@@ -257,9 +235,9 @@ def test_trace_is_omitted_if_the_record_only_fits_without_it() -> None:
     for source in (roomy, tight):
         source.store.put(b"k", body)
         source.feed.traced("default", b"k", trace)
-    ((_, _, extension),) = roomy.produce()
+    ((_, _, extension),) = parts_of(roomy)
     assert extension.trace == trace
-    ((operation, _, extension),) = tight.produce()
+    ((operation, _, extension),) = parts_of(tight)
     assert (operation, extension.trace) == (Operation.SET, None)
     assert tight.feed.oversized == 0
 

@@ -11,13 +11,13 @@ from hypercache.replication.stream.handler import ReplicateHandler
 from hypercache.wire import Extension, Operation
 from hypercache.wire.messages import ReplicateData, ReplicateResponse
 from tests.changes.pipes import opened
-from tests.replication.stream.test_feed import LATER, Source
+from tests.replication.stream.feeds import LATER, Source
 
 NUMBER = 900
 
 
 def prompts(source: Source) -> list[bytes]:
-    return [event.message.value for event in opened(source.feed.next_prompt(source.keyspace.stores, NUMBER))]
+    return [event.message.value for event in opened(source.feed.next_prompt(NUMBER))]
 
 
 def test_prompt_is_sent_only_if_a_caller_waits_for_unacked_changes() -> None:
@@ -46,18 +46,10 @@ def test_a_prompt_is_never_sent_again(answer: ReplicateResponse) -> None:
     source.produce()
     source.feed.prompt()
     assert prompts(source) == [PROMPT]
-    source.answer(1)
-    source.feed.on_response(NUMBER, answer, 0)
+    source.answer(first=1)
+    source.answer(answer)
     assert source.feed.is_in_sync
     assert not source.feed.failures
-
-
-def test_a_base_peer_gets_no_prompt() -> None:
-    source = Source(extended=False, window_count=1)
-    source.store.put(b"k", b"v")
-    source.produce()
-    source.feed.prompt()
-    assert source.feed.next_prompt(source.keyspace.stores, NUMBER) == []
 
 
 @pytest.mark.parametrize(
