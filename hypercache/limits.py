@@ -168,7 +168,7 @@ FORWARDS_MAX_COUNT: Final = 65_536
 # Bytes in flight of the forwarded commands that fit into a batch. A single command may exceed the limit.
 FORWARD_MAX_BYTES: Final = 64 * MIB
 
-# A tombstone is kept at least this long after all replicas were seen in sync.
+# How long a tombstone is kept, unless the storage tier or a version vector needs it.
 TOMBSTONE_SETTLE_SECONDS: Final = 60.0
 
 # Stores

@@ -165,14 +165,14 @@ STORES: Final = Section(
             "tombstones",
             "hypercache_store_tombstones",
             _GAUGE,
-            "Tombstones: records of deleted keys, kept until all replicas have received the deletion.",
+            "Tombstones: records of deleted keys, kept for a minute, or while the storage tier or a resolver needs them.",
         ),
         MetricSpec(
             "tombstones_lost",
             "hypercache_store_tombstones_lost",
             _COUNTER,
-            "Tombstones dropped early at their limit. A replica that was offline may resurrect such a key. "
-            "Raise replication.tombstones_max.",
+            "Tombstones dropped early, at replication.tombstones_max or for lack of memory. "
+            "The storage tier or a versioned write may bring such a key back.",
         ),
     ),
     "store",

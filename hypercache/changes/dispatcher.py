@@ -87,7 +87,7 @@ class Sink:
         """Called before two stores are swapped. Return True if the sink needs no report of their new content."""
         return False
 
-    def dropped(self, store: Store) -> None:
+    def dropped(self, store: Store, slot: int) -> None:
         """Handle the removal of a slot that this node no longer holds. Its keys are not reported."""
 
     def forgot(self, store: Store, keys: Collection[bytes] | None) -> None:
@@ -321,10 +321,12 @@ class Changes:
         return [] if self._closed else self._sinks if change.is_local else self._received_sinks
 
     def drop_slot(self, store: Store, slot: int) -> None:
-        """Run `Store.drop_slot` and notify the sinks."""
+        """Run `Store.drop_slot` and notify the sinks. It needs feature level 8, and no script may be suspended."""
+        self.drain()
         store.drop_slot(slot)
         for sink in self._sinks:
-            sink.dropped(store)
+            sink.dropped(store, slot)
+        self.schedule_dispatch()
 
     def forget_keys(self, store: Store, keys: Collection[bytes]) -> None:
         """Run `Store.forget_keys` and notify the sinks. No script may be suspended."""

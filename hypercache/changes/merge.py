@@ -12,7 +12,6 @@ from hypercache.changes.stamps import hlc_of, origin_of
 from hypercache.changes.version_vectors import Version, decide
 from hypercache.errors import MalformedMessageError
 from hypercache.limits import KEY_TAGS_MAX_COUNT, VALUE_MAX_BYTES, VECTOR_NODES_MAX_COUNT
-from hypercache.slots import slot_of
 from hypercache.values import Encoded, decoded, encoded
 from hypercache.values.tags import Tagged, pack_tags, split_tags, unpack_tags
 
@@ -66,10 +65,6 @@ class VersionedStore(Protocol):
         self, key: bytes, value: bytes | None, deadline: int, stamp: int, vector: Mapping[int, int], *, relay: bool = False
     ) -> None:
         """Replace the local version."""
-        ...
-
-    def slot_floor(self, slot: int) -> int:
-        """Return the stamp at or below which a missing key counts as deleted."""
         ...
 
 
@@ -147,8 +142,7 @@ def receive(store: VersionedStore, key: bytes, told: Version, *, relay: bool) ->
         told = Version(None, 0, told.stamp, told.vector)
     known = store.version(key)
     if known is None:
-        if told.stamp > store.slot_floor(slot_of(key)):
-            store.apply_version(key, told.value, told.deadline, told.stamp, told.vector, relay=relay)
+        store.apply_version(key, told.value, told.deadline, told.stamp, told.vector, relay=relay)
         return True
     local = Version(known.value, known.deadline, known.stamp, known.vector)
     resolver = store.conflict_resolver

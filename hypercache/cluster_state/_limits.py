@@ -21,5 +21,3 @@ METADATA_VALUE_MAX_BYTES: Final = 256 * KIB
 METADATA_ENTRIES_MAX_COUNT: Final = 1024
 METADATA_MAX_BYTES: Final = 32 * MIB
 METADATA_ENTRY_OVERHEAD_BYTES: Final = 1 * KIB
-# The cluster state records this many former rings. The members of further ones count as having any slot.
-FORMER_RINGS_MAX_COUNT: Final = 8

@@ -12,7 +12,6 @@ from hypercache.cluster_state import (
     definitions,
     elections,
     feature_level,
-    former_rings,
     libraries,
     losses,
     members,
@@ -68,7 +67,7 @@ from hypercache.cluster_state.commands import (
     decode_command,
 )
 from hypercache.cluster_state.effects import Effect, refused
-from hypercache.cluster_state.old_logs import auto_sharding, failovers, fences, old_quorum
+from hypercache.cluster_state.old_logs import auto_sharding, failovers, fences, former_rings, old_quorum
 from hypercache.cluster_state.state import ControlState
 from hypercache.errors import MalformedMessageError
 from hypercache.releases import COPY_HISTORIES_LEVEL
@@ -145,7 +144,7 @@ _RULES: Final[Mapping[type, Callable[[ControlState, Any, int, int], Effect]]] = 
     RemoveMember: lambda state, command, index, when_ms: members.remove(state, command),
     MemberLevel: lambda state, command, index, when_ms: rings.mark_in_sync(state, command),
     ConfirmFailover: lambda state, command, index, when_ms: failovers.confirm(state, command),
-    ReportUnsaved: lambda state, command, index, when_ms: members.report_unsaved(state, command),
+    ReportUnsaved: lambda state, command, index, when_ms: former_rings.report_unsaved(state, command),
     SetWeight: lambda state, command, index, when_ms: rings.set_weight(state, command),
     CreateStore: lambda state, command, index, when_ms: definitions.create_store(state, command, index),
     AcceptLoss: lambda state, command, index, when_ms: (

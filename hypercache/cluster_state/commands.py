@@ -132,7 +132,7 @@ class ConfirmFailover(_Command, frozen=True):
 
 
 class ReportUnsaved(_Command, frozen=True):
-    """Report since when a member's disk lacks deletions, so that all nodes keep their tombstones (consistency.md, rule 11)."""
+    """Report since when a member's disk lacks deletions. Only releases up to 0.7.0 propose it."""
 
     node_id: int
     since_ms: int  # Unix milliseconds; 0 if it lacks none
@@ -345,7 +345,7 @@ class EndPlan(_Command, frozen=True):
 
 
 class ForgetRings(_Command, frozen=True):
-    """Drop the records of former rings whose members no longer have their slots (`hypercache.cluster_state.former_rings`)."""
+    """Drop the records of some former rings (`hypercache.cluster_state.old_logs.former_rings`)."""
 
     versions: tuple[int, ...]  # identify the records
 

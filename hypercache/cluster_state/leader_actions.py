@@ -13,14 +13,12 @@ from hypercache.cluster_state._limits import RAFT_LEVEL_ENTRIES_COUNT
 from hypercache.cluster_state.commands import (
     BeginPlan,
     EndPlan,
-    ForgetRings,
     MemberLevel,
     RaiseFeatureLevel,
     RemoveMember,
     SetMemberState,
 )
 from hypercache.cluster_state.feature_level import Announcement, next_raise
-from hypercache.cluster_state.former_rings import next_forgetting
 from hypercache.cluster_state.pairs import PAIR, voters_in_sync
 from hypercache.cluster_state.plans import target_of
 from hypercache.cluster_state.ring_actions import PlanProgress, RingView, next_ring_action
@@ -76,7 +74,7 @@ class ChangeGroup(msgspec.Struct, frozen=True):
     learners: tuple[int, ...]
 
 
-LeaderAction = SetMemberState | MemberLevel | RemoveMember | ChangeGroup | BeginPlan | EndPlan | RaiseFeatureLevel | ForgetRings
+LeaderAction = SetMemberState | MemberLevel | RemoveMember | ChangeGroup | BeginPlan | EndPlan | RaiseFeatureLevel
 
 
 def next_action(state: ControlState, view: GroupView, policy: Policy) -> LeaderAction | None:
@@ -93,18 +91,7 @@ def next_action(state: ControlState, view: GroupView, policy: Policy) -> LeaderA
         or _remove_drained(state, view)
         or _dismiss_worker(state)
         or next_raise(state, view.announced)
-        or _forget_rings(state, view)
     )
-
-
-def _forget_rings(state: ControlState, view: GroupView) -> ForgetRings | None:
-    """Forget the former rings whose members have all reported the drop of their slots, in this ring version and boot."""
-    reported = {
-        node_id
-        for node_id, each in view.progress.items()
-        if node_id in state.members and (each.plan, each.boot, each.view) == (0, state.members[node_id].boot, state.ring_version)
-    }
-    return next_forgetting(state, reported)
 
 
 # Member states

@@ -29,7 +29,6 @@ if TYPE_CHECKING:
         FoundCluster,
         RemoveMember,
         ReportTimeouts,
-        ReportUnsaved,
         SetMemberState,
         UpdateMember,
     )
@@ -112,14 +111,6 @@ def update(state: ControlState, command: UpdateMember) -> Effect:
     if any(_too_long(text) for text in texts.values()):
         return refused(state, Code.INVALID, f"addresses and names have at most {MEMBER_TEXT_MAX_BYTES} bytes")
     return Effect(_with(state, msgspec.structs.replace(known, **texts)))
-
-
-def report_unsaved(state: ControlState, command: ReportUnsaved) -> Effect:
-    """Record since when a member's disk lacks deletions."""
-    known = state.members.get(command.node_id)
-    if known is None:
-        return _unknown(state, command.node_id)
-    return Effect(_with(state, msgspec.structs.replace(known, unsaved_since_ms=command.since_ms)))
 
 
 def report_timeouts(state: ControlState, command: ReportTimeouts) -> Effect:

@@ -103,7 +103,7 @@ class Member(msgspec.Struct, frozen=True):
     cluster_client_address: str = ""  # address for Redis Cluster clients; empty to use `client_address`
     configured_sharding: Sharding = Sharding.AUTO  # the last `cluster.sharding` that it reported; ``auto`` for none
     zone: str = ""  # its failure domain; empty until it has reported one
-    unsaved_since_ms: int = 0  # its disk may have keys that were deleted after this Unix time; 0 if it has none
+    unsaved_since_ms: int = 0  # `ReportUnsaved.since_ms`; 0 from feature level 8 on
     plugins: tuple[str, ...] = ()  # the names of the store plug-ins that it last reported, sorted
     synced_until: int = 0  # the ring version in which it ceased to be in sync; 0 while it is, and below feature level 6
     # The silence after which this boot may be replaced, and its longest lease; 0 until it has reported them.
@@ -203,7 +203,7 @@ class Plan(msgspec.Struct, frozen=True):
 
 
 class FormerRing(msgspec.Struct, frozen=True):
-    """A placement that is no longer in use, whose slots its members may still have (`hypercache.cluster_state.former_rings`)."""
+    """A placement that is no longer in use (`hypercache.cluster_state.old_logs.former_rings`)."""
 
     version: int  # the version of the state that recorded it; identifies the record
     ring: tuple[RingMember, ...]
@@ -425,7 +425,7 @@ class ControlState(msgspec.Struct, frozen=True):
     lineage_id: int = 0
     absences: Mapping[int, Absence] = {}  # by id
     remotes: Mapping[str, Remote] = {}  # by name
-    former_rings: tuple[FormerRing, ...] = ()  # oldest first; none below feature level 5
+    former_rings: tuple[FormerRing, ...] = ()  # oldest first; only at feature levels 5 to 7
     any_slot_takers: tuple[int, ...] = ()  # the members whose current boots apply the changes of non-members, sorted
     past_failovers: Mapping[int, PastFailover] = {}  # by the id of the failed node; none below feature level 5
     # These seven are empty below feature level 6.

@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING, NamedTuple
 from msgspec.structs import replace
 from twisted.logger import Logger
 
-from hypercache.changes.stamps import make_stamp
 from hypercache.cluster_state.remotes import (
     KEEP_OR_DELETE,
     covered_stores,
@@ -18,7 +17,6 @@ from hypercache.cluster_state.remotes import (
     write_refusals,
 )
 from hypercache.cluster_state.state import ControlState, Role
-from hypercache.limits import TOMBSTONE_SETTLE_SECONDS
 from hypercache.remote._limits import REMOTE_OFFLINE_SECONDS
 from hypercache.remote._source_access import SourceAccess, login_checksums
 from hypercache.remote.messages import Inventory, NodeReport, Poll, Summary
@@ -125,15 +123,9 @@ class RemoteMember:
         self._update_senders(self._state, ControlState())
 
     def maintain(self) -> None:
-        """Note when keys expire, and drop the tombstones that a standby of one node has loaded from its disk."""
+        """Note when keys expire."""
         if self._is_replayed and self._state.remotes:
             self._expiry.sample()
-        keyspace = self._cluster.keyspace
-        if keyspace.alone and keyspace.has_read_only:
-            stamp = make_stamp(self._cluster.now_ms() - int(TOMBSTONE_SETTLE_SECONDS * 1000), 0)
-            for store in keyspace.stores.values():
-                if store.write_refusal and store.tombstones:
-                    store.settle_slots(store.tombstone_slots(), stamp)
 
     # Read-only stores
 

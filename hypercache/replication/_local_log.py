@@ -9,9 +9,6 @@ if TYPE_CHECKING:
 class LocalLog(Protocol):
     """The log and the snapshot of this node's stores."""
 
-    def unsaved_since(self) -> int:
-        """Return since when the disk may have keys that were deleted, in Unix milliseconds; 0 if it has none."""
-
     def data_since(self) -> int:
         """Return the first boot whose data this node has kept through all restarts, with each write that it has acknowledged."""
 

@@ -25,11 +25,14 @@ from hypercache.replication.stream.replicator import RingReplicator
 from hypercache.replication.sync._packed_pull import PackedPull
 from hypercache.replication.sync.anti_entropy import AntiEntropy
 from hypercache.replication.sync.catch_up import CatchUp
+from hypercache.replication.sync.diff import slot_diff
+from hypercache.replication.sync.former_slots import FormerSlots
 from hypercache.replication.sync.gate import Gate
 from hypercache.replication.sync.handlers import SyncHandler, ring_version_of
 from hypercache.replication.sync.joining import Joining
 from hypercache.replication.sync.record_packer import PackedRecords
 from hypercache.replication.sync.repair import Repair
+from hypercache.replication.sync.retention import TombstoneRetention
 from hypercache.replication.sync.standings import Standings
 from hypercache.replication.takeover.lost_writes import LostWrites
 from hypercache.replication.takeover.resignation import Resignation
@@ -44,6 +47,7 @@ from hypercache.wire.messages import (
     JointDigest,
     MemoryReport,
     RecordsTaken,
+    SlotDiffRequest,
     TailRequest,
     TailResponse,
 )
@@ -92,6 +96,8 @@ class Replication:
         standings: how recent those copies are.
         is_former_self: returns whether the applied state is one in which an earlier node with this id and boot number was in sync.
         repair: the background comparison.
+        retention: decides which tombstones are no longer needed.
+        former_slots: drops the slots that this node no longer holds.
     """
 
     def __init__(
@@ -186,7 +192,11 @@ class Replication:
         )
         self._joining = Joining(keyspace, replicator, self.committer, self.epochs, clock=clock, is_source=self._is_source)
         self._gate = Gate(keyspace, self.changes, self.epochs, self.catch_up, self.dropped_stores)
-        self.repair = Repair(self.anti_entropy, wall=self._wall, interval=settings.repair_interval, state=self._state)
+        self.retention = TombstoneRetention(self.anti_entropy, self._state, self.is_current)
+        self.former_slots = FormerSlots(self.anti_entropy, self._state, self.is_current)
+        self.repair = Repair(
+            self.anti_entropy, self.retention, self.committer.drop, interval=settings.repair_interval, may_run=self._may_repair
+        )
 
     def _add_memory_control(self) -> None:
         self._full_caches = FullCaches(self.anti_entropy)
@@ -206,6 +216,10 @@ class Replication:
             is_accepted = self._gate.accepts_records(context.link, message, version(context))
             return anti_entropy.take(applier, message) if is_accepted else RETRY_LATER
 
+        def compare(respond: Callable[..., object], context: PeerContext, request: DigestRequest | JointDigest) -> object:
+            self.retention.note_stored(context.node_id, request.store, context.stamp, version(context))
+            return respond(request, version(context))
+
         def name_tails(context: PeerContext, request: TailRequest) -> Message:
             max_bytes = context.link.carries(TailResponse.TYPE) // 2
             return tail_response(self.epochs, self.replicator.ring.view, request, version(context), max_bytes)
@@ -217,12 +231,9 @@ class Replication:
             SyncHandler(HandoverLagRequest, lambda context, _: self._resignation.respond(version(context) or 0)),
             SyncHandler(TailRequest, name_tails),
             SyncHandler(AwaitReplica, lambda context, request: self._joining.respond(context.node_id, request, version(context))),
-            SyncHandler(
-                DigestRequest, lambda context, request: anti_entropy.compare_digests(request, context.stamp, version(context))
-            ),
-            SyncHandler(
-                JointDigest, lambda context, request: anti_entropy.compare_joint_digest(request, context.stamp, version(context))
-            ),
+            SyncHandler(DigestRequest, partial(compare, anti_entropy.compare_digests)),
+            SyncHandler(JointDigest, partial(compare, anti_entropy.compare_joint_digest)),
+            SyncHandler(SlotDiffRequest, lambda _, request: slot_diff(self._keyspace.stores.get(request.store), request)),
             SyncHandler(PackedPull, lambda context, request: anti_entropy.serve_pull(context.node_id, request, version(context))),
             SyncHandler(PackedRecords, take),
             SyncHandler(MemoryReport, self._full_replicas.handle),
@@ -235,6 +246,9 @@ class Replication:
 
     def _is_source(self) -> bool:
         return self.is_current() and not (self.is_changing_primary or self.catch_up.is_merging)
+
+    def _may_repair(self) -> bool:
+        return self._is_source() and self._state().feature_level >= COMMITS_LEVEL
 
     def join(self) -> bool:
         """Return whether this node may be marked as in sync, or a plan may end (`CatchUp.join`)."""
@@ -265,7 +279,7 @@ class Replication:
             "hypercache_slots_taken_unheard": self.slots.given_up,
             "hypercache_failover_keys": self.successor.overwritten_keys,
             "hypercache_slots_mended": self.repair.repaired,
-            "hypercache_slots_dropped": self.repair.dropped,
+            "hypercache_slots_dropped": self.former_slots.dropped,
             "hypercache_relief_evictions": self.replicator.remote_eviction.evicted,
             "hypercache_conflicts": sum(resolver.conflicts for resolver in resolvers),
         }
@@ -291,6 +305,8 @@ class Replication:
         self.anti_entropy.update_pace()
         for replies in (self.replicator.begun.replies, *(each.replies for each in self.inbound.by_node.values())):
             replies.expire(self._clock.seconds())
+        self.retention.maintain()
+        self.former_slots.maintain()
         self._full_caches.update()
         self._full_replicas.maintain()
         self._memory_reporter.check()

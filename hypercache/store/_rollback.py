@@ -24,21 +24,8 @@ def forget_keys(store: Store, keys: Iterable[bytes], until: int) -> None:
         store.table.delete(key)
         store.leases.discard(key)
         store._tombstones.discard(slot_of(key), key)
-        store._tombstones.forget_marks_of(slot_of(key))
         if store.received is not None:
             store.received[key] = 0
-
-
-def forget_slot_floors(store: Store, slots: Iterable[int]) -> None:
-    """Accept records of any age for the keys that some slots lack."""
-    for slot in slots:
-        store._tombstones.forget_marks_of(slot)
-
-
-def forget_removals(store: Store, keys: Iterable[bytes]) -> None:
-    """Accept records of any age for some keys that were removed without a tombstone."""
-    for key in keys:
-        store._tombstones.discard_removal(key)
 
 
 def reset(store: Store, floor: int, until: int) -> None:

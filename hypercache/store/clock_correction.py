@@ -29,9 +29,9 @@ def rewind_stamps(store: Store, limit: int) -> None:
     slots = list(slots_in(store.nonempty_slots()))
     table.rewind_clock(table.now_ms << MS_SHIFT)
     store.floor = _backdate(store.floor, limit)
-    tombstones.forget_marks_above(limit)
-    # The floors that remain may be ahead of the clock. Replicas would drop a new write that is not above them.
-    table.observe(max(store.floor, tombstones.latest_mark))
+    tombstones.rewind(limit)
+    # The floor may still be ahead of the clock. Replicas would drop a new write that is not above it.
+    table.observe(store.floor)
     future: list[tuple[int, bytes]] = []
     for slot in slots:
         latest = max([stamp for _, stamp in store.slot_summary(slot)], default=0)

@@ -147,19 +147,6 @@ class Histories:
         self._shared = set(self._slots)
         return FrozenVectors(self._slots.copy())
 
-    def settle(self, slot: int, stamp: int) -> None:
-        """Drop the vectors that are unnecessary now that all replicas of the slot agree up to ``stamp``.
-
-        A record that arrived since keeps its vector even if its stamp is older, because some replicas may lack it. So does a merged
-        version, because other nodes compare its full vector.
-        """
-        until_ms = stamp >> _MS_SHIFT
-        for key, data in list(self._slots.get(slot, _EMPTY).items()):
-            if _stamp_in(data) <= stamp:
-                history = _unpacked(data)
-                if history.since_ms <= until_ms and history.core() is None:
-                    self._put(slot, key, data, None)
-
     def drop_slot(self, slot: int) -> None:
         """Drop the vectors of a slot."""
         for key, data in list(self._slots.get(slot, _EMPTY).items()):

@@ -43,7 +43,7 @@ def _number_of(name: str) -> int:
 
 
 class Keyspace(MemoryLimits):
-    """All stores of a node. Each store keeps up to ``tombstones_max`` tombstones for ``tombstone_ttl_ms``."""
+    """All stores of a node. Each store keeps up to ``tombstones_max`` tombstones, for at most ``tombstone_ttl_ms``."""
 
     def __init__(
         self,

@@ -14,7 +14,7 @@ from hypercache.limits import KIB
 from hypercache.slots import slot_of
 from hypercache.store import field_expiry
 from hypercache.store.eviction import S3FIFO_CODE, Candidate
-from hypercache.store.replica import MS_SHIFT, note_removal
+from hypercache.store.replica import note_removal
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -175,12 +175,9 @@ def maintain(store: Store, out_of_time: Callable[[], bool], *, expires: bool = T
     if store._tombstones.removals:
         max_bytes = max(store.table.used_bytes // _REMOVALS_SHARE, _REMOVALS_MIN_BYTES)
         store._tombstones.age_removals(store.now_ms, max_bytes, expects_more=store.is_full_cache)
-    store._tombstones.collect_settled(out_of_time)
-    if store._tombstones.used_bytes and (store.forgets or store.floor):
-        # The floor of a flush replaces the tombstones below it, also for a member that is offline.
-        aged_ms = store.now_ms - store._tombstones.ttl_ms
-        forgets = store.forgets and not store._tombstones.is_pinned and store._tombstones.loaded_ms <= aged_ms
-        store._tombstones.collect(max(store.floor, aged_ms << MS_SHIFT if forgets else 0), out_of_time)
+    if store._tombstones.used_bytes:
+        # The floor of a flush replaces the tombstones below it.
+        store._tombstones.collect(max(store.floor, 0 if store._tombstones.is_pinned else store.forgets_until), out_of_time)
     if expires and store.soonest <= store.now_ms and not store.keeps_expired:
         _expire_cycle(store, out_of_time)
     if store._histories is not None:
@@ -188,8 +185,7 @@ def maintain(store: Store, out_of_time: Callable[[], bool], *, expires: bool = T
 
 
 def restart_ages(store: Store) -> None:
-    """Count the age of loaded tombstones and version vectors from now. Other disks may still have what they have replaced."""
-    store._tombstones.loaded_ms = store.now_ms
+    """Count the age of loaded version vectors from now. Other disks may still have what they have replaced."""
     if store._histories is not None:
         store._histories.loaded_ms = store.now_ms
 

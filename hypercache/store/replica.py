@@ -104,15 +104,14 @@ class Record(msgspec.Struct, frozen=True, eq=False):
 
 
 def is_later(store: Store, key: bytes, stamp: int) -> bool:
-    """Return True if ``stamp`` is later than the key's record, tombstone and floors."""
+    """Return True if ``stamp`` is later than the key's record, tombstone and floor."""
     current = store.table.stamp_of(key)
     if stamp <= store.floor:
         return False
     tombstones = store._tombstones
-    if current or not (tombstones.count or tombstones.floors or tombstones.removals):
+    if current or not (tombstones.count or tombstones.removals):
         return stamp > current
-    slot = slot_of(key)
-    return stamp > tombstones.get(slot, key) and stamp > tombstones.floors.get(slot, 0)
+    return stamp > tombstones.get(slot_of(key), key)
 
 
 def apply_put(store: Store, key: bytes, value: Any, deadline: int, stamp: int, *, relay: bool = False) -> bool:

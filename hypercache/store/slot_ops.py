@@ -157,36 +157,17 @@ def drop_slot(store: Store, slot: int) -> None:
     store._digests.pop(slot, None)
 
 
-def collect_slot(store: Store, slot: int, stamp: int) -> None:
-    """Drop a slot's tombstones at or below ``stamp``, which all replicas and the storage tier have (rule 11)."""
-    store._tombstones.collect_slot(slot, stamp)
-    if store._histories is not None:
-        store._histories.settle(slot, stamp)
-
-
-def slot_in_sync(store: Store, slot: int, stamp: int) -> None:
-    """Record that all replicas of a slot are in sync up to ``stamp``. Its oldest tombstones may then become its floor."""
-    store._tombstones.slot_in_sync(slot, stamp)
-
-
-def settle_slots(store: Store, slots: Sequence[int], stamp: int) -> None:
-    """Do `slot_in_sync` and `collect_slot` for slots. If they have many tombstones, `maintain` drops those in steps."""
-    store._tombstones.settle(slots, stamp)
-    if store._histories is not None:
-        for slot in slots:
-            store._histories.settle(slot, stamp)
-
-
-def slot_floor(store: Store, slot: int) -> int:
-    """Return the stamp at or below which a missing key of the slot counts as deleted; 0 for none."""
-    return max(store.floor, store._tombstones.floors.get(slot, 0))
-
-
 def tombstones_in(store: Store, slots: Iterable[int]) -> list[tuple[int, int, bytes]]:
     """Return the tombstones that `slot_summary` has for some slots, each with its key."""
     by_slot, floor = store._tombstones.by_slot, store.floor
     pairs = (pair for slot in slots if slot in by_slot for pair in by_slot[slot].items())
     return [(xxh64_intdigest(key), stamp, key) for key, stamp in pairs if stamp > floor]
+
+
+def tombstones_after(store: Store, slots: Iterable[int], stamp: int) -> list[tuple[bytes, int]]:
+    """Return the tombstones of some slots that are later than a stamp, as (key, stamp)."""
+    by_slot: Any = store._tombstones.by_slot
+    return [pair for slot in slots if slot in by_slot for pair in by_slot[slot].later_than(stamp)]
 
 
 def tombstone_slots(store: Store) -> list[int]:

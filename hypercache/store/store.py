@@ -151,7 +151,7 @@ class Store:
         maxmemory: the store's own memory limit in bytes; 0 for only the node's.
         ttl_ms: default TTL for keys written without a deadline; 0 for none.
         tombstones_max: maximum number of tombstones kept while replicating.
-        tombstone_ttl_ms: how long a tombstone is kept.
+        tombstone_ttl_ms: how long version vectors and their tombstones are kept.
         memory: the memory counter shared by the node's tables; None for a standalone store.
 
     Attributes:
@@ -171,7 +171,7 @@ class Store:
         log: if set, commands are submitted to it instead of running immediately.
         owned: 1 for each slot whose primary is this node; None for all slots. Only keys of these slots are evicted.
         alone: no other node holds this data, so no tombstones are kept.
-        forgets: whether old tombstones are collected. False while a node that may lack them is offline.
+        forgets_until: the stamp up to which `maintain` drops tombstones.
         expiry_grace_ms: if it `replicates_expiry`, for how long a replica keeps an expired key that the primary has not deleted.
         keeps_expired: set while clients are paused. Expired keys are then reported as missing, but not removed.
         shows_expired: set while a command of an importer runs. Expired keys and fields then count as live.
@@ -236,7 +236,7 @@ class Store:
         "expired_fields",
         "expiry_grace_ms",
         "floor",
-        "forgets",
+        "forgets_until",
         "instance",
         "keeps_expired",
         "leases",
@@ -249,6 +249,7 @@ class Store:
         "replicas",
         "shows_expired",
         "table",
+        "tombstone_ttl_ms",
         "write_refusal",
     )
 
@@ -286,7 +287,8 @@ class Store:
         memory: Any = None,
     ) -> None:
         self.table: Table = Table(origin, rng, memory)
-        self.table.tombstones = self._tombstones = Tombstones(tombstones_max, tombstone_ttl_ms)
+        self.table.tombstones = self._tombstones = Tombstones(tombstones_max)
+        self.tombstone_ttl_ms = tombstone_ttl_ms
         self._rng = rng
         self._backing: Backing | None = None
         self._events: Any = None
@@ -308,7 +310,7 @@ class Store:
         self.write_refusal = ""
         self.policy = policy
         self.floor = self.creation_floor = 0
-        self.forgets = True
+        self.forgets_until = 0
         self.keeps_expired = self.shows_expired = False
         self._conflict_resolver: Any = None
         self._ttl_ms = 0
@@ -383,7 +385,6 @@ class Store:
     @backing.setter
     def backing(self, backing: Backing | None) -> None:
         self._backing = backing
-        self._tombstones.raises_floors = backing is None
         self.update_fast_path()
 
     @property
@@ -397,7 +398,7 @@ class Store:
         if conflict_resolver is None:
             self._histories = None
         elif self._histories is None:
-            self._histories = Histories(self._tombstones.ttl_ms)
+            self._histories = Histories(self.tombstone_ttl_ms)
         self.update_fast_path()
 
     @property
@@ -433,13 +434,32 @@ class Store:
 
     @property
     def tombstones_lost(self) -> int:
-        """Number of tombstones dropped before all replicas were known to have them. Their keys may be resurrected."""
+        """Number of tombstones dropped early, at their limit or for lack of memory."""
         return self._tombstones.lost
 
     @property
-    def latest_lost_tombstone(self) -> int:
-        """The latest stamp among the `tombstones_lost`, and the removals that a full cache has forgotten; 0 for none."""
-        return self._tombstones.latest_lost
+    def needs_tombstones(self) -> bool:
+        """Whether older records can arrive at any time: from the storage tier, with a version vector, or in a merge."""
+        return self._backing is not None or self._conflict_resolver is not None or self._tombstones.is_pinned
+
+    @property
+    def last_deletion(self) -> int:
+        """No tombstone has had a later stamp, here or in the copies that this one was taken from."""
+        return max(self._tombstones.latest, self._tombstones.latest_lost)
+
+    def miss_deletions(self, stamp: int) -> None:
+        """Record that this copy may lack the tombstones up to a stamp."""
+        self._tombstones.latest_lost = max(self._tombstones.latest_lost, stamp)
+
+    @property
+    def latest_dropped_tombstone(self) -> int:
+        """The latest stamp of a deletion that the log may have, although `tombstone` no longer returns it; 0 for none."""
+        return self._tombstones.latest_dropped
+
+    @property
+    def has_recent_removals(self) -> bool:
+        """Whether `tombstone` may return deletions that no comparison lists."""
+        return bool(self._tombstones.removals)
 
     @property
     def is_full_cache(self) -> bool:
@@ -587,14 +607,11 @@ class Store:
         return self.table.stamp_of(key) or self.tombstone(key)
 
     def tombstone(self, key: bytes) -> int:
-        """Return the stamp of a key's deletion, or of its slot's floor if that covers it; 0 if none is known."""
+        """Return the stamp of a key's deletion; 0 if none is known."""
         tombstones = self._tombstones
-        if not (tombstones.count or tombstones.floors or tombstones.removals):
+        if not (tombstones.count or tombstones.removals):
             return 0
-        slot = slot_of(key)
-        stamp = tombstones.get(slot, key)
-        if not stamp and slot in tombstones.floors and self.table.deadline(key) is None:
-            stamp = tombstones.floors[slot]
+        stamp = tombstones.get(slot_of(key), key)
         return stamp if stamp > self.floor else 0
 
     def pin_tombstones(self, *, is_pinned: bool) -> None:
@@ -668,7 +685,7 @@ class Store:
             return False
         # The key was missing and is missing. If it existed in between, it has left a tombstone, which is kept for long enough.
         stamp, issued_ms = then
-        removed = max(self.tombstone(key), self.floor, self.latest_lost_tombstone)
+        removed = max(self.tombstone(key), self.floor, self._tombstones.latest_lost)
         return self.now_ms - issued_ms < WATCH_HANDOVER_SECONDS * 1000 and removed <= stamp
 
     @property
@@ -1053,19 +1070,14 @@ class Store:
     digest_cost = slot_ops.digest_cost
     joint_digest = slot_ops.joint_digest
     drop_slot = slot_ops.drop_slot
-    collect_slot = slot_ops.collect_slot
-    slot_in_sync = slot_ops.slot_in_sync
-    settle_slots = slot_ops.settle_slots
-    slot_floor = slot_ops.slot_floor
     tombstones_in = slot_ops.tombstones_in
+    tombstones_after = slot_ops.tombstones_after
     tombstone_slots = slot_ops.tombstone_slots
     slot_keys = slot_ops.slot_keys
 
     rewind_stamps = clock_correction.rewind_stamps
 
     forget_keys = _rollback.forget_keys
-    forget_slot_floors = _rollback.forget_slot_floors
-    forget_removals = _rollback.forget_removals
     reset = _rollback.reset
 
     note_move = _relocation.note_move

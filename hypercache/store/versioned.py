@@ -72,7 +72,7 @@ def apply_version(
 def restore_vector(store: Store, key: bytes, stamp: int, vector: Mapping[int, int]) -> None:
     """Store the version vector of the record or deletion with this stamp."""
     if store._histories is None:
-        store._histories = Histories(store._tombstones.ttl_ms)
+        store._histories = Histories(store.tombstone_ttl_ms)
     store._histories.note(slot_of(key), key, stamp, vector, store.now_ms)
 
 

@@ -1,8 +1,7 @@
-"""The record of the slots that members may still have (consistency.md, rule 11)."""
+"""The record of former rings, which members of 0.7.0 read and old logs build."""
 
 import pytest
 
-from hypercache.cluster_state._limits import FORMER_RINGS_MAX_COUNT
 from hypercache.cluster_state.commands import (
     BeginPlan,
     Code,
@@ -14,12 +13,12 @@ from hypercache.cluster_state.commands import (
     RaiseFeatureLevel,
     RemoveMember,
     ReportAnySlot,
+    ReportUnsaved,
     SetMemberState,
 )
-from hypercache.cluster_state.former_rings import next_forgetting
+from hypercache.cluster_state.old_logs.former_rings import FORMER_RINGS_MAX_COUNT
 from hypercache.cluster_state.plans import PlanData, encode_plan
 from hypercache.cluster_state.state import Level, MemberState, RingMember
-from hypercache.replication.sync.deletion_horizon import DeletionHorizon
 from tests.cluster_state.plane import CLUSTER, Plane, node
 
 
@@ -48,36 +47,18 @@ class Rings(Plane):
     def with_any_slot(self) -> list[int]:
         return [each.node_id for former in self.state.former_rings if not former.length for each in former.ring]
 
-    def holds_back_everywhere(self, node_id: int) -> bool:
-        """Mark a member as down, and return whether the slots that it does not hold keep their tombstones an hour later."""
-        self.run(SetMemberState(node_id, MemberState.DOWN))
-        return DeletionHorizon(lambda: self.state, lambda: self.when_ms / 1000 + 3600, 10).now().of(()) < self.when_ms
-
 
 @pytest.mark.parametrize(("done", "former"), [(True, [1, 2, 3]), (False, [1, 2, 4])])
 def test_the_end_of_a_plan_records_the_ring_that_is_not_active(done: bool, former: list[int]) -> None:
     rings = Rings()
     rings.plan((1, 2, 4), done=done)
     assert rings.former() == [former]
-    assert not rings.holds_back_everywhere(2)
-
-
-def test_a_ring_is_forgotten_only_when_all_its_members_report_or_are_removed() -> None:
-    rings = Rings()
-    rings.plan((1, 2, 4))
-    assert next_forgetting(rings.state, {1, 2, 4}) is None
-    assert next_forgetting(rings.state, {1, 2, 3})
-    rings.run(SetMemberState(3, MemberState.DOWN))
-    assert next_forgetting(rings.state, {1, 2, 3}) is None
-    rings.run(RemoveMember(3))
-    rings.run(next_forgetting(rings.state, {1, 2}))
-    assert not rings.state.former_rings
 
 
 def test_a_record_that_was_extended_after_the_reports_stays() -> None:
     rings = Rings()
     rings.run(node(5))
-    command = next_forgetting(rings.state, {5})
+    command = ForgetRings((rings.state.former_rings[0].version,))
     rings.run(node(6), command)
     assert rings.with_any_slot() == [5, 6]
 
@@ -87,7 +68,7 @@ def test_the_members_of_rings_beyond_the_limit_may_have_any_slot() -> None:
     for vnodes in range(10, 12 + FORMER_RINGS_MAX_COUNT):
         rings.plan((1, 2, 3), vnodes=vnodes)
     assert len(rings.former()) == FORMER_RINGS_MAX_COUNT
-    assert rings.holds_back_everywhere(2)
+    assert rings.with_any_slot() == [1, 2, 3]
 
 
 def test_a_restart_concerns_the_members_that_run() -> None:
@@ -100,16 +81,9 @@ def test_the_return_of_a_member_concerns_those_to_which_it_may_send_by_a_forgott
     rings = Rings()
     rings.run(SetMemberState(3, MemberState.DOWN))
     rings.plan((1, 2, 4), done=False)
-    rings.run(next_forgetting(rings.state, {1, 2, 4}), SetMemberState(3, MemberState.UP))
-    assert rings.holds_back_everywhere(4)
-
-
-def test_a_report_of_any_slot_outlasts_the_forgetting_of_all_rings() -> None:
-    rings = Rings()
-    rings.run(node(2, boot=2), ReportAnySlot(2))
     rings.forget()
-    assert not rings.holds_back_everywhere(3)
-    assert rings.holds_back_everywhere(2)
+    rings.run(SetMemberState(3, MemberState.UP))
+    assert 4 in rings.with_any_slot()
 
 
 def test_a_report_of_any_slot_ends_with_the_boot_but_its_keys_count_until_they_are_dropped() -> None:
@@ -131,7 +105,6 @@ def test_shorter_replica_lists_concern_all_members() -> None:
 def test_a_base_peer_concerns_all_members_also_after_its_removal() -> None:
     rings = Rings()
     rings.run(node(9, extended=False, boot=0))
-    assert rings.holds_back_everywhere(2)
     rings.run(RemoveMember(9))
     assert rings.with_any_slot() == [1, 2, 3, 4]
 
@@ -141,6 +114,15 @@ def test_nothing_is_recorded_below_level_5_and_its_raise_concerns_all_members() 
     rings.plan((1, 2, 4))
     rings.run(node(2, boot=2), ReportAnySlot(2))
     assert not (rings.state.former_rings or rings.state.any_slot_takers)
-    assert rings.holds_back_everywhere(3)
     rings.run(RaiseFeatureLevel(5, tuple((each.node_id, each.boot, 0) for each in rings.state.members.values())))
     assert rings.with_any_slot() == [1, 2, 3, 4]
+
+
+def test_the_records_end_at_level_8() -> None:
+    rings = Rings(level=7)
+    rings.plan((1, 2, 4))
+    rings.run(ReportAnySlot(2), ReportUnsaved(2, 1000))
+    assert rings.state.members[2].unsaved_since_ms == 1000
+    rings.run(RaiseFeatureLevel(8, tuple((each.node_id, each.boot, 0) for each in rings.state.members.values())))
+    rings.plan((1, 2, 3))
+    assert not (rings.state.former_rings or rings.state.any_slot_takers or rings.state.members[2].unsaved_since_ms)

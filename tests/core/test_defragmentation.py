@@ -173,7 +173,7 @@ def test_the_tag_index_follows_moved_records() -> None:
 
 def test_tombstones_are_moved_too() -> None:
     table = new_table()
-    table.tombstones = buried = Tombstones(COUNT, 1)
+    table.tombstones = buried = Tombstones(COUNT)
     keys = [b"%060d{%d}" % (number, number % 50) for number in range(COUNT)]
     for stamp, key in enumerate(keys, 1):
         buried.bury(slot_of(key), key, stamp)

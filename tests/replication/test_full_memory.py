@@ -4,11 +4,9 @@ from unittest.mock import patch
 
 import pytest
 
-from hypercache.cluster_state.commands import MemberLevel
 from hypercache.replication._limits import MEMORY_REPORT_SECONDS, MEMORY_ROUND_SECONDS
-from hypercache.replication._memory.replica import MemoryReporter
-from hypercache.replication.stream.replicator import RingReplicator
-from hypercache.slots import ALL_SLOTS, slot_of
+from hypercache.replication.sync.catch_up import CatchUp
+from hypercache.slots import slot_of
 from tests.harness.simulated import SimulatedCluster
 from tests.replication.outages import settle
 
@@ -55,13 +53,6 @@ def refusals(cluster):
 def usage(cluster, number):
     keyspace = cluster.node(number).keyspace
     return keyspace.used_bytes() / keyspace.maxmemory
-
-
-def keep_out_of_sync(cluster, *numbers):
-    for number in numbers:
-        cluster.node(number).sharding.is_in_sync = bool
-        cluster.world.log.append(MemberLevel(number, 1, level=False))
-    cluster.run(0.5)
 
 
 def shrink(cluster, number):
@@ -184,40 +175,6 @@ def test_the_primaries_evict_ahead_of_a_smaller_node_that_is_catching_up(shardin
     assert (refusals(cluster), 0.95 < usage(cluster, 3) <= 1) == (before, True)
 
 
-def test_an_elected_primary_does_not_wait_until_a_smaller_node_has_its_keys():
-    """It merges that node's copy first, and evicts only when it serves."""
-    cluster = limited("lru", "off")
-    primary = next(each for each in cluster.running() if store_at(cluster, each).owned is None)
-    other, small = (each for each in cluster.running() if each != primary)
-    cluster.node(small).keyspace.maxmemory = LIMIT // 4
-    keep_out_of_sync(cluster, small)
-    with patch.object(MemoryReporter, "_check"), patch.object(RingReplicator, "evict_for"):
-        write(cluster, "a", 400, through=primary)
-        keep_out_of_sync(cluster, other, primary)
-        cluster.run(1.5)
-        results = []
-        anti_entropy = cluster.node(primary).sharding.replication.anti_entropy
-        anti_entropy.replacer.not_awaited = lambda *_: 0
-        anti_entropy.sync(small, ALL_SLOTS, lambda _, is_done: results.append(is_done), stores=["default"], urgent=True)
-        cluster.run(1.0)
-    assert (results, store_at(cluster, small).count < store_at(cluster, primary).count) == ([True], True)
-
-
-@pytest.mark.parametrize("fits", [True, False])
-def test_an_elected_primary_waits_for_the_other_copies_only_while_it_has_memory(fits):
-    cluster = limited("lru", "off")
-    written = write(cluster, "a", 400)
-    primary = next(each for each in cluster.running() if store_at(cluster, each).owned is None)
-    keep_out_of_sync(cluster, *set(cluster.running()) - {primary})
-    cluster.kill(primary)
-    cluster.start(primary)
-    cluster.node(primary).keyspace.maxmemory = LIMIT if fits else LIMIT // 4
-    cluster.run(2.0)
-    assert all(store_at(cluster, primary).owned)
-    assert (cluster.node(primary).sharding.replication.groups.given_up == 0) == fits
-    assert (set(store_at(cluster, primary).keys()) == written) == fits
-
-
 def test_only_the_keys_of_the_full_node_are_evicted():
     cluster = limited("lru", "on", "replication.replicas=2", "memory.maxmemory=0", size=4)
     shrink(cluster, 3)
@@ -263,29 +220,18 @@ def test_evictions_for_a_replica_publish_their_events():
     assert {each[2] for each in subscriber.replies if each[0] == b"message"} == written - held(cluster) != set()
 
 
-def test_a_node_that_serves_before_it_is_in_sync_evicts_without_tombstones():
-    cluster = limited("lru")
-    write(cluster, "a", 1100)
-    cluster.kill(1, 2, 3, durable=True)
-    cluster.start(1, 2, 3)
-
-    def elected():
-        rings = {number: cluster.node(number).sharding.ring.view for number in cluster.running()}
-        return [number for number, ring in rings.items() if number in ring.syncing and 1 in ring.owned and not ring.live]
-
-    cluster.wait(elected, step=0.001)
-    assert store_at(cluster, elected()[0]).is_full_cache
-
-
-def test_the_hints_after_an_overflow_are_sent_in_batches():
-    cluster = limited("lru", "on", "replication.outbox=300")
-    cluster.pause(3)
-    cluster.wait(lambda: cluster.node(1).sharding.replication.replicator.link_to(3) is None, 60.0)
-    write(cluster, f"{{{cluster.key_of(1).decode()}}}", 550, value="v")
-    feed, messages = cluster.node(1).sharding.replication.replicator.feeds[3], []
-    assert (feed.overflowed, feed.waiting > 200) == (True, True)
-    feed.checks_keys = True
-    cluster.node(3).sharding.replication.inbound.outside_unit.subscribe(messages.append)
-    cluster.resume(3)
-    settle(cluster)
-    assert (len(held(cluster)), len(messages) < 30) == (550, True)
+@sharded_or_not
+def test_a_full_node_that_restarts_with_old_keys_catches_up_without_evictions_for_them(sharding):
+    cluster = limited("lru", sharding)
+    write(cluster, "old", 1100)
+    cluster.kill(3, durable=True)
+    cluster.run(2.0)
+    assert cluster.ask(1, "DEL", *held(cluster)) > 500
+    written = write(cluster, "new", 450)
+    for store in 2 * [store_at(cluster, number) for number in (1, 2)]:
+        store._tombstones.age_removals(store.now_ms, 0, expects_more=True)
+    assert held(cluster) == written
+    with patch.object(CatchUp, "free_memory", autospec=True, side_effect=CatchUp.free_memory) as free_memory:
+        cluster.start(3)
+        settle(cluster)
+    assert (held(cluster), refusals(cluster), free_memory.called) == (written, 0, True)

@@ -11,7 +11,6 @@ from hypercache.wire.messages import (
     DigestRequest,
     DigestResponse,
     GenericError,
-    JointDigest,
     PulledSlot,
     ReplicateData,
     SlotDigest,
@@ -24,18 +23,10 @@ from tests.cluster.nodes import GivenRing
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from hypercache.store import Store
     from tests.cluster.network import Network
     from tests.cluster.nodes import Replica
 
 KEYS = [b"key:%d" % number for number in range(200)]
-
-
-@pytest.fixture
-def settling(monkeypatch: pytest.MonkeyPatch) -> float:
-    """Shorten the tombstone settle time. Return the number of seconds within which tombstones are then collected."""
-    monkeypatch.setattr("hypercache.replication.sync.deletion_horizon._SETTLE_MS", 6000)
-    return 20.0
 
 
 class ReplicaRing:
@@ -245,35 +236,6 @@ def test_deleted_keys_stay_deleted_even_if_hints_are_lost(net: Network) -> None:
     cluster.sync(keys=set(KEYS) - set(gone))
 
 
-def test_tombstones_outlive_their_ttl_while_a_member_is_offline(net: Network) -> None:
-    cluster = ReplicaRing(net, 3, 3, outbox=10)
-    away = cluster.nodes[1]
-    is_there = True
-
-    def tend():
-        for node in cluster.nodes:
-            node.store().maintain(lambda: False)
-
-    for node in cluster.nodes:
-        node.store()._tombstones.ttl_ms = 1000
-        node.replication.repair._deletions.seen_until = lambda: None if is_there else 0
-    cluster.write(KEYS)
-    cluster.sync()
-    is_there = False
-    cluster.away(away)
-    gone = [key for key in KEYS if cluster.primary(key) is not away]
-    for key in gone:
-        cluster.primary(key).store().delete(key)
-    net.run(3)
-    tend()
-    cluster.back()
-    cluster.sync(keys=set(KEYS) - set(gone))
-    is_there = True
-    net.run(1)
-    tend()
-    assert not any(node.store().tombstones for node in cluster.nodes)
-
-
 @pytest.mark.medium
 def test_a_flush_that_a_member_missed_empties_it_when_it_is_back(five: ReplicaRing) -> None:
     five.write(KEYS)
@@ -343,80 +305,6 @@ def test_syncing_member_pulls_from_the_acting_primaries_and_reports_when_done(fi
     assert told == [True]
 
 
-def test_background_repair_fixes_a_differing_record(net: Network) -> None:
-    cluster = ReplicaRing(net, 3, 2, repair=2.0)
-    cluster.write(KEYS)
-    cluster.sync()
-    key = KEYS[0]
-    primary, replica = cluster.holders(key)
-    replica.store().drop_slot(slot_of(key))
-    lone = next(key for key in (b"lone:%d" % n for n in range(1000)) if cluster.primary(key) is primary)
-    other = next(node for node in cluster.holders(lone) if node is not primary)
-    other.store().apply_put(lone, b"planted", 0, other.store().next_stamp())
-    net.until(lambda: replica.store().get(key) == b"v" and primary.store().get(lone) == b"planted", 8)
-    net.until(lambda: primary.replication.repair.repaired == 2)
-
-
-def test_slow_member_is_not_sent_more_repair_requests(net: Network) -> None:
-    cluster = ReplicaRing(net, 3, 2, repair=2.0)
-    cluster.write(KEYS)
-    cluster.sync()
-    late = cluster.nodes[2]
-    lacking = next(key for key in KEYS if late in cluster.holders(key)[1:])
-    late.store().drop_slot(slot_of(lacking))
-    busy, waiting = late.replication.anti_entropy.slices, []
-    work_on = busy.add
-    busy.add = lambda work, **_: waiting.append(work)  # type: ignore[method-assign]
-    net.run(4)
-    assert 0 < len(waiting) < 5
-    busy.add = work_on  # type: ignore[method-assign]
-    for work in waiting:
-        work_on(work)
-    rounds = [node.replication.repair.rounds for node in cluster.nodes]
-    net.run(5)
-    assert all(node.replication.repair.rounds > before for node, before in zip(cluster.nodes, rounds, strict=True))
-
-
-def test_slot_by_slot_comparisons_are_spread_over_the_round(net: Network, monkeypatch: pytest.MonkeyPatch) -> None:
-    # As under heavy writes: too many records have changed for a joint digest.
-    monkeypatch.setattr("hypercache.store.Store.joint_digest", lambda *_: None)
-    monkeypatch.setattr("hypercache.replication.sync.repair.REPAIR_JOINT_SLOTS_COUNT", SLOTS // 16)
-    cluster = ReplicaRing(net, 2, 2, repair=4.0)
-    cluster.write(KEYS[:1])
-    node = cluster.nodes[0]
-    repair, requests = node.replication.repair, node.metrics.meter(DigestRequest.TYPE)
-    rounds = repair.rounds
-    net.until(lambda: repair.rounds > rounds, 8)
-    per_second = []
-    for _ in range(4):
-        before = requests.sent
-        net.run(1)
-        per_second.append(requests.sent - before)
-    assert 0 < max(per_second) <= 2 * min(per_second)
-
-
-def test_slots_with_many_changes_are_compared_by_the_digests_of_smaller_groups(
-    net: Network, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    keys = [b"%d" % number for number in range(2000)]
-    for name, value in {"JOINT_SLOTS": SLOTS // 4, "PART_SLOTS": SLOTS // 64, "RECORDS": len(keys) // 16}.items():
-        monkeypatch.setattr(f"hypercache.replication.sync.repair.REPAIR_{name}_COUNT", value)
-    cluster = ReplicaRing(net, 2, 2, repair=2.0)
-    node, other = cluster.nodes
-    net.run(3)
-    singly, jointly = node.metrics.meter(DigestRequest.TYPE), node.metrics.meter(JointDigest.TYPE)
-    before = singly.sent, jointly.sent
-    cluster.write(keys)
-    net.run(4)
-    assert singly.sent == before[0]
-    assert jointly.sent > before[1] + 16
-    cluster.write(keys, b"later")
-    cluster.quiet()
-    lost = next(key for key in keys if cluster.primary(key) is node)
-    other.store().drop_slot(slot_of(lost))
-    net.until(lambda: other.store().get(lost) == b"later", 8)
-
-
 def test_two_nodes_compare_their_slots_from_opposite_ends(net: Network, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("hypercache.replication.sync.job._CHUNK_SLOTS_COUNT", 1)
     cluster = ReplicaRing(net, 2, 2, repair=3600.0)
@@ -430,62 +318,6 @@ def test_two_nodes_compare_their_slots_from_opposite_ends(net: Network, monkeypa
             anti_entropy.sync(other.identity.node_id, flags_of(slots), lambda job, in_sync: None)
             cluster.quiet()
         assert [call.args[1] for call in digest_of.call_args_list] == expected
-
-
-def test_slots_that_are_the_same_are_compared_by_one_digest(net: Network) -> None:
-    cluster = ReplicaRing(net, 3, 2, repair=2.0)
-    cluster.write(KEYS)
-    cluster.sync()
-    net.run(3)
-    asked = [node.metrics.meter(DigestRequest.TYPE).sent for node in cluster.nodes]
-    net.run(6)
-    assert [node.metrics.meter(DigestRequest.TYPE).sent for node in cluster.nodes] == asked
-
-
-def test_suspect_key_is_repaired_immediately(net: Network) -> None:
-    cluster = ReplicaRing(net, 3, 2)
-    cluster.write(KEYS)
-    cluster.sync()
-    key = KEYS[0]
-    primary, replica = cluster.holders(key)
-    replica.store().drop_slot(slot_of(key))
-    primary.replication.repair.suspect(primary.store(), key)
-    net.until(lambda: replica.store().get(key) == b"v", 1)
-    primary.store().drop_slot(slot_of(key))
-    replica.replication.repair.suspect(replica.store(), key)
-    net.until(lambda: primary.store().get(key) == b"v", 1)
-
-
-def buried(store: Store, keys: Iterable[bytes]) -> int:
-    return sum(bool(store.tombstone(key)) for key in keys)
-
-
-def test_tombstones_are_collected_once_all_replicas_are_in_sync(net: Network, settling: float) -> None:
-    cluster = ReplicaRing(net, 3, 3, repair=2.0)
-    cluster.write(KEYS)
-    cluster.sync()
-    for key in KEYS[:50]:
-        cluster.primary(key).store().delete(key)
-    cluster.sync(keys=KEYS[50:])
-    net.run(settling / 4)
-    assert [buried(node.store(), KEYS) for node in cluster.nodes] == [50] * 3
-    net.until(lambda: not any(buried(node.store(), KEYS) for node in cluster.nodes), 3 * settling / 4)
-    assert len(cluster.held(cluster.nodes[0])) == 150
-
-
-def test_tombstones_are_kept_while_a_replica_is_offline(net: Network, settling: float) -> None:
-    cluster = ReplicaRing(net, 3, 3, repair=2.0)
-    cluster.write(KEYS)
-    cluster.sync()
-    away = cluster.nodes[2]
-    cluster.away(away)
-    gone = [key for key in KEYS if cluster.primary(key) is not away]
-    for key in gone:
-        cluster.primary(key).store().delete(key)
-    net.run(settling)
-    assert [buried(node.store(), gone) for node in cluster.nodes[:2]] == [len(gone)] * 2
-    cluster.back()
-    cluster.sync(keys=set(KEYS) - set(gone), seconds=20)
 
 
 @pytest.mark.medium
@@ -709,16 +541,3 @@ def test_members_sync_with_a_small_frame_limit(net: Network) -> None:
         two.store().drop_slot(slot_of(key))
     one.replication.anti_entropy.sync(two.identity.node_id, ALL_SLOTS, lambda job, level: None)
     net.until(lambda: len(cluster.held(two)) == 3000, 30)
-
-
-def test_tombstones_are_kept_until_the_storage_tier_has_them(net: Network, settling: float) -> None:
-    cluster = ReplicaRing(net, 2, 2, repair=2.0)
-    cluster.write(KEYS)
-    cluster.sync()
-    stored = cluster.nodes[0].store().next_stamp()
-    for node in cluster.nodes:
-        node.replication.repair.stored_until = lambda store: stored
-    for key in KEYS:
-        cluster.primary(key).store().delete(key)
-    net.run(settling)
-    assert [buried(node.store(), KEYS) for node in cluster.nodes] == [200] * 2

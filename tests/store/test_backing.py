@@ -184,21 +184,8 @@ def test_is_same_write_matches_only_revisions_of_one_write() -> None:
     assert not is_same_write(stamp_at(1, origin=(1 << 64) - 1), stamp_at(2, origin=1))
 
 
-def test_tombstone_limit_sets_no_floor_that_blocks_reloads() -> None:
-    store = make(replicating=True, tombstones_max=64)
-    store.backing = Tier()
-    for number in range(200):
-        key = b"{t}%d" % number
-        store.put(key, b"v")
-        store.delete(key)
-        store.slot_in_sync(slot_of(key), store.stamp)
-    assert store.tombstones <= 64
-    assert store.tombstones_lost == 0
-    assert store.apply_reload(b"{t}other", b"v", 0, stamp_at(-5))
-
-
 def test_eviction_markers_are_freed_with_their_tombstones() -> None:
-    buried = Tombstones(100, 1000)
+    buried = Tombstones(100)
     keys = [b"%d" % number for number in range(300)]
     for stamp, key in enumerate(keys, 1):
         buried.bury(slot_of(key), key, stamp, evicted=bool(stamp % 2))
@@ -206,11 +193,8 @@ def test_eviction_markers_are_freed_with_their_tombstones() -> None:
     buried.bury(slot_of(keys[298]), keys[298], 1000)
     assert keys[298] not in buried.evicted
     buried.discard(slot_of(keys[296]), keys[296])
-    buried.collect_slot(slot_of(keys[294]), 10_000)
     buried.drop_slot(slot_of(keys[292]))
-    assert not buried.evicted & {keys[296], keys[294], keys[292]}
-    for key in keys:
-        buried.collect_slot(slot_of(key), 10_000)
+    assert not buried.evicted & {keys[296], keys[292]}
     buried.collect(10_000, lambda: False)
     assert (buried.evicted, buried.count, buried.used_bytes) == (set(), 0, 0)
 

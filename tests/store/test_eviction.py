@@ -121,21 +121,6 @@ def test_tombstones_are_dropped_before_writes_are_rejected() -> None:
     assert not store.tombstone(b"0")
 
 
-@pytest.mark.medium
-def test_keys_are_evicted_when_sync_state_uses_up_the_tombstone_share() -> None:
-    keyspace = make_keyspace("lru")
-    store = store_of(keyspace, 0)
-    for slot in range(SLOTS):
-        store.slot_in_sync(slot, NOW << 80)
-    keyspace.maxmemory = keyspace.used_bytes() + 2 * MIB
-    for number in range(20_000):
-        keyspace.advance(NOW + number // 100)
-        assert keyspace.make_room(store)
-        store.put(b"%d" % number, bytes(100))
-    assert store.evicted > 1000
-    assert keyspace.used_bytes() < keyspace.maxmemory * 1.02
-
-
 def test_expired_keys_are_removed_before_live_keys() -> None:
     store = make("lru")
     for number in range(500):

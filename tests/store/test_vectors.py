@@ -79,20 +79,6 @@ def test_vector_of_an_idle_key_is_pruned_and_freed() -> None:
     assert store.used_bytes() == before
 
 
-def test_a_write_needs_no_vector_once_all_replicas_have_it() -> None:
-    store = versioned()
-    early, late = told(store, b"{s}early", b"v", 1, {5: 1}), told(store, b"{s}late", b"v", 3, {5: 1})
-    made = stamp_at(1, origin=1000)
-    store.apply_version(b"{s}made", b"v", 0, made, {3: made >> 64, 4: 17})
-    store.advance(NOW + 5)
-    belated = told(store, b"{s}belated", b"v", 1, {5: 1})
-    store.collect_slot(slot_of(b"{s}"), stamp_at(2))
-    assert store.vector_of(b"{s}early", early) is None
-    assert store.vector_of(b"{s}belated", belated) is not None
-    assert store.vector_of(b"{s}late", late) == {3: late >> 64, 5: 1}
-    assert store.vector_of(b"{s}made", made) == {3: made >> 64, 4: 17}
-
-
 def test_merged_record_keeps_its_latest_vector_entry() -> None:
     store = versioned()
     stamp = stamp_at(5, origin=1000)

@@ -35,8 +35,7 @@ def test_sole_ring_member_keeps_tombstones_while_others_may_have_copies() -> Non
 
 @pytest.mark.medium
 def test_node_that_returns_after_being_out_resurrects_no_deleted_key(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("hypercache.replication.sync.deletion_horizon._SETTLE_MS", 4000)
-    monkeypatch.setattr("hypercache.replication.sync.deletion_horizon.TOMBSTONE_SETTLE_SECONDS", 4.0)
+    monkeypatch.setattr("hypercache.replication.sync.retention.TOMBSTONE_SETTLE_SECONDS", 4.0)
     cluster = SimulatedCluster(3, "replication.repair_interval=3", "replication.replicas=2", "raft.out_after=4")
     world, keys = cluster.world, [b"key:%d" % number for number in range(12)]
     assert cluster.ask_and_run(1, b"MSET", *[part for key in keys for part in (key, b"old")]) == b"OK"

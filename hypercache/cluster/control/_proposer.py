@@ -10,7 +10,6 @@ from hypercache.cluster_state.commands import (
     Code,
     Command,
     EndPlan,
-    ForgetRings,
     FoundCluster,
     MemberLevel,
     RaiseFeatureLevel,
@@ -20,7 +19,6 @@ from hypercache.cluster_state.commands import (
     ReportKeys,
     ReportPlugins,
     ReportTimeouts,
-    ReportUnsaved,
     SetDefaultSharding,
     SetMemberState,
     SetWeight,
@@ -119,7 +117,7 @@ def was_overtaken(command: Command, outcome: Outcome) -> bool:
 
 
 def _is_routine(command: Command) -> bool:
-    return isinstance(command, ReportUnsaved | ReportPlugins | ReportKeys | ReportTimeouts | ForgetRings)
+    return isinstance(command, ReportPlugins | ReportKeys | ReportTimeouts)
 
 
 def _describe(command: Command, state: ControlState) -> str:
@@ -137,8 +135,6 @@ def _describe(command: Command, state: ControlState) -> str:
         return f"node {state.format_nodes(command.node_id)} was removed"
     if isinstance(command, MemberLevel):
         return f"node {state.format_nodes(command.node_id)} {'is in sync' if command.level else 'steps down'} (boot {command.boot})"
-    if isinstance(command, ReportUnsaved):
-        return f"node {state.format_nodes(command.node_id)} has {'some' if command.since_ms else 'no'} unsaved changes"
     if isinstance(command, ReportPlugins):
         return f"the store plug-ins of node {state.format_nodes(command.node_id)} are: {', '.join(command.plugins) or 'none'}"
     if isinstance(command, UpdateMember):
@@ -164,6 +160,4 @@ def _describe(command: Command, state: ControlState) -> str:
         if command.is_emptied:
             return f"slots of {stores} start empty, because any key may be evicted and their holders are down"
         return f"node {state.format_nodes(command.node_id)} has reported its copies of {stores}"
-    if isinstance(command, ForgetRings):
-        return "the nodes have dropped the slots of former rings"
     return str(command)

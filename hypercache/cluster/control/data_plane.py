@@ -52,14 +52,6 @@ class DataPlane:
         """Return whether too many voters cannot write for an entry to be committed."""
         return False
 
-    def unsaved_since(self) -> int:
-        """Return since when the disk may have keys that were deleted, in Unix milliseconds; 0 if it has none."""
-        return 0
-
-    def has_former_slots(self) -> bool:
-        """Return whether the memory or the disk may have data of slots that the active ring does not assign to this node."""
-        return False
-
     def data_since(self) -> int:
         """Return the first boot whose data this node has kept through all restarts; 0 for this boot."""
         return 0

@@ -1,12 +1,8 @@
-"""Rebalancing progress reports. Nodes send one to the leader at every heartbeat, and it keeps them for a few seconds.
-
-Between plans, a report on plan 0 says that the node has dropped its former slots (`hypercache.cluster_state.former_rings`).
-"""
+"""Rebalancing progress reports. Nodes send one to the leader at every heartbeat, and it keeps them for a few seconds."""
 
 from typing import TYPE_CHECKING
 
 from hypercache.cluster._limits import PLAN_REPORT_SECONDS
-from hypercache.cluster_state.former_rings import is_report_due
 from hypercache.cluster_state.plans import reported_view, target_of
 from hypercache.cluster_state.ring_actions import PlanProgress
 from hypercache.wire.messages import PlanReport
@@ -35,12 +31,10 @@ class PlanReports:
         clock: IReactorTime,
         send: Callable[[int, Message], None],
         interval: float,  # seconds between reports; the heartbeat interval
-        has_former_slots: Callable[[], bool] = bool,
     ) -> None:
         # Takes a plan's index and returns this node's progress, or None if it is not known yet.
         self.stats = stats
         self.has_reported = False  # whether this node has had progress to report on any plan
-        self._has_former_slots = has_former_slots
         self._node_id = node_id
         self._state = state
         self._clock = clock
@@ -95,11 +89,8 @@ class PlanReports:
         state = self._state()
         target = target_of(state)
         member = state.members.get(self._node_id)
-        if member is None:
+        if member is None or state.plan is None or target is None:
             return None
-        if state.plan is None or target is None:
-            is_done = is_report_due(state, self._node_id) and not self._has_former_slots()
-            return PlanProgress(0, member.boot, view=state.ring_version) if is_done else None
         if all(each.node_id != self._node_id for each in target):
             return None
         stats = self.stats(state.plan.index)

@@ -31,7 +31,6 @@ from hypercache.cluster_state.commands import (
     ReportDatabases,
     ReportPlugins,
     ReportTimeouts,
-    ReportUnsaved,
     SetDefaultSharding,
     SetMemberState,
     SetWeight,
@@ -126,9 +125,7 @@ class Reconciler:
         self._timeouts_ms = ceil(failover_after * 1000), ceil(lease * 1000)  # for this node's `ReportTimeouts`
         self._data = data = data or DataPlane()
         own_id = group.raft.node_id
-        self.plans = PlanReports(
-            own_id, state, data.plan_stats, clock=clock, send=send, interval=interval, has_former_slots=data.has_former_slots
-        )
+        self.plans = PlanReports(own_id, state, data.plan_stats, clock=clock, send=send, interval=interval)
         self.is_in_sync = is_in_sync
         self.is_fit = is_fit
         self.is_indexing = is_indexing
@@ -365,7 +362,7 @@ class Reconciler:
         if known.is_alive and (copies := self._data.copies_report()) is not None:
             return copies
         if not state.in_ring(own.node_id):
-            return self._unsaved_report(state, known)
+            return None
         if not self.is_fit():
             # With the ring version, two members cannot step down for each other.
             step_down = MemberLevel(own.node_id, own.boot, level=False, version=state.ring_version)
@@ -376,7 +373,7 @@ class Reconciler:
             return MemberLevel(own.node_id, own.boot, data_since=self._data.data_since(), version=state.ring_version)
         if not known.may_be_primary:
             return None
-        return self._data.keys_report() or self._unsaved_report(state, known)
+        return self._data.keys_report()
 
     def _has_successors(self, state: ControlState) -> bool:
         """Return True if a reachable member is in sync. The leader first gets time to record the failures of an outage.
@@ -407,10 +404,6 @@ class Reconciler:
             self._indexing_since = self._clock.seconds()
             _log.info("this node has caught up, and serves its slots when its indexes are built")
         return self._clock.seconds() - self._indexing_since < INDEXING_WAIT_MAX_SECONDS
-
-    def _unsaved_report(self, state: ControlState, known: Member) -> ReportUnsaved | None:
-        since_ms = self._data.unsaved_since() if len(state.members) > 1 else 0
-        return None if since_ms == known.unsaved_since_ms else ReportUnsaved(known.node_id, since_ms)
 
     # Tasks of the leader
 

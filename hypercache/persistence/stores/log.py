@@ -53,13 +53,12 @@ _NOT_SYNCED: Final = "MISCONF the log of the stores cannot be written, the disk 
 class _Pending:
     """The unwritten changes of one store."""
 
-    __slots__ = ("arrivals", "arrivals_bytes", "dropped", "flushed", "keys", "placed", "store")
+    __slots__ = ("arrivals", "arrivals_bytes", "flushed", "keys", "placed", "store")
 
     def __init__(self, store: Store) -> None:
         self.store = store
         self.keys: Outbox[None] = Outbox(sys.maxsize)
         self.flushed = False
-        self.dropped = False  # whether a slot was dropped, so that a missing key may be alive on other nodes
         self.placed: dict[bytes, int] = {}  # the keys that `StoreLog._head` has a move to, with its stamp
         self.arrivals: dict[bytes, Arrival] = {}
         self.arrivals_bytes = 0  # including those that were replaced
@@ -202,11 +201,13 @@ class StoreLog(Sink):
         """Queue keys replicated from other nodes."""
         self._pending_of(store).keys.add_copies(None, keys)
 
-    def dropped(self, store: Store) -> None:
-        """Forget the logged versions of large values, because the next snapshot lacks those of the slot."""
+    def dropped(self, store: Store, slot: int) -> None:
+        """Begin the next batch with the waiting changes and the drop. A restart must not bring back the keys of the slot."""
+        self._add_incarnations(self._head, (store,))
+        _add_changes(self._head, [self._pending_of(store)], self._acknowledged)
+        self._pending[store.name] = _Pending(store)
         self._acknowledged.stamps.clear()
-        if store.dirty or store.name in self._pending:
-            self._pending_of(store).dropped = True
+        self._head.drop_slot(store.name.encode(), slot, store.next_stamp())
 
     def forgot(self, store: Store, keys: Collection[bytes] | None) -> None:
         """Begin the next batch with the removal. The primary's records follow it, and may have earlier stamps."""
@@ -620,7 +621,7 @@ def _add(batch: Batch, pending: _Pending, name: bytes, key: bytes, change: Chang
             acknowledged.record_sent(store.name, key, stamp, is_full_value=True)
         return
     stamp = store.tombstone(key)
-    if not stamp and not pending.dropped and change.floor == store.floor:
+    if not stamp and change.floor == store.floor:
         # The key left no tombstone (it was evicted or has expired), but its logged version must not be restored.
         stamp = change.stamp
     if stamp:

@@ -64,6 +64,7 @@ _COPIES: Final = b"*2\r\n$17\r\nHYPERCACHE.COPIES\r\n"
 _CORRECTED: Final = b"*1\r\n$20\r\nHYPERCACHE.CORRECTED\r\n"
 FORGET_COMMAND: Final = b"*1\r\n$17\r\nHYPERCACHE.FORGET\r\n"
 _RESET: Final = b"*2\r\n$16\r\nHYPERCACHE.RESET\r\n$16\r\n"
+_DROPPED: Final = b"*2\r\n$18\r\nHYPERCACHE.DROPPED\r\n$2\r\n"
 _NUMBER: Final = struct.Struct(">Q")
 _END: Final = b"\r\n"
 
@@ -255,6 +256,10 @@ class Batch:
         """Add `Store.forget_keys` for one key, from feature level 7 on."""
         self._add(_APPLY, 0, store, key, FORGET_COMMAND, until)
 
+    def drop_slot(self, store: bytes, slot: int, until: int) -> None:
+        """Add `Store.forget_keys` for all keys of a slot, from feature level 8 on."""
+        self._add(_APPLY, 0, store, b"", _DROPPED + slot.to_bytes(2) + _END, until)
+
     def reset(self, store: bytes, floor: int, until: int) -> None:
         """Add `Store.reset`, from feature level 7 on."""
         self._add(_APPLY, 0, store, b"", _RESET + floor.to_bytes(16) + _END, until)
@@ -311,6 +316,11 @@ def begun_in(value: bytes) -> int | None:
 def reset_floor_in(value: bytes) -> int | None:
     """Return the floor if the value is a reset (`Batch.reset`), otherwise None."""
     return int.from_bytes(value[len(_RESET) : -len(_END)]) if value.startswith(_RESET) else None
+
+
+def dropped_slot_in(value: bytes) -> int | None:
+    """Return the slot if the value is a drop (`Batch.drop_slot`), otherwise None."""
+    return int.from_bytes(value[len(_DROPPED) : -len(_END)]) if value.startswith(_DROPPED) else None
 
 
 def is_correction(value: bytes) -> bool:

@@ -35,12 +35,14 @@ from hypercache.persistence.stores.records import (
     StoreReader,
     begun_in,
     copies_in,
+    dropped_slot_in,
     is_correction,
     is_synced_epochs,
     reset_floor_in,
 )
 from hypercache.persistence.stores.segments import ALWAYS, PART_NAME, snapshot_name, snapshot_numbers
 from hypercache.persistence.torn_tail import content_end, is_batch_end, is_unsynced
+from hypercache.slots import SLOTS
 from hypercache.store._relocation import Move, Swap
 from hypercache.values._decoded_ahead import DecodedAhead, is_collection, is_slow_to_decode
 from hypercache.wire import Operation
@@ -100,7 +102,10 @@ class RecoverableStore(Protocol):
     def apply_flush(self, stamp: int) -> None:
         """Drop everything at or below a stamp."""
 
-    def forget_keys(self, keys: tuple[bytes], until: int) -> None:
+    def slot_keys(self, slot: int) -> list[bytes]:
+        """Return the keys of a slot, including those with tombstones."""
+
+    def forget_keys(self, keys: Iterable[bytes], until: int) -> None:
         """Remove records and tombstones up to a stamp, and leave no trace of them."""
 
     def reset(self, floor: int, until: int) -> None:
@@ -530,6 +535,8 @@ class StoreRecovery:
             store.created = max(store.created, created)
         elif value == FORGET_COMMAND:
             store.forget_keys((message.key,), stamp)
+        elif (slot := dropped_slot_in(value)) is not None and slot < SLOTS:
+            store.forget_keys(store.slot_keys(slot), stamp)
         elif (floor := reset_floor_in(value)) is not None:
             store.reset(floor, stamp)
         elif (copies := copies_in(value)) is not None:

@@ -137,7 +137,7 @@ class Saver(Sink):
         """Count a flush."""
         self.changes += 1
 
-    def dropped(self, store: Store) -> None:
+    def dropped(self, store: Store, slot: int) -> None:
         """Count a dropped slot."""
         self.changes += 1
         self.drops += 1
@@ -197,7 +197,7 @@ class Saver(Sink):
     def has_outgrown(self, min_bytes: int, growth_percent: int) -> bool:
         """Return whether the log needs compaction: it has reached both a minimum size and a percentage of the snapshot size.
 
-        So does a log with keys of dropped slots, because it will not get their deletions. During a backup, only a log of twice
+        So does a log with keys of dropped slots, because loading them takes memory. During a backup, only a log of twice
         the size does.
         """
         log_bytes = self._segments.size if self._segments is not None else 0

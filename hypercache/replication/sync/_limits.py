@@ -29,19 +29,18 @@ ANTI_ENTROPY_RETRY_MAX_SECONDS: Final = 5.0
 REPAIR_LOOK_SECONDS: Final = 0.25
 REPAIR_TICK_SECONDS: Final = 0.025
 REPAIR_RECORDS_COUNT: Final = 1024
-# Slots that one tick compares individually. Each takes time even if it is empty.
-REPAIR_SINGLE_SLOTS_COUNT: Final = 256
 # Slots that share one digest, if at most `REPAIR_RECORDS_COUNT` records in them have changed.
 REPAIR_JOINT_SLOTS_COUNT: Final = 1024
 # Slots that share one otherwise. A slot whose digest is not kept up to date has fewer than 16 records.
 REPAIR_PART_SLOTS_COUNT: Final = REPAIR_RECORDS_COUNT // 16
 
+# A slot that differs is compared again after this time. Beyond so many such slots, further ones wait for the next round.
 REPAIR_DOUBT_SECONDS: Final = 1.0
 REPAIR_SUSPECTS_MAX_COUNT: Final = 65_536
-REPAIR_STRIKES_COUNT: Final = 8
 
-# After a ring change or a sync, a node waits this long to report that it has no former slots. It exceeds PLAN_REPORT_SECONDS.
-FORMER_SLOTS_SECONDS: Final = 5.0
+# How long after a ring change a node drops the slots that it has lost, and how often it looks for late writes to them.
+FORMER_SLOTS_SECONDS: Final = 1.0
+FORMER_SLOTS_CHECK_SECONDS: Final = 10.0
 
 # A primary waits for a joining replica once that has at most so many keys queued, or else after this time.
 JOIN_BACKLOG_MAX_COUNT: Final = 8192

@@ -59,7 +59,7 @@ class AntiEntropy:
         self.keyspace = keyspace
         self.replicator = replicator
         self.clock = clock
-        self._wall = wall
+        self.wall = wall
         self.pace = RateLimit(rate, clock.seconds())
         self.slices = SliceScheduler(clock, self.pace, self._is_primary)
         self.records = 0
@@ -108,20 +108,14 @@ class AntiEntropy:
         batch = message.encode_payload()
         self.arrived(len(batch), count_in_batch(batch))
         try:
-            return applier.apply_synced(message.store, batch, int(self._wall() * 1000))
+            return applier.apply_synced(message.store, batch, int(self.wall() * 1000))
         except MalformedMessageError:
             return REFUSED
 
     # Serving requests
 
-    def compare_digests(self, request: DigestRequest, settled: int, view: int | None) -> Message | Deferred[Message]:
-        """Report which slots differ.
-
-        Args:
-            request: the member's digests.
-            settled: a stamp up to which all replicas were in sync; 0 if unknown.
-            view: the member's ring version.
-        """
+    def compare_digests(self, request: DigestRequest, view: int | None) -> Message | Deferred[Message]:
+        """Report which slots differ. ``view`` is the member's ring version."""
         if self._has_older_ring(view):
             return NOT_YET
         if request == USED_STORES_REQUEST:
@@ -134,10 +128,10 @@ class AntiEntropy:
             return DigestResponse(bytes([bool(each.digest) for each in request.slots]))
         result: Deferred[Message] = Deferred()
         tombstone_slots = frozenset(store.tombstone_slots()) if request.deletions else frozenset()
-        self.slices.add(partial(self._compare_some, store, request.slots, settled, tombstone_slots, bytearray(), result))
+        self.slices.add(partial(self._compare_some, store, request.slots, tombstone_slots, bytearray(), result))
         return result
 
-    def compare_joint_digest(self, request: JointDigest, settled: int, view: int | None) -> Message:
+    def compare_joint_digest(self, request: JointDigest, view: int | None) -> Message:
         """Report immediately whether any slot differs. Slots with too many changes count as different and are compared singly.
 
         The arguments are those of `compare_digests`.
@@ -147,17 +141,12 @@ class AntiEntropy:
             return DigestResponse(b"\1")
         store = self._store(request.store)
         digest = 0 if store is None else store.joint_digest(slots, REPAIR_RECORDS_COUNT)
-        if digest != request.digest:
-            return DigestResponse(b"\1")
-        if store is not None and settled and store.tombstones:
-            store.settle_slots(slots, settled)
-        return DigestResponse(b"\0")
+        return DigestResponse(bytes([digest != request.digest]))
 
     def _compare_some(
         self,
         store: Store,
         slots: Sequence[SlotDigest],
-        settled: int,
         tombstone_slots: Collection[int],
         differing: bytearray,
         result: Deferred[Message],
@@ -170,14 +159,11 @@ class AntiEntropy:
                 differing.append(0)
                 continue
             checked += store.digest_cost(slot)
-            same = store.slot_digest(slot) == each.digest
-            if same and settled:
-                settle(store, slot, settled)
-            differing.append(not same or slot in tombstone_slots)
+            differing.append(store.slot_digest(slot) != each.digest or slot in tombstone_slots)
             if checked >= READS_PER_WRITE * ANTI_ENTROPY_SLICE_COUNT:
                 break
         if len(differing) < len(slots):
-            self.slices.add(partial(self._compare_some, store, slots, settled, tombstone_slots, differing, result))
+            self.slices.add(partial(self._compare_some, store, slots, tombstone_slots, differing, result))
         else:
             result.callback(DigestResponse(bytes(differing)))
         return checked // READS_PER_WRITE
@@ -243,9 +229,3 @@ class AntiEntropy:
 def is_synced(store: Store) -> bool:
     """Return True if anti-entropy covers a store. Raft stores have their own synchronization."""
     return store.log is None
-
-
-def settle(store: Store, slot: int, stamp: int) -> None:
-    """Drop a slot's tombstones at or below ``stamp``, up to which all its replicas were in sync."""
-    if store.tombstones:
-        store.settle_slots((slot,), stamp)

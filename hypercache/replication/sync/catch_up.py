@@ -126,6 +126,12 @@ class CatchUp:
         """Whether this node has yet to merge the copies of other holders into its own."""
         return any(each.merges and any(each.missing.values()) for each in self._sources.values())
 
+    @property
+    def is_replacing(self) -> bool:
+        """Whether this node is not in sync, and so may have changes that its sources lack."""
+        view = self._replicator.ring.view
+        return view.own_id not in view.live
+
     def progress(self) -> tuple[int, int, int, int]:
         """Return the slots that are compared, all slots to compare, and the records and bytes that this has taken so far."""
         total = _union(self._undecided, *(slots for each in self._sources.values() for slots in each.slots.values())).bit_count()
@@ -246,8 +252,26 @@ class CatchUp:
         for name in source.slots:
             self._take_floor(node_id, name, int.from_bytes(opening.floors.get(name, b"")))
         source.is_open, changing = True, partial(self.spoil, node_id)
-        source.job = SyncJob(self._anti_entropy, node_id, source.missing, changing, self._on_compared, merges=source.merges)
+        source.job = SyncJob(
+            self._anti_entropy,
+            node_id,
+            source.missing,
+            changing,
+            self._on_compared,
+            merges=source.merges,
+            last_deletions=self._skip_tombstones(source, opening),
+        )
         return True
+
+    def _skip_tombstones(self, source: _Source, opening: Opening) -> dict[str, int]:
+        """Return the stores whose tombstones need no comparison, each with the source's last deletion. A merge needs all."""
+        if source.merges or self._state().feature_level < WAITING_SLOTS_LEVEL:
+            return {}
+        found = {name: int.from_bytes(stamp) for name, stamp in opening.last_deletions.items() if name in source.slots}
+        for name, stamp in found.items():
+            if (store := self._anti_entropy.keyspace.by_name(name, create=bool(stamp))) is not None:
+                store.miss_deletions(stamp)
+        return found
 
     def _take_floor(self, node_id: int, name: str, floor: int) -> None:
         """Take a source's floor. A later one of this node is a flush that no primary has got, and is discarded."""

@@ -3,12 +3,24 @@
 from itertools import chain
 from typing import TYPE_CHECKING, Final
 
+import msgspec
+
 from hypercache.changes.stamps import halves
 from hypercache.core import _compiled
-from hypercache.replication.sync._limits import ANTI_ENTROPY_WANTED_MAX_COUNT
+from hypercache.replication.sync._limits import ANTI_ENTROPY_MESSAGE_BYTES, ANTI_ENTROPY_WANTED_MAX_COUNT, REPAIR_RECORDS_COUNT
 from hypercache.replication.sync._packed_pull import ENTRY, KnownRecords, PackedPull
 from hypercache.replication.sync.pulls import later
-from hypercache.wire.messages import KnownRecord, PulledSlot, SlotPull, WantedRecord
+from hypercache.slots import SLOTS
+from hypercache.wire import ErrorCode
+from hypercache.wire.messages import (
+    GenericError,
+    KnownRecord,
+    PulledSlot,
+    SlotDiffRequest,
+    SlotDiffResponse,
+    SlotPull,
+    WantedRecord,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Sequence
@@ -29,6 +41,8 @@ _REQUEST_BYTES: Final = 512
 _WANTED_RECORD_BYTES: Final = 8
 _RESPONSE_BYTES: Final = 64
 """Maximum size of a SlotPullResponse, excluding its entries."""
+
+_DIFF: Final = msgspec.msgpack.Decoder(tuple[list[bytes], list[int]])
 
 
 def listed_records(store: Store | None, slots: Iterable[int]) -> KnownRecords:
@@ -83,3 +97,28 @@ def keys_of(store: Store, slots: Iterable[int], hashes: Collection[int] | None) 
         keys += _compiled.keys_with_hashes(store.table, slot, hashes)
         keys += [key for key_hash, _, key in store.tombstones_in((slot,)) if key_hash in hashes]
     return keys
+
+
+def slot_diff_request(store: Store, slot: int) -> SlotDiffRequest:
+    """Return a primary's request for the keys in which a replica's copy of a slot differs. Tombstones take no part."""
+    return SlotDiffRequest(slot, store.name, _compiled.list_records(store.table, [slot]))
+
+
+def slot_diff(store: Store | None, request: SlotDiffRequest) -> SlotDiffResponse | GenericError:
+    """Return a replica's response."""
+    if store is None or request.slot >= SLOTS or len(request.records) % KNOWN_RECORD_BYTES:
+        return GenericError(ErrorCode.MALFORMED_MESSAGE, 0, "no such store or slot, or the list of records is truncated")
+    own, listed = _compiled.unmatched_records(store.table, [request.slot], request.records)
+    keys, size = [], 0
+    for _, _, key in own[:REPAIR_RECORDS_COUNT]:
+        size += len(key)
+        if keys and size > ANTI_ENTROPY_MESSAGE_BYTES:
+            break
+        keys.append(key)
+    return SlotDiffResponse(msgspec.msgpack.encode((keys, [key_hash for key_hash, _ in listed[:REPAIR_RECORDS_COUNT]])))
+
+
+def differing_keys(store: Store, slot: int, response: SlotDiffResponse) -> set[bytes]:
+    """Return the keys that a replica's response names."""
+    keys, hashes = _DIFF.decode(response.diff)
+    return {*keys, *keys_of(store, (slot,), set(hashes))}

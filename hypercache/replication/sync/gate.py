@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from hypercache.replication.stream.epochs import Epochs
     from hypercache.replication.sync.catch_up import CatchUp
     from hypercache.replication.sync.record_packer import PackedRecords
-    from hypercache.store import Keyspace
+    from hypercache.store import Keyspace, Store
     from hypercache.wire.messages import ReplicateData, ReplicateResponse
 
 
@@ -56,15 +56,28 @@ class Gate:
             return False
         self._catch_up.spoil(link.node_id)
         store = self._keyspace.stores.get(name)
-        if store is None or not store.latest_lost_tombstone or self._catch_up.is_merging:
+        if store is None or self._catch_up.is_merging:
+            return True
+        dropped = store.latest_dropped_tombstone if self._catch_up.is_replacing else 0
+        if not (dropped or store.has_recent_removals):
             return True
         if self._changes.script_suspended():
             return False
-        # No comparison lists the recent removals. One by the member itself has only overtaken the record.
-        stale = [key for key, stamp in versions if (own := store.tombstone(key)) > stamp and origin_of(own) != link.node_id]
+        stale = [key for key, stamp in versions if _may_be_kept_out(store, key, stamp, link.node_id, dropped)]
         if stale:
             self._changes.forget_keys(store, stale)
         return True
+
+
+def _may_be_kept_out(store: Store, key: bytes, stamp: int, sender: int, dropped: int) -> bool:
+    """Return whether a pulled record may lose against a deletion that no comparison lists.
+
+    That is a recent removal, or a tombstone up to the stamp ``dropped`` that only the log still has.
+    """
+    if own := store.tombstone(key):
+        # One by the sender itself has only overtaken the record.
+        return own > stamp and origin_of(own) != sender
+    return stamp < dropped and not store.last_stamp(key)
 
 
 def _versions_of(message: PackedRecords) -> Iterable[tuple[bytes, int]]:

@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING, Any, Final
 from xxhash import xxh64_intdigest
 
 from hypercache.backoff import Backoff
-from hypercache.changes.stamps import joined
+from hypercache.changes.stamps import joined, make_stamp, origin_of
 from hypercache.errors import HyperCacheError, LinkLostError, RequestError
+from hypercache.limits import TOMBSTONE_SETTLE_SECONDS
 from hypercache.replication._requests import in_version
 from hypercache.replication.sync._limits import (
     ANTI_ENTROPY_DIFFERING_MAX_COUNT,
@@ -32,7 +33,7 @@ from hypercache.wire import ErrorCode, Status
 from hypercache.wire.messages import DigestRequest, DigestResponse, GenericError, SlotDigest, SlotPullResponse
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Mapping, Sequence
 
     from hypercache.replication.sync._packed_pull import KnownRecords
     from hypercache.replication.sync.anti_entropy import AntiEntropy
@@ -53,6 +54,7 @@ class SyncJob:
         changing: called before the job drops keys.
         done: called once, with the job and whether all slots are equal. It fails if the member disconnects.
         merges: whether this node keeps the versions that the member lacks.
+        last_deletions: the member's `Store.last_deletion`, for the stores in which slots may be equal with different tombstones.
 
     Attributes:
         has_tried_all: whether each slot has been pulled at least once, if it differs.
@@ -66,7 +68,8 @@ class SyncJob:
         changing: Callable[[], None],
         done: Callable[[SyncJob, bool], None],
         *,
-        merges: bool = False,
+        merges: bool,
+        last_deletions: Mapping[str, int],
     ) -> None:
         self.node_id = node_id
         self.has_tried_all = False
@@ -76,6 +79,7 @@ class SyncJob:
         self._changing = changing
         self._done = done
         self._merges = merges
+        self._last_deletions = last_deletions
         self._extension = in_version(anti_entropy.replicator.ring.view.version)
         names = [name for name, slots in missing.items() if slots]
         # The stores that are empty here, until the member is asked which of them it has.
@@ -185,7 +189,7 @@ class SyncJob:
         hashed = sum(map(count_in, slots)) if count_in is not None else 0
         digest_of = self._anti_entropy.digest_of
         digests = tuple([SlotDigest(slot, digest_of(name, slot)) for slot in slots])
-        self._request(DigestRequest(True, name, digests), partial(self._on_digests, name, slots))
+        self._request(DigestRequest(name not in self._last_deletions, name, digests), partial(self._on_digests, name, slots))
         return hashed + len(slots)
 
     def _on_used_stores(self, names: list[str], response: Message | RequestError) -> None:
@@ -202,17 +206,33 @@ class SyncJob:
         if isinstance(response, DigestResponse) and not slots:
             self._compare_with(name, int.from_bytes(response.slots))
         elif isinstance(response, DigestResponse) and len(response.slots) == len(slots):
-            # Digests leave tombstones out. The member reports the slots of its own, and may lack those of this node.
-            store = self._stores.get(name)
-            buried = frozenset(() if store is None else store.tombstone_slots())
-            differing = [slot for slot, differs in zip(slots, response.slots, strict=True) if differs or slot in buried]
+            equal = [slot for slot, differs in zip(slots, response.slots, strict=True) if not differs]
+            equal = self._without_tombstones(name, equal)
+            differing = sorted(set(slots).difference(equal))
             self._pulls.add(name, differing)
-            self._are_equal(name, flags_of(set(slots).difference(differing)))
+            self._are_equal(name, flags_of(equal))
         elif isinstance(response, GenericError) and response.error_code == ErrorCode.MESSAGE_TOO_LARGE and not slots:
             # The member's frames are too small for the list of all slots.
             self._chunks.append((name, tuple(slots_in(self._missing[name]))))
         else:
             self._failed.append(partial(self._chunks.append, (name, slots)))
+
+    def _without_tombstones(self, name: str, slots: Sequence[int]) -> list[int]:
+        """Return those of some slots with equal digests that need no pull for the tombstones of this node.
+
+        A young one may be of a deletion that was never committed, and could keep out a primary's next write of its key. It is
+        dropped, unless the member has made it during this comparison.
+        """
+        store, changes = self._stores.get(name), self._anti_entropy.replicator.changes
+        if store is None or not store.tombstones:
+            return list(slots)
+        if name not in self._last_deletions or changes.script_suspended():
+            return list(set(slots).difference(store.tombstone_slots()))
+        aged = make_stamp(max(0, int((self._anti_entropy.wall() - TOMBSTONE_SETTLE_SECONDS) * 1000)), 0)
+        last, young = self._last_deletions[name], store.tombstones_after(slots, aged)
+        if keys := [key for key, stamp in young if stamp <= last or origin_of(stamp) != self.node_id]:
+            changes.forget_keys(store, keys)
+        return list(slots)
 
     def _compare_with(self, name: str, remote_slots: int) -> None:
         """Queue a comparison of the slots that both nodes have, and a pull of those that only one has."""
@@ -229,8 +249,6 @@ class SyncJob:
         store = self._stores.get(self._pulls.next_kind)
         count_in = None if store is None else store.count_in_slot
         name, slots = self._pulls.begin(self._slots_per_pull, ANTI_ENTROPY_PULL_RECORDS_COUNT, count_in)
-        if store is not None and not self._merges:
-            store.forget_slot_floors(slots)
         records = listed_records(store, slots)
         pull = slot_pull(name, slots, records, self._anti_entropy.replicator.link_to(self.node_id))
         self._request(pull, partial(self._on_pulled, name, slots, records, pull.number == len(records)))

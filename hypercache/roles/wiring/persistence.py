@@ -9,7 +9,6 @@ from twisted.logger import Logger
 
 from hypercache.changes.stamps import ORIGIN_BITS
 from hypercache.errors import StorageError
-from hypercache.limits import TOMBSTONE_SETTLE_SECONDS
 from hypercache.net.reactor.epoll import output_gate_of
 from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.persistence._disk_watch import WatchedDisk
@@ -400,18 +399,6 @@ class LocalPersistence:
         self._changes.drain()
         assert self._saver is not None, "the stores are read first"
         self._saver.save(done, hurried=hurried)
-
-    def unsaved_since(self) -> int:
-        """Return since when the disk may have keys that were deleted, in Unix milliseconds; 0 if it has none."""
-        saver, recovery = self._saver, self._recovery
-        if saver is None or recovery is None:
-            return 0
-        if self._log is not None:
-            return self.last_save_ms if saver.drops else 0
-        has_keys = recovery.records or saver.saves or saver.running
-        # A node that has just started has yet to learn what its snapshot lacks.
-        is_new = self._timer() < self._load_began + self._load_seconds + TOMBSTONE_SETTLE_SECONDS
-        return self.last_save_ms if has_keys and (saver.changes or is_new) else 0
 
     def data_since(self) -> int:
         """Return the first boot whose data this node has kept through all restarts, with each write that it has acknowledged."""

@@ -172,7 +172,7 @@ class ShardingWiring(DataPlane):
 
         self.ring.changed.subscribe(moved)
         self.handover.changed.subscribe(tier.owned_changed)
-        self.replication.repair.stored_until = tier.stored_until
+        self.replication.retention.stored_until = tier.stored_until
         moved(self.ring.view, self.ring.view)
 
     def suspects_changed(self, suspects: frozenset[int]) -> None:
@@ -248,14 +248,6 @@ class ShardingWiring(DataPlane):
     def is_log_blocked(self) -> bool:
         """Return whether too many voters cannot write for an entry to be committed."""
         return self.disks is not None and self.disks.is_log_blocked
-
-    def unsaved_since(self) -> int:
-        """Return since when the disk may have keys that were deleted, in Unix milliseconds; 0 if it has none."""
-        return 0 if self._local_log is None else self._local_log.unsaved_since()
-
-    def has_former_slots(self) -> bool:
-        """Return whether the memory or the disk may have data of slots that the active ring does not assign to this node."""
-        return self.replication.repair.has_former_slots(self.unsaved_since())
 
     def data_since(self) -> int:
         """Return the first boot whose data this node has kept through all restarts; 0 for this boot."""

@@ -134,7 +134,7 @@ class StorageTier:
             self.warm_up.add(self.backfill.owned_changed())
 
     def stored_until(self, store: Store) -> int | None:
-        """Return the stamp up to which the storage tier has all of a store's deletions (`replication.sync.repair.Repair`)."""
+        """Return the stamp up to which the storage tier has all of a store's deletions (`TombstoneRetention`)."""
         return self.queue.oldest_stamp() - 1 if self.backfill.progress.is_settled(store) else 0
 
     def stats(self) -> Mapping[str, str | int | float]:

@@ -36,10 +36,6 @@ class HostDisk:
         self.boots: list[int] = []  # those whose records it has kept
         self._copies = b""
 
-    def unsaved_since(self) -> int:
-        """Return 0: an image has no deleted keys."""
-        return 0
-
     def data_since(self) -> int:
         """Return the first boot whose records it has kept."""
         return self.boots[0]

@@ -24,7 +24,7 @@ class SimulatedPersistence:
 
     def __init__(self, host: Host, clock: NodeClock) -> None:
         disk = host.disk
-        self.unsaved_since, self.sync = disk.unsaved_since, disk.sync
+        self.sync = disk.sync
         self.data_since, self.saved_copies, self.save_copies = disk.data_since, disk.saved_copies, disk.save_copies
         self.discards_at_stop = False
         self._host = host

@@ -209,7 +209,7 @@ class SlotDigest(Message, frozen=True, gc=False):
 class DigestRequest(Message, frozen=True, gc=False):
     """Asks which of these slots of a store differ between sender and receiver; answered by DigestResponse.
 
-    An attached stamp means that all replicas were in sync up to it: in matching slots, the receiver may drop older tombstones.
+    From feature level 8 on, an attached stamp means that the storage tier has the sender's deletions in the store up to it.
     Without a store and slots, it asks which stores have data.
     """
 
@@ -231,6 +231,26 @@ class JointDigest(Message, frozen=True, gc=False):
     digest: int  # the sum of the digests of these slots, modulo 2^64
     store: str
     slots: bytes  # their numbers, u16 each
+
+
+class SlotDiffRequest(Message, frozen=True, gc=False):
+    """Asks a replica in which keys it differs from a slot's primary, from feature level 8 on; answered by SlotDiffResponse."""
+
+    TYPE, ANSWER, IDEMPOTENT = 0x37, 0x38, True
+    PARTS = (length("store", 1), u16("slot"), text("store"), rest("records"))
+    slot: int
+    store: str
+    records: bytes  # the primary's key hashes and stamps, as in SlotPull
+
+
+class SlotDiffResponse(Message, frozen=True, gc=False):
+    """Response to SlotDiffRequest. It names only as many keys as fit into a small frame, and at least one."""
+
+    TYPE = 0x38
+    PARTS = (rest("diff"),)
+    # A MessagePack array of two arrays: the replica's keys that the primary has not listed with their stamps, and the hashes of the
+    # listed keys that the replica lacks in that version.
+    diff: bytes
 
 
 class DigestResponse(Message, frozen=True, gc=False):

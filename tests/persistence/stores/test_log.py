@@ -208,11 +208,25 @@ def test_a_key_whose_slot_was_dropped_before_it_was_written_is_not_logged_as_del
     moved = node.held()
     node.changes.drop_slot(node.store, slot_of(b"key"))
     node.settle()
-    # Anti-entropy would spread such a deletion to the slot's new replicas.
     assert not node.again(*ALWAYS, disk=copied(node.disk)).store.tombstone(b"key")
     node.store.apply_put(b"key", *moved[b"key"])
     node.settle()
     assert node.again(*ALWAYS).held() == moved
+
+
+def test_a_crash_brings_back_no_key_or_tombstone_of_a_slot_that_was_dropped_and_regained() -> None:
+    node = StoreNode(SimulatedDisk(), *ALWAYS)
+    node.keyspace.alone = False
+    for key in (b"{t}deleted elsewhere", b"{t}buried", b"other"):
+        node.store.put(key, b"v")
+    older = node.held()[b"{t}buried"]
+    node.store.delete(b"{t}buried")
+    node.settle()
+    node.changes.drop_slot(node.store, slot_of(b"t"))
+    node.store.apply_put(b"{t}buried", *older)
+    node.settle()
+    assert not node.kept.stats()["rdb_saves"]
+    assert node.again(*ALWAYS, disk=copied(node.disk)).held().keys() == {b"{t}buried", b"other"}
 
 
 def test_replicated_changes_are_logged() -> None:

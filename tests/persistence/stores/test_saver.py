@@ -293,26 +293,10 @@ def test_a_dropped_slot_is_compacted_out_of_the_log() -> None:
     node = StoreNode(SimulatedDisk(), *LOG)
     node.store.put(b"moved", b"1")
     node.settle()
-    assert not node.kept.unsaved_since()
     node.changes.drop_slot(node.store, slot_of(b"moved"))
-    assert node.kept.unsaved_since()
     node.pass_time(5)
-    assert (node.kept.unsaved_since(), node.kept.stats()["rdb_saves"]) == (0, 1)
+    assert node.kept.stats()["rdb_saves"] == 1
     assert not node.again(*LOG).held()
-
-
-def test_changes_are_unsaved_since_the_last_snapshot() -> None:
-    node = StoreNode(SimulatedDisk(), *SNAPSHOT)
-    node.store.put(b"key", b"1")
-    node.pass_time(61)
-    assert not node.kept.unsaved_since()
-    saved_ms = node.now_ms
-    node.save()
-    assert not node.kept.unsaved_since()
-    node.store.delete(b"key")
-    node.pass_time(2)
-    assert node.kept.unsaved_since() == pytest.approx(saved_ms, abs=1)
-    assert node.again(*SNAPSHOT).kept.unsaved_since() == pytest.approx(saved_ms, abs=1)
 
 
 def test_a_backup_delays_a_rewrite_only_until_the_log_has_twice_the_size() -> None:

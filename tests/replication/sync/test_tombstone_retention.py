@@ -1,133 +1,151 @@
-"""Tombstones stay while a member that is down, or its snapshot, may have their keys (consistency.md, rule 11)."""
+"""Tombstones last a short time, and comparisons need them only in some stores (consistency.md, rule 11)."""
 
 from unittest.mock import patch
 
 import pytest
 
-from hypercache.changes.stamps import make_stamp
-from hypercache.slots import slot_of
+from hypercache.cluster_state.commands import MemberLevel
+from hypercache.replication.sync.anti_entropy import AntiEntropy
 from tests.harness.simulated import SimulatedCluster
+from tests.replication.outages import settle
+from tests.store.test_backing import Tier
 
-pytestmark = [pytest.mark.few_slots, pytest.mark.slow]
+pytestmark = pytest.mark.few_slots
 
-KEYS = [b"key:%d" % number for number in range(200)]
-SETTLE_SECONDS = 6.0
-
-
-class Deleting(SimulatedCluster):
-    """Five nodes with two copies of `KEYS`. They collect tombstones within seconds."""
-
-    def __init__(self, monkeypatch: pytest.MonkeyPatch, *settings: str) -> None:
-        module = "hypercache.replication.sync.deletion_horizon"
-        monkeypatch.setattr(f"{module}._SETTLE_MS", int(SETTLE_SECONDS * 1000))
-        monkeypatch.setattr(f"{module}.TOMBSTONE_SETTLE_SECONDS", SETTLE_SECONDS)
-        monkeypatch.setattr(f"{module}.CLOCK_SKEW_MAX_SECONDS", 1.0)
-        settings = ("replication.replicas=2", "replication.repair_interval=2", "raft.out_after=5", *settings)
-        super().__init__(5, *settings, vnodes=16)
-        self.wait(lambda: not self.state.former_rings, step=0.5)
-        assert self.ask(1, "MSET", *(part for key in KEYS for part in (key, "v"))) == b"OK"
-        self.run(1.0)
-
-    def held(self, number: int) -> set[bytes]:
-        return set(filter(self.node(number).keyspace.stores["default"].contains, KEYS))
-
-    def buried(self) -> set[bytes]:
-        return {key for number in self.running() for key, _ in self.node(number).keyspace.stores["default"].buried()}
-
-    def delete_while_out(self, number: int) -> None:
-        """Delete all keys once a node has left the ring, and wait until the tombstones may be collected."""
-        self.wait(lambda: not self.state.in_ring(number), step=0.5)
-        assert self.ask(1, "DEL", *KEYS) == len(KEYS)
-        self.run(4 * SETTLE_SECONDS)
-
-    def assert_stays_deleted(self, number: int) -> None:
-        """Start a node again, and wait until all tombstones are collected."""
-        self.start(number)
-        self.wait(lambda: self.state.in_ring(number) and not self.state.former_rings and not self.buried(), 90, step=0.5)
-        assert not any(map(self.held, self.running()))
+SETTLE_SECONDS = 2.0
 
 
-@pytest.mark.parametrize("end", ["snapshot", "tombstone_ttl"])
-def test_a_tombstone_stays_until_the_next_snapshot_or_its_ttl(end: str) -> None:
-    cluster = SimulatedCluster(3, "replication.tombstone_ttl=150")
-    host, persistence = cluster.world.hosts[2], cluster.node(2).parts.data.persistence
+class Trio(SimulatedCluster):
+    """Three nodes with two keys in an unsharded store."""
 
-    def tombstones() -> int:
-        return sum(cluster.node(number).keyspace.stores["default"].tombstones for number in cluster.running())
+    def __init__(self, *settings: str) -> None:
+        super().__init__(3, *settings, sharded=False)
+        assert self.ask(1, "MSET", "{t}key", "v", "{t}other", "v") == b"OK"
+        self.first = self.primary()
+        self.last = max({2, 3} - {self.first})
 
-    assert cluster.ask(1, "SET", "key", "value") == b"OK"
-    with patch.object(persistence, "unsaved_since", return_value=int(host.wall() * 1000)) as unsaved_since:
-        assert cluster.ask(1, "DEL", "key") == 1
-        cluster.run(89.0)
-        assert tombstones() == 3
-        if end == "snapshot":
-            unsaved_since.return_value = 0
-        cluster.wait(lambda: not tombstones(), seconds=30 if end == "snapshot" else 100, step=1.0)
+    def store(self, number, name="default"):
+        return self.node(number).keyspace.stores[name]
 
+    def tombstones(self, name="default"):
+        return [self.store(number, name).tombstones for number in self.running()]
 
-def test_a_node_that_is_down_holds_back_only_the_tombstones_of_its_slots(monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster = Deleting(monkeypatch)
-    held = cluster.held(5)
-    assert 0 < len(held) < len(KEYS)
-    cluster.kill(5, durable=True)
-    cluster.delete_while_out(5)
-    assert cluster.buried() == held
-    cluster.assert_stays_deleted(5)
+    def delete(self):
+        assert self.ask(self.first, "DEL", "{t}key") == 1
 
+    def step_down(self):
+        """Keep the last node out of sync until the returned patch is stopped."""
+        kept_out = patch.object(self.node(self.last).sharding, "is_in_sync", bool)
+        kept_out.start()
+        self.world.log.append(MemberLevel(self.last, 1, level=False))
+        self.run(0.5)
+        return kept_out
 
-def test_a_deleted_key_stays_deleted_if_its_slot_moves_again_before_the_node_returns(monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster = Deleting(monkeypatch)
-    held = cluster.held(5)
-    cluster.kill(5, durable=True)
-    cluster.wait(lambda: not cluster.state.in_ring(5), step=0.5)
-    cluster.world.add(0.0)
-    cluster.wait_ready(6)
-    assert cluster.ask(1, "HYPERCACHE.NODE", "DRAIN", 4) == b"OK"
-    cluster.wait(lambda: not cluster.state.in_ring(4) and len(cluster.state.former_rings) == 1, step=0.5)
-    cluster.delete_while_out(5)
-    assert cluster.buried() == held
-    cluster.assert_stays_deleted(5)
+    def catch_up(self):
+        self.step_down().stop()
+        settle(self)
 
 
-def test_a_deleted_key_stays_deleted_if_the_node_failed_before_it_dropped_the_slot(monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster = Deleting(monkeypatch)
-    with patch.object(cluster.node(5).sharding.replication.repair, "_drop_slots"):
-        cluster.world.add(0.0)
-        cluster.wait_ready(6)
-        cluster.run(15.0)
-    held, lists = cluster.held(5), cluster.world.table().lists
-    assert any(5 not in lists[slot_of(key)] for key in held)
-    cluster.kill(5, durable=True)
-    cluster.delete_while_out(5)
-    assert held <= cluster.buried() < set(KEYS)
-    cluster.assert_stays_deleted(5)
+@pytest.fixture
+def short_lived(monkeypatch):
+    monkeypatch.setattr("hypercache.replication.sync.retention.TOMBSTONE_SETTLE_SECONDS", SETTLE_SECONDS)
 
 
-def test_a_deleted_key_of_an_unsharded_store_stays_deleted(monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster = Deleting(monkeypatch)
-    cluster.set_sharding("off")
-    cluster.wait(lambda: cluster.state.layout.unsharded and not cluster.state.former_rings, step=0.5)
-    number = max(cluster.world.table().lists[0])
-    assert cluster.held(number) == set(KEYS)
-    cluster.kill(number, durable=True)
-    cluster.delete_while_out(number)
-    assert cluster.buried() == set(KEYS)
-    cluster.assert_stays_deleted(number)
+def test_no_tombstone_waits_for_a_node_that_is_down(short_lived):
+    trio = Trio()
+    trio.kill(trio.last, durable=True)
+    trio.delete()
+    trio.run(SETTLE_SECONDS / 2)
+    assert trio.tombstones() == [1, 1]
+    trio.run(SETTLE_SECONDS)
+    assert trio.tombstones() == [0, 0]
+    trio.start(trio.last)
+    settle(trio)
+    assert trio.counts() == [1, 1, 1]
 
 
-@pytest.mark.parametrize("copy", ["snapshot", "write-behind queue"])
-def test_a_dropped_slot_counts_until_the_copies_on_disk_are_later_by_any_clock(copy: str) -> None:
-    cluster = SimulatedCluster(2, "replication.replicas=1", "replication.repair_interval=1", vnodes=16)
-    cluster.fill()
-    assert cluster.ask(1, "HYPERCACHE.NODE", "DRAIN", 2) == b"OK"
-    repair = cluster.node(2).sharding.replication.repair
-    cluster.wait(lambda: repair.dropped, step=0.1)
-    dropped_ms = int(cluster.world.hosts[2].wall() * 1000)
-    cluster.wait(lambda: not repair.has_former_slots(0), step=0.5)
+def test_a_node_that_is_not_in_sync_keeps_its_tombstones(short_lived):
+    trio = Trio()
+    kept_out = trio.step_down()
+    trio.delete()
+    trio.run(2 * SETTLE_SECONDS)
+    assert (sum(trio.tombstones()), trio.store(trio.last).tombstones) == (1, 1)
+    kept_out.stop()
+    trio.wait(lambda: not any(trio.tombstones()), step=0.1)
 
-    def counts(since_ms: int) -> bool:
-        repair.stored_until = lambda store: None if copy == "snapshot" else make_stamp(since_ms, 0)
-        return repair.has_former_slots(since_ms if copy == "snapshot" else 0)
 
-    # A copy with a later time precedes the drop if the clock has stepped back.
-    assert [counts(dropped_ms + later_ms) for later_ms in (-1000, 30_000, 90_000)] == [True, True, False]
+def test_tombstones_stay_below_feature_level_8(short_lived):
+    trio = Trio("cluster.max_feature_level=7")
+    trio.delete()
+    trio.run(2 * SETTLE_SECONDS)
+    assert trio.tombstones() == [1, 1, 1]
+
+
+def test_a_store_with_a_resolver_keeps_them_as_long_as_its_vectors(short_lived):
+    trio = Trio(f"replication.tombstone_ttl={3 * SETTLE_SECONDS}")
+    assert trio.ask(1, "HYPERCACHE.STORE", "CREATE", "versioned", "CONFLICT", "version-vector") == b"OK"
+    client = trio.client(1, "versioned")
+    assert (client.ask("SET", "key", "v"), client.ask("DEL", "key")) == (b"OK", 1)
+    trio.run(2 * SETTLE_SECONDS)
+    assert trio.tombstones("versioned") == [1, 1, 1]
+    trio.run(2 * SETTLE_SECONDS)
+    assert trio.tombstones("versioned") == [0, 0, 0]
+
+
+def test_replicas_keep_them_until_the_storage_tier_has_the_deletion_from_the_primary(short_lived):
+    trio = Trio("replication.repair_interval=1")
+    trio.delete()
+    stored = dict.fromkeys(trio.running(), 1 << 127) | {trio.first: trio.store(trio.first).tombstone(b"{t}key") - 1}
+    for number in trio.running():
+        trio.store(number).backing = Tier()
+        trio.node(number).sharding.replication.retention.stored_until = lambda store, number=number: stored[number]
+    trio.run(2 * SETTLE_SECONDS)
+    assert trio.tombstones() == [1, 1, 1]
+    stored[trio.first] += 1
+    trio.wait(lambda: not any(trio.tombstones()), 3.0, step=0.1)
+
+
+@pytest.mark.parametrize("is_needed", [False, True])
+def test_a_slot_with_equal_records_is_pulled_only_if_the_store_needs_its_tombstones(is_needed):
+    trio = Trio()
+    trio.delete()
+    trio.store(trio.first).pin_tombstones(is_pinned=is_needed)
+    with patch.object(AntiEntropy, "serve_pull", autospec=True, side_effect=AntiEntropy.serve_pull) as serve_pull:
+        trio.catch_up()
+    assert serve_pull.called == is_needed
+
+
+def test_a_stale_tombstone_in_an_equal_slot_does_not_keep_out_a_later_write():
+    trio = Trio()
+    store = trio.store(trio.last)
+    store.apply_delete(b"{t}new", store.next_stamp() + (30_000 << 80))
+    trio.catch_up()
+    assert trio.ask(trio.first, "SET", "{t}new", "v") == b"OK"
+    assert trio.counts() == [3, 3, 3]
+
+
+@pytest.mark.parametrize("place", ["memory", "log", "recent removals"])
+def test_a_stale_deletion_is_forgotten_before_the_older_record_arrives(place):
+    trio = Trio()
+    store, changes = trio.store(trio.last), trio.node(trio.last).sharding.replication.changes
+    stamp = store.next_stamp()
+    store.apply_delete(b"{t}key", stamp)
+    if place != "memory":
+        store._tombstones.collect(stamp, bool)
+    if place == "recent removals":
+        store._tombstones.latest_dropped = 0
+        store._tombstones.begin_removals(stamp)
+        store._tombstones.add_removal(b"{t}key", stamp)
+    with patch.object(changes, "forget_keys", wraps=changes.forget_keys) as forget_keys:
+        trio.catch_up()
+    assert ([each.args[1] for each in forget_keys.call_args_list], trio.counts()) == ([[b"{t}key"]], [2, 2, 2])
+
+
+def test_a_copy_without_the_tombstones_cannot_confirm_that_a_watched_key_has_stayed_missing():
+    trio = Trio()
+    source, copy = trio.store(trio.first), trio.store(trio.last)
+    mark = source.mark(b"{t}new")
+    assert (trio.ask(trio.first, "SET", "{t}new", "v"), trio.ask(trio.first, "DEL", "{t}new")) == (b"OK", 1)
+    trio.catch_up()
+    assert (copy.tombstone(b"{t}new"), copy.is_unchanged(b"{t}new", mark)) == (0, False)
+    assert copy.is_unchanged(b"{t}new", source.mark(b"{t}new"))

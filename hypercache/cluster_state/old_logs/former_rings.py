@@ -1,44 +1,38 @@
-"""The rings that are no longer in use, but whose slots some members may still have (consistency.md, rule 11).
+"""The rings that are no longer in use, but whose slots some members may still have.
 
-A member has data only in the slots that the active ring, the pending one or a former one gives it. So while it is down, only those
-slots must keep their tombstones. A former ring is forgotten when all its members report together that they have dropped its slots:
-until then, one that has not seen the change may still send them to the others.
-
-After an event that can put data elsewhere, the members that it concerns count as having any slot, until they have reported too.
-A member of 0.7.0 that applies the changes of non-members counts so until it restarts.
-
-Any node may have any slot while a base peer is a member. After these events, that holds until a node's next report between plans:
-
-- a node joins: for that node;
-- a member restarts, or returns after it was down: for the nodes that are up;
-- the feature level reaches 5, the last base peer is removed, or the highest replica count falls: for all nodes;
-- a plan ends while there are 8 former rings: for the members of the ring that the plan ends.
+Members of 0.7.0 keep tombstones for those slots, and propose the commands below. This release only applies them, so that all
+members have the same state. The records end at feature level 8.
 """
 
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from hypercache.cluster_state._limits import FORMER_RINGS_MAX_COUNT
-from hypercache.cluster_state.commands import AddMember, ForgetRings, SetMemberState
-from hypercache.cluster_state.effects import Effect
+from hypercache.cluster_state.commands import AddMember, Code, SetMemberState
+from hypercache.cluster_state.effects import Effect, refused
 from hypercache.cluster_state.plans import target_layout_of, target_of
 from hypercache.cluster_state.state import FormerRing, RingMember
+from hypercache.releases import WAITING_SLOTS_LEVEL
 
 if TYPE_CHECKING:
-    from collections.abc import Container, Iterable
+    from collections.abc import Iterable
 
-    from hypercache.cluster_state.commands import Command, ReportAnySlot
-    from hypercache.cluster_state.state import ControlState, Member
+    from hypercache.cluster_state.commands import Command, ForgetRings, ReportAnySlot, ReportUnsaved
+    from hypercache.cluster_state.state import ControlState
 
 FORMER_RINGS_LEVEL: Final = 5
 """The feature level from which former rings are recorded. Below it, every member may have any slot."""
+
+FORMER_RINGS_MAX_COUNT: Final = 8
+"""The members of further rings count as having any slot."""
 
 
 def track(before: ControlState, after: ControlState, command: Command) -> ControlState:
     """Return the state after a command, with a record of the placement that the command has ended."""
     if after is before or after.feature_level < FORMER_RINGS_LEVEL or not before.cluster_id:
         return after
+    if after.feature_level >= WAITING_SLOTS_LEVEL:
+        return after if before.feature_level >= WAITING_SLOTS_LEVEL else _without_records(after)
     after = _without_ended_takers(before, after)
     if nodes := _exposed_by(before, after, command):
         return _with_any_slot(after, nodes, after.version)
@@ -69,31 +63,23 @@ def report_any_slot(state: ControlState, command: ReportAnySlot) -> Effect:
     return Effect(replace(state, any_slot_takers=tuple(sorted((*takers, command.node_id)))))
 
 
-def has_base_peers(state: ControlState) -> bool:
-    """Return True if a member is a base peer. It may send any key to any node, and a node of 0.7.0 keeps that key."""
+def report_unsaved(state: ControlState, command: ReportUnsaved) -> Effect:
+    """Record since when a member's disk lacks deletions."""
+    known = state.members.get(command.node_id)
+    if known is None:
+        return refused(state, Code.UNKNOWN, f"node {command.node_id} is not a member")
+    if known.unsaved_since_ms == command.since_ms:
+        return Effect(state)
+    return Effect(replace(state, members={**state.members, known.node_id: replace(known, unsaved_since_ms=command.since_ms)}))
+
+
+def _without_records(state: ControlState) -> ControlState:
+    members = {node_id: replace(each, unsaved_since_ms=0) for node_id, each in state.members.items()}
+    return replace(state, members=members, former_rings=(), any_slot_takers=())
+
+
+def _has_base_peers(state: ControlState) -> bool:
     return not all(each.extended for each in state.members.values())
-
-
-def is_report_due(state: ControlState, node_id: int) -> bool:
-    """Return True if a member's report that it has dropped its former slots could let the leader forget a ring."""
-    rings = ([*_members_of(state, former)] for former in state.former_rings)
-    return any(all(each.is_alive for each in ring) and any(each.node_id == node_id for each in ring) for ring in rings)
-
-
-def next_forgetting(state: ControlState, reported: Container[int]) -> ForgetRings | None:
-    """Return the command that forgets the rings whose members have all ``reported``, or None."""
-    versions = tuple(
-        former.version
-        for former in state.former_rings
-        if all(each.is_alive and each.node_id in reported for each in _members_of(state, former))
-    )
-    return ForgetRings(versions) if versions else None
-
-
-def _members_of(state: ControlState, former: FormerRing) -> Iterable[Member]:
-    """Yield the nodes of a ring that are still cache members. The data of a removed node never returns."""
-    found = (state.members.get(each.node_id) for each in former.ring)
-    return (each for each in found if each is not None and each.may_vote)
 
 
 def _without_ended_takers(before: ControlState, after: ControlState) -> ControlState:
@@ -111,7 +97,7 @@ def _exposed_by(before: ControlState, after: ControlState, command: Command) -> 
     """Return the members that may have slots of no recorded ring after a command."""
     is_raised = before.feature_level < FORMER_RINGS_LEVEL
     is_shortened = after.longest_list() < before.longest_list()
-    if is_raised or is_shortened or (has_base_peers(before) and not has_base_peers(after)):
+    if is_raised or is_shortened or (_has_base_peers(before) and not _has_base_peers(after)):
         return [each.node_id for each in after.members.values() if each.may_vote]
     member = after.members.get(command.node_id) if isinstance(command, AddMember | SetMemberState) else None
     if member is None or not member.may_vote:

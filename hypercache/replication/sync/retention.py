@@ -1,0 +1,71 @@
+"""Decides when tombstones are dropped (docs/internals/replication.md, "Tombstones").
+
+An old copy is replaced, so no tombstone waits for a node that is down. It lasts `TOMBSTONE_SETTLE_SECONDS`, with these exceptions:
+
+| case | it lasts |
+|---|---|
+| the node is not in sync or pulls, or the store waits for an election | until that ends, because older records may arrive |
+| the feature level is below 8 | until it is raised, because members of 0.7.0 merge copies |
+| the store has a storage tier | until the tier has the deletion, and at most ``replication.tombstone_ttl`` |
+| the store has a conflict resolver | ``replication.tombstone_ttl``, like a version vector |
+"""
+
+from typing import TYPE_CHECKING
+
+from hypercache.changes.stamps import make_stamp
+from hypercache.limits import TOMBSTONE_SETTLE_SECONDS
+from hypercache.releases import WAITING_SLOTS_LEVEL
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from hypercache.cluster_state.state import ControlState
+    from hypercache.replication.sync.anti_entropy import AntiEntropy
+    from hypercache.store import Store
+
+
+class TombstoneRetention:
+    """Sets `Store.forgets_until`. ``is_current`` returns whether the ring has this boot of the node.
+
+    Attributes:
+        stored_until: returns the stamp up to which the storage tier has this node's deletions in a store.
+    """
+
+    def __init__(self, anti_entropy: AntiEntropy, state: Callable[[], ControlState], is_current: Callable[[], bool]) -> None:
+        self.stored_until: Callable[[Store], int] = lambda store: 0
+        self._anti_entropy = anti_entropy
+        self._replicator = anti_entropy.replicator
+        self._state = state
+        self._is_current = is_current
+        self._stored: dict[tuple[int, str], int] = {}  # `report` of each primary in this ring version, by member and store
+        self._replicator.ring.changed.subscribe(lambda old, new: self._stored.clear())
+
+    def report(self, store: Store) -> int:
+        """Return the stamp up to which the storage tier needs no tombstones of this node's slots; 0 without a tier."""
+        return 0 if store.backing is None else max(0, min(self.stored_until(store), self._aged(TOMBSTONE_SETTLE_SECONDS)))
+
+    def note_stored(self, node_id: int, name: str, stamp: int, version: int | None) -> None:
+        """Take a member's `report` for a ring version. A replica needs the tombstones if it takes over before the tier has them."""
+        if stamp and version == self._replicator.ring.view.version and name in self._anti_entropy.keyspace.stores:
+            self._stored[node_id, name] = stamp
+
+    def maintain(self) -> None:
+        """Let the stores drop the tombstones that are no longer needed. Call it several times per second."""
+        keyspace, ring = self._anti_entropy.keyspace, self._replicator.ring.view
+        is_in_sync = self._is_current() and ring.own_id in ring.live and not self._anti_entropy.jobs
+        may_forget = keyspace.alone or (is_in_sync and self._state().feature_level >= WAITING_SLOTS_LEVEL)
+        for name, store in keyspace.stores.items():
+            store.forgets_until = self._limit_of(store) if store.tombstones and may_forget and name not in ring.waits else 0
+
+    def _limit_of(self, store: Store) -> int:
+        expired = self._aged(store.tombstone_ttl_ms / 1000)
+        if store.conflict_resolver is not None:
+            return expired
+        if store.backing is None:
+            return self._aged(TOMBSTONE_SETTLE_SECONDS)
+        view, count = self._replicator.ring.view.of(store.name), self._replicator.replicas_of(store)
+        others = view.by_primary(view.slots_of(count), count).keys() - {view.own_id}
+        return max(expired, min([self.report(store), *(self._stored.get((node_id, store.name), 0) for node_id in others)]))
+
+    def _aged(self, seconds: float) -> int:
+        return make_stamp(max(0, int((self._anti_entropy.wall() - seconds) * 1000)), 0)
