@@ -25,13 +25,13 @@ from hypercache.net.reactor.epoll import epoll_reactor
 from hypercache.net.tracing import Tracer
 from hypercache.persistence.identity import Identity
 from hypercache.plugin_loader import Plugins
-from hypercache.replication.service import Replication
 from hypercache.roles.process.tuning import tune_garbage_collection
 from hypercache.roles.wiring.cluster_port import ClusterPort
 from hypercache.store import Keyspace
 from hypercache.wire import SCHEMA
 from hypercache.wire.extension import request_head
 from hypercache.wire.messages import DONE, ReplicateData
+from tests.harness.full_mesh import replication_without_control_plane
 
 if TYPE_CHECKING:
     from hypercache.config import Settings
@@ -51,7 +51,7 @@ def _cluster_port(settings: Settings) -> ClusterPort:
     identity = Identity(Path(settings.node.data_dir), rng, node_id=settings.node.id, expected_cluster=settings.cluster.id)
     keyspace = Keyspace(origin=identity.node_id, rng=rng)
     keyspace.advance(int(time.time() * 1000))
-    replication = Replication(
+    replication = replication_without_control_plane(
         keyspace,
         identity.node_id,
         msgspec.structs.replace(settings.replication, outbox=1000, window=500),

@@ -1,6 +1,5 @@
 """Assembles replication: change dispatch, the stream of units, commits, takeover, catch-up and repair."""
 
-from functools import partial
 from typing import TYPE_CHECKING
 
 from hypercache.changes.apply import RETRY_LATER
@@ -14,7 +13,6 @@ from hypercache.replication._memory.caches import FullCaches
 from hypercache.replication._memory.primary import FullReplicas
 from hypercache.replication._memory.replica import MemoryReporter
 from hypercache.replication.commits import Committer, Timeouts
-from hypercache.replication.full_mesh import FullMesh, standalone_state
 from hypercache.replication.lease_confirmation import LeaseConfirmation
 from hypercache.replication.stream.batched_acks import BatchedAcks, handle_batched_acks
 from hypercache.replication.stream.epochs import Epochs
@@ -73,10 +71,11 @@ class Replication:
 
     Args:
         max_frame: the largest payload to send, in bytes.
-        ring: the slot assignment; None without a control plane, where every node holds all slots.
+        ring: the slot assignment.
         tracer: tracks which changes are traced; None if tracing is off.
         boot: this node's boot number.
-        state: returns the applied cluster state; None without a control plane.
+        boot_of: returns a member's boot number in the ring.
+        state: returns the applied cluster state.
         failover_after: this node's ``cluster.failover_after``, in seconds.
         commit_timeout: for how long output waits for a commit, in seconds.
         sync: as in `ReplicateHandler`.
@@ -109,18 +108,16 @@ class Replication:
         max_frame: int,
         clock: IReactorTime,
         wall: Callable[[], float],
-        ring: Ring | None = None,
+        ring: Ring,
+        state: Callable[[], ControlState],
+        boot: int,
+        boot_of: Callable[[int], int | None],
         tracer: Tracer | None = None,
-        boot_of: Callable[[int], int | None] = lambda _: None,
         changes: Changes | None = None,
-        boot: int = 0,
-        state: Callable[[], ControlState] | None = None,
         failover_after: float = FAILOVER_AFTER_SECONDS,
         commit_timeout: float = FORWARD_TIMEOUT_SECONDS,
         sync: Sync | None = None,
     ) -> None:
-        if state is None:
-            state, boot_of = partial(standalone_state, own_id, boot), {own_id: boot}.get
         self.is_former_self: Callable[[], bool] = bool
         self._settings = settings
         self._timeouts = Timeouts(settings.lease, failover_after, commit_timeout)
@@ -131,7 +128,7 @@ class Replication:
         self._keyspace = keyspace
         self._clock = clock
         self.changes = changes or Changes(keyspace, clock)
-        self._add_stream(own_id, ring, max_frame, tracer)
+        self._add_stream(ring, max_frame, tracer)
         self.committer = Committer(keyspace, self.replicator, self._timeouts, clock=clock, boot_of=boot_of)
         self._lease_confirmation = LeaseConfirmation(self.replicator, self.committer, settings.lease, clock)
         self.dropped_stores = DroppedStores(self.replicator, self.committer, self.inbound, state)
@@ -149,22 +146,20 @@ class Replication:
             return own
         return Timeouts(max(own.lease, member.lease_ms / 1000), max(own.failover_after, member.failover_ms / 1000), own.commit)
 
-    def _add_stream(self, own_id: int, ring: Ring | None, max_frame: int, tracer: Tracer | None) -> None:
-        keyspace, settings, full_mesh = self._keyspace, self._settings, FullMesh(own_id)
+    def _add_stream(self, ring: Ring, max_frame: int, tracer: Tracer | None) -> None:
+        keyspace, settings = self._keyspace, self._settings
         self.inbound: InboundStreams = InboundStreams()
         self.replicator: RingReplicator = RingReplicator(
             keyspace,
             self.changes,
-            ring or full_mesh,
+            ring,
             clock=self._clock,
             wall=self._wall,
             limits=FeedLimits(max_frame, settings.window, settings.window_bytes, settings.outbox),
-            replicas=settings.replicas if ring is not None else 0,
+            replicas=settings.replicas,
             skew_max_ms=int(settings.clock_skew_max * 1000),
             tracer=tracer,
         )
-        if ring is None:
-            self.replicator.met.subscribe(full_mesh.met)
         self.replicator.unlinked.subscribe(self.inbound.link_lost)
 
     def _add_takeover(self) -> None:

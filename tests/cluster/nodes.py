@@ -21,6 +21,7 @@ from hypercache.testing.cluster.world import SHARDED
 from hypercache.wire import NodeType
 from tests.cluster.environment import AnnouncingPort, NetworkEnvironment
 from tests.cluster.local_writes import set_locally
+from tests.harness.full_mesh import replication_without_control_plane
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -183,7 +184,7 @@ class Replica(Peer):
         node_id = self.identity.node_id
         self.keyspace = Keyspace(origin=node_id, rng=env.rng, maxmemory=self._maxmemory)
         self.keyspace.advance(self.now_ms())
-        self.replication = Replication(
+        self.replication = replication_without_control_plane(
             self.keyspace,
             node_id,
             env.settings.replication,

@@ -102,8 +102,7 @@ class RingReplicator(Sink):
 
     Attributes:
         traced: the changed keys that have a trace.
-        met: called with a member's id when it connects, before anything is sent to it.
-        linked: called next, with its link.
+        linked: called with a member's link when it connects, before anything is sent to it.
         unlinked: called with a member's link when it is lost.
         refused_as_closed: called with the id of a member that has closed the epoch of this node's units.
         epoch: the oldest ring version in which this node may have made a change that is queued.
@@ -135,7 +134,6 @@ class RingReplicator(Sink):
     ) -> None:
         self.ring = ring
         self.tracer = tracer
-        self.met: Listeners[[int]] = Listeners()
         self.linked: Listeners[[PeerLink]] = Listeners()
         self.unlinked: Listeners[[PeerLink]] = Listeners()
         self.refused_as_closed: Listeners[[int]] = Listeners()
@@ -258,7 +256,6 @@ class RingReplicator(Sink):
             base_feed.start_copy((lambda name: view.of(name).owned) if view.other_nodes() else None)
             self.poke()
             return
-        self.met(link.node_id)
         self.linked(link)
         if link.node_id in self._peers and not self._peers[link.node_id].feed.extended:
             del self._peers[link.node_id]

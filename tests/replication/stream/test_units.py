@@ -1,6 +1,7 @@
 """Atomic replication: a replica applies all changes of a transaction, or none (consistency.md, rule 20)."""
 
 import random
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -8,7 +9,7 @@ from twisted.internet.defer import ensureDeferred
 
 from hypercache.limits import DELTA_VALUE_MIN_BYTES, DRAIN_SECONDS
 from hypercache.raft_stores.command_replay import Replayer
-from hypercache.replication._limits import HANDOVER_MAX_SECONDS
+from hypercache.replication._limits import TAKEOVER_SILENCE_SECONDS
 from hypercache.replication.stream.inbound import InboundStream, InboundStreams
 from hypercache.roles.process.step_down import deliver_bulk
 from tests.core.handing_over import receive_frames_in_python
@@ -58,11 +59,7 @@ class Pair(ReplicaRing):
         self.quiet()
         assert self.state_of(self.reader) == self.states[-1]
         assert all(self.reader.contents(name) == self.writer.contents(name) for name in self.writer.keyspace.stores)
-        assert (self.halves, self.feed.fallbacks) == (0, 0)
-
-    @property
-    def is_torn(self) -> bool:
-        return not self.reader.replication.is_consistent_with(self.writer.identity.node_id)
+        assert (self.halves, self.feed.overflowed) == (0, False)
 
 
 def append(store: Store, key: bytes) -> None:
@@ -148,22 +145,21 @@ def test_a_replica_beyond_its_reserve_applies_nothing_until_a_unit_frees_memory(
     pair.commit()
     net.run(4)
     assert set(pair.reader.contents()) == {b"first"}
-    assert not pair.is_torn
     pair.store().delete(b"first")
     pair.commit()
     pair.assert_atomic()
 
 
-def test_a_store_that_the_replica_refuses_does_not_block_the_others_for_long(net: Network) -> None:
+def test_a_unit_with_a_store_that_the_replica_refuses_is_retried_as_a_whole(net: Network) -> None:
     pair = Pair(net)
     pair.reader.keyspace.undefined["db1"] = pair.reader.store("db1")
     pair.store("db1").put(b"refused", b"v")
     pair.store().put(b"k", b"v")
-    net.until(lambda: pair.reader.contents(), 5)
-    assert pair.is_torn
+    pair.commit()
+    net.run(2)
+    assert not pair.reader.contents()
     del pair.reader.keyspace.undefined["db1"]
-    net.until(lambda: not pair.is_torn)
-    assert pair.reader.contents("db1")
+    pair.assert_atomic()
 
 
 def test_nothing_of_a_suspended_script_is_sent_even_for_keys_queued_before_it(net: Network) -> None:
@@ -182,14 +178,7 @@ def test_nothing_of_a_suspended_script_is_sent_even_for_keys_queued_before_it(ne
     pair.assert_atomic()
 
 
-@pytest.fixture
-def small_units(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("hypercache.replication.stream.unit_feed.UNIT_MAX_BYTES", 3 * len(LARGE))
-    monkeypatch.setattr("hypercache.replication.stream.unit_feed.UNIT_PARTS_MAX_COUNT", 5)
-
-
 @pytest.mark.medium
-@pytest.mark.usefixtures("small_units")
 @pytest.mark.parametrize("reset", [False, True])
 @pytest.mark.parametrize(("count", "value"), [(40, LARGE), (400, bytes(400))], ids=["large values", "many keys"])
 def test_transactions_beyond_all_limits_are_atomic(net: Network, count: int, value: bytes, reset: bool) -> None:
@@ -210,7 +199,7 @@ def test_transactions_beyond_all_limits_are_atomic(net: Network, count: int, val
 def test_many_missed_keys_are_one_unit_only_for_a_replica_in_sync(
     net: Network, monkeypatch: pytest.MonkeyPatch, is_in_sync: bool
 ) -> None:
-    monkeypatch.setattr("hypercache.replication.stream.unit_feed.UNIT_KEYS_MAX_COUNT", 10)
+    monkeypatch.setattr("hypercache.replication.stream.unit_feed.PARTIAL_UNIT_KEYS_COUNT", 10)
     pair = Pair(net)
     pair.away(pair.reader)
     if not is_in_sync:
@@ -220,7 +209,7 @@ def test_many_missed_keys_are_one_unit_only_for_a_replica_in_sync(
     pair.commit()
     pair.back()
     pair.quiet()
-    assert (pair.state_of(pair.reader), pair.feed.fallbacks) == (pair.states[-1], 0 if is_in_sync else 1)
+    assert (pair.state_of(pair.reader), bool(pair.halves)) == (pair.states[-1], not is_in_sync)
 
 
 def test_the_outbox_of_a_replica_that_is_in_sync_is_still_limited(net: Network) -> None:
@@ -231,8 +220,7 @@ def test_the_outbox_of_a_replica_that_is_in_sync_is_still_limited(net: Network) 
             pair.store().put(b"%d:%d" % (prefix, number), b"v")
         pair.commit()
         # The first transaction is in transit, and each other one counts as 1/16 of the limit.
-        assert pair.feed.fallbacks == (prefix > 16)
-    assert pair.feed.fallbacks == 1
+        assert pair.feed.overflowed == (prefix > 16)
 
 
 def test_the_parts_of_an_abandoned_unit_are_dropped() -> None:
@@ -245,7 +233,7 @@ def test_the_parts_of_an_abandoned_unit_are_dropped() -> None:
     assert len(stream._parts) == 3
     stream.stage(15, part)
     assert list(stream._parts) == [15]
-    streams.link_lost(1)
+    streams.link_lost(SimpleNamespace(node_id=1))
     assert not stream._parts
 
 
@@ -275,28 +263,12 @@ def test_a_stop_waits_for_large_changes_in_transit(net: Network) -> None:
     assert len(pair.reader.contents()) == count
 
 
-@pytest.mark.usefixtures("small_units")
-@pytest.mark.parametrize("cause", ["size", "overflow"])
-def test_a_replica_that_is_catching_up_is_not_in_sync_while_changes_arrive_singly(net: Network, cause: str) -> None:
-    pair = Pair(net, outbox=1000 if cause == "size" else 4, replication={"window_bytes": len(LARGE)})
-    pair.ring.become(pair.nodes, syncing=[pair.reader], only=[pair.writer], again=True)
-    for number in range(8):
-        pair.store().put(b"%d" % number, LARGE)
-    while len(pair.reader.contents()) < 8:
-        assert pair.is_torn or not pair.reader.contents()
-        assert pair.feed.is_behind or not pair.reader.contents()
-        assert net.clock.seconds() < 10
-        net.clock.advance(0.001)
-    net.until(lambda: not pair.is_torn, 1)
-    assert pair.feed.fallbacks == 1
-
-
-def test_a_handover_waits_for_large_changes_in_transit(net: Network) -> None:
+def test_a_takeover_waits_for_large_changes_in_transit(net: Network) -> None:
     pair = Pair(net, replication={"window_bytes": len(LARGE)})
-    count = 2 * int(HANDOVER_MAX_SECONDS)
+    count = 2 * int(TAKEOVER_SILENCE_SECONDS)
     trickle(pair, count)
     pair.ring.become(pair.nodes, syncing=[pair.writer])
-    handover = pair.reader.replication.handover
-    assert handover.waiting is not None
-    net.until(lambda: handover.waiting is None, 30)
-    assert (len(pair.reader.contents()), handover.given_up, pair.halves) == (count, 0, 0)
+    slots = pair.reader.replication.slots
+    assert slots.pending
+    net.until(lambda: not slots.pending, 30)
+    assert (len(pair.reader.contents()), slots.given_up, pair.halves) == (count, 0, 0)

@@ -13,10 +13,10 @@ from hypercache.config import TLSSettings, load_settings
 from hypercache.net.auth.keyfile import add_key
 from hypercache.net.tracing import Tracer
 from hypercache.persistence.identity import Identity
-from hypercache.replication.service import Replication
 from hypercache.roles.wiring.cluster_port import ClusterPort
 from hypercache.store import Keyspace
 from tests.cluster.local_writes import set_locally
+from tests.harness.full_mesh import replication_without_control_plane
 from tests.net.auth.handshakes import key
 from tests.net.peers.secured.messages import probe_plugins
 from tests.net.sockets import until
@@ -88,7 +88,7 @@ class LinkedNode:
         self.identity = Identity(directory, rng, node_id=node_id, expected_cluster=settings.cluster.id)
         self.keyspace = Keyspace(origin=node_id, rng=rng)
         self.keyspace.advance(int(wall() * 1000))
-        self.replication = Replication(
+        self.replication = replication_without_control_plane(
             self.keyspace,
             node_id,
             # Tests count messages, so background repair is effectively disabled.

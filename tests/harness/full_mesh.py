@@ -1,9 +1,12 @@
-"""Ring for nodes without a control plane: every node seen so far holds all slots."""
+"""Replication for nodes without a control plane, by default in a ring in which every node seen so far holds all slots."""
+
+import msgspec
 
 from hypercache.cluster_state.state import ControlState, Member
 from hypercache.limits import VNODES_COUNT
 from hypercache.listeners import Listeners
 from hypercache.releases import FEATURE_LEVEL
+from hypercache.replication.service import Replication
 from hypercache.ring import RingMember, SlotTable, View
 
 
@@ -33,6 +36,13 @@ class FullMesh:
         return View(SlotTable.of(members, len(members)), self._own_id, self._nodes)
 
 
-def standalone_state(own_id: int, boot: int) -> ControlState:
-    """Return the cluster state of a node without a control plane. It records only this boot."""
-    return ControlState(members={own_id: Member(own_id, "", boot=boot)}, feature_level=FEATURE_LEVEL)
+def replication_without_control_plane(keyspace, own_id, settings, *, ring=None, **options) -> Replication:
+    """Return a node's replication, by ``ring`` or else in a full mesh. Its cluster state records only this boot."""
+    state = ControlState(members={own_id: Member(own_id, "", boot=0)}, feature_level=FEATURE_LEVEL)
+    options |= {"state": lambda: state, "boot": 0, "boot_of": {own_id: 0}.get}
+    if ring is not None:
+        return Replication(keyspace, own_id, settings, ring=ring, **options)
+    mesh = FullMesh(own_id)
+    replication = Replication(keyspace, own_id, msgspec.structs.replace(settings, replicas=0), ring=mesh, **options)
+    replication.replicator.linked.subscribe(lambda link: mesh.met(link.node_id))
+    return replication
