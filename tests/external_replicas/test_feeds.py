@@ -1,6 +1,7 @@
 """The feeds never skip or repeat a change silently, and what they cost a node is limited."""
 
 import pytest
+from twisted.internet.defer import succeed
 
 from hypercache.changes.apply import Applier
 from hypercache.cluster_state.commands import MemberLevel, SetMemberState, SetWeight, proposal
@@ -13,6 +14,7 @@ from hypercache.external_replicas.outbound.messages import Commit, Move, Section
 from hypercache.external_replicas.stream import ReplicationStream
 from hypercache.limits import MIB
 from hypercache.replication.sync.catch_up import CatchUp
+from hypercache.replication.takeover.resignation import STILL_SENDING, Resignation
 from hypercache.replication.takeover.successor import Successor
 from hypercache.slots import numbered, slot_of
 from tests.external_replicas.simulated import SimulatedReplica, assert_equal, following, report, reports, sharded
@@ -30,6 +32,11 @@ def primary_of(cluster, key, number=1):
 
 def store_of(cluster, number):
     return cluster.node(number).keyspace.stores["default"]
+
+
+def delay_resignations(monkeypatch):
+    """Make the new primaries ask again until the patch is undone."""
+    monkeypatch.setattr(Resignation, "respond", lambda *_: succeed(STILL_SENDING))
 
 
 @pytest.mark.parametrize(
@@ -94,7 +101,7 @@ def test_node_that_learns_of_an_old_flush_during_its_handover_causes_no_full_cop
     cluster.stop(2)
     monkeypatch.setattr(Applier, "_apply_flush", lambda *_: None)
     monkeypatch.setattr(CatchUp, "_take_floor", lambda *_: None)
-    monkeypatch.setattr(Successor, "_on_resigned", lambda *_: False)
+    delay_resignations(monkeypatch)
     cluster.start(2)
     cluster.wait(lambda: primary_of(cluster, key) == primary_of(cluster, key, 2) == 2)
     assert not store_of(cluster, 2).floor
@@ -122,8 +129,7 @@ def test_key_that_the_old_primary_has_not_expired_is_deleted():
 def test_removed_node_stays_until_its_slots_are_claimed(monkeypatch):
     cluster = sharded(4)
     replica, host = following(cluster), cluster.world.hosts[4]
-    # The new primaries ask again after a while.
-    monkeypatch.setattr(Successor, "_on_resigned", lambda *_: False)
+    delay_resignations(monkeypatch)
     cluster.node(1).control.propose(proposal(SetMemberState(4, MemberState.LEAVING, "a test")))
     cluster.wait(lambda: not cluster.state.in_ring(4))
     cluster.run(0.5)
