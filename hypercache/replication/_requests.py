@@ -1,5 +1,6 @@
 """Requests to members that are valid in one ring version, and are repeated until they succeed."""
 
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.backoff import Backoff
@@ -64,6 +65,9 @@ class Requests:
         link, extension = self._replicator.link_to(node_id), in_version(self._replicator.ring.view.version)
         if link is None:
             retry()
+            return
+        if (translated := self._replicator.ask_old(link, request)) is not None:
+            translated.addErrback(lambda failure: failure.trap(HyperCacheError)).addCallback(partial(on_response, 0))
             return
         try:
             link.ask(request, on_response, timeout=link.factory.settings.bulk_timeout, extension=extension)

@@ -1,5 +1,6 @@
 """Assembles replication: change dispatch, the stream of units, commits, takeover, catch-up and repair."""
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 from hypercache.changes.apply import RETRY_LATER
@@ -14,6 +15,7 @@ from hypercache.replication._memory.primary import FullReplicas
 from hypercache.replication._memory.replica import MemoryReporter
 from hypercache.replication.commits import Committer, Timeouts
 from hypercache.replication.lease_confirmation import LeaseConfirmation
+from hypercache.replication.old_members import OldMembers
 from hypercache.replication.stream.batched_acks import BatchedAcks, handle_batched_acks
 from hypercache.replication.stream.epochs import Epochs
 from hypercache.replication.stream.feed import FeedLimits
@@ -53,6 +55,7 @@ from hypercache.wire.messages import (
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from twisted.internet.defer import Deferred
     from twisted.internet.interfaces import IReactorTime
 
     from hypercache.changes.apply import Applier
@@ -166,15 +169,15 @@ class Replication:
         """Build the components that follow the ring, in the order in which they must."""
         replicator, committer, clock, is_current = self.replicator, self.committer, self._clock, self.is_current
         self.epochs = Epochs(replicator.ring, self.inbound, self._state, is_current)
-        self._resignation = Resignation(replicator, committer, clock, is_current)
-        self.gave_up = self._resignation.gave_up
+        self.resignation = Resignation(replicator, committer, clock, is_current)
+        self.gave_up = self.resignation.gave_up
         self.slots = WaitingSlots(replicator.ring)
         self.successor = Successor(
             replicator, committer, self.epochs, self.slots, clock=clock, timeouts_of=self._timeouts_of, is_current=is_current
         )
         self.lost_writes = LostWrites(replicator.ring, self.epochs, self.slots, is_current)
         self.changed_primary: Listeners[[]] = Listeners()
-        self._resignation.ended.subscribe(self.changed_primary)
+        self.resignation.ended.subscribe(self.changed_primary)
         self.slots.changed.subscribe(committer.refresh)
         self.slots.served.subscribe(self.changed_primary)
 
@@ -185,8 +188,9 @@ class Replication:
         self.catch_up = CatchUp(
             self.anti_entropy, self.inbound, self.epochs, self.standings, state=self._state, is_current=self.is_current
         )
-        self._joining = Joining(keyspace, replicator, self.committer, self.epochs, clock=clock, is_source=self._is_source)
-        self._gate = Gate(keyspace, self.changes, self.epochs, self.catch_up, self.dropped_stores)
+        self._joining = Joining(keyspace, replicator, self.committer, self.epochs, clock=clock, is_source=self.is_source)
+        self.old_members = OldMembers(self, self._state)
+        self._gate = Gate(keyspace, self.changes, self.epochs, self.catch_up, self.dropped_stores, self.old_members)
         self.retention = TombstoneRetention(self.anti_entropy, self._state, self.is_current)
         self.former_slots = FormerSlots(self.anti_entropy, self._state, self.is_current)
         self.repair = Repair(
@@ -215,6 +219,10 @@ class Replication:
             self.retention.note_stored(context.node_id, request.store, context.stamp, version(context))
             return respond(request, version(context))
 
+        def resign(context: PeerContext, request: HandoverLagRequest) -> Deferred[Message]:
+            response = self.resignation.respond(version(context) or 0)
+            return response.addCallback(partial(self.old_members.resignation_for, context.node_id))
+
         def name_tails(context: PeerContext, request: TailRequest) -> Message:
             max_bytes = context.link.carries(TailResponse.TYPE) // 2
             return tail_response(self.epochs, self.replicator.ring.view, request, version(context), max_bytes)
@@ -223,7 +231,7 @@ class Replication:
             ReplicateHandler(applier, outside, anti_entropy.arrived, acks, self.inbound, self._gate, self._sync),
             OneWayHandler(RecordsTaken, handle_batched_acks),
             SyncHandler(ConfirmLease, lambda context, _: self._lease_confirmation.respond(context.node_id, version(context))),
-            SyncHandler(HandoverLagRequest, lambda context, _: self._resignation.respond(version(context) or 0)),
+            SyncHandler(HandoverLagRequest, resign),
             SyncHandler(TailRequest, name_tails),
             SyncHandler(AwaitReplica, lambda context, request: self._joining.respond(context.node_id, request, version(context))),
             SyncHandler(DigestRequest, partial(compare, anti_entropy.compare_digests)),
@@ -232,6 +240,7 @@ class Replication:
             SyncHandler(PackedPull, lambda context, request: anti_entropy.serve_pull(context.node_id, request, version(context))),
             SyncHandler(PackedRecords, take),
             SyncHandler(MemoryReport, self._full_replicas.handle),
+            *self.old_members.handlers(),
         ]
 
     @property
@@ -239,7 +248,8 @@ class Replication:
         """Whether this node has yet to take over slots, or to resign from some."""
         return bool(self.slots.pending) or self.replicator.is_resigning
 
-    def _is_source(self) -> bool:
+    def is_source(self) -> bool:
+        """Return whether this node's copies are complete, so that members may take them."""
         return self.is_current() and not (self.is_changing_primary or self.catch_up.is_merging)
 
     def _may_repair(self) -> bool:
@@ -297,6 +307,7 @@ class Replication:
         self.committer.maintain()
         if self._state().feature_level >= COMMITS_LEVEL:
             self._lease_confirmation.maintain()
+        self.old_members.maintain()
         self.anti_entropy.update_pace()
         for replies in (self.replicator.begun.replies, *(each.replies for each in self.inbound.by_node.values())):
             replies.expire(self._clock.seconds())

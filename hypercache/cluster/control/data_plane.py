@@ -7,6 +7,7 @@ if TYPE_CHECKING:
 
     from hypercache.cluster.control.plan_reports import PlanStats
     from hypercache.cluster_state.commands import MemberLevel, ReportCopies, ReportKeys
+    from hypercache.cluster_state.state import Loss
 
 
 class DataPlane:
@@ -55,6 +56,10 @@ class DataPlane:
     def data_since(self) -> int:
         """Return the first boot whose data this node has kept through all restarts; 0 for this boot."""
         return 0
+
+    def loss_findings(self) -> tuple[Loss, ...]:
+        """Return `MemberLevel.findings`, which only feature level 7 has."""
+        return ()
 
     def keys_report(self) -> ReportKeys | None:
         """Return the command that records the stores with their first keys, if there are any."""

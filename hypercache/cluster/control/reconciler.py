@@ -370,7 +370,8 @@ class Reconciler:
         if known.is_in_sync:
             self._indexing_since = None
         elif known.is_alive and self.is_in_sync() and not self._waits_for_indexes(state, known):
-            return MemberLevel(own.node_id, own.boot, data_since=self._data.data_since(), version=state.ring_version)
+            data_since, findings = self._data.data_since(), self._data.loss_findings()
+            return MemberLevel(own.node_id, own.boot, data_since=data_since, findings=findings, version=state.ring_version)
         if not known.may_be_primary:
             return None
         return self._data.keys_report()

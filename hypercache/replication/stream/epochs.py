@@ -49,14 +49,11 @@ class Epochs:
         self._is_current = is_current
         ring.changed.subscribe(self._ring_changed)
 
-    def refusal(self, link: PeerLink, epoch: int | None) -> ReplicateResponse | None:
+    def refusal(self, link: PeerLink, epoch: int) -> ReplicateResponse | None:
         """Return the refusal of a unit that builds on no other, or None after preparing the stream for it."""
         node_id, view = link.node_id, self._ring.view
         member, stream = self._state().members.get(node_id), self._inbound.of_member(node_id, link.boot)
         departure = self.departures.get(node_id) if node_id not in self.tails else None
-        if epoch is None:
-            # A node of 0.7.0 names none.
-            epoch = view.version if node_id in view.live else 0
         if not self._is_current() or epoch > view.version or (member is not None and member.boot != link.boot):
             return RETRY_LATER
         if departure is not None and (epoch >= departure.version or stream.boot != link.boot):

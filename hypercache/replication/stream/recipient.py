@@ -2,6 +2,8 @@
 
 from typing import TYPE_CHECKING
 
+from hypercache.replication.old_members import is_old
+
 if TYPE_CHECKING:
     from hypercache.replication.stream.replicator import RingReplicator
 
@@ -24,6 +26,10 @@ class Recipient:
         return greeting is not None and (
             self._node_id in self._replicator.ring.view.live or self._node_id in self._replicator.joining
         )
+
+    def is_old(self) -> bool:
+        """Return whether it runs 0.7.0, which knows no FORGET."""
+        return is_old(self._replicator.link_to(self._node_id))
 
     def on_closed(self) -> None:
         """Handle its refusal of a unit whose epoch it has closed."""

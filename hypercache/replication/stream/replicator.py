@@ -64,6 +64,7 @@ if TYPE_CHECKING:
     from hypercache.ring import Replicas
     from hypercache.store import Keyspace, Store
     from hypercache.store._relocation import Move, Swap
+    from hypercache.wire import Message
     from hypercache.wire.extension import Trace
 
     _Collected = tuple[Store, Mapping[bytes, Change], Mapping[bytes, Change]]
@@ -108,6 +109,7 @@ class RingReplicator(Sink):
         epoch: the oldest ring version in which this node may have made a change that is queued.
         is_resigning: whether it has lost slots whose last writes are neither committed nor given up.
         commit_position: returns the position up to which all awaited members have acknowledged their changes.
+        ask_old: returns the response to a request that `hypercache.replication.old_members` translates, otherwise None.
         remote_eviction: evicts on behalf of members that are out of memory.
         progress: waits for conditions on the feeds, and for the end of a suspended script.
         lost_ms: when a ring member last went down or returned from a restart, in Unix milliseconds; 0 for never.
@@ -140,6 +142,7 @@ class RingReplicator(Sink):
         self.epoch = ring.view.version
         self.is_resigning = False
         self.commit_position: Callable[[], int] = int
+        self.ask_old: Callable[[PeerLink, Message], Deferred[Any] | None] = lambda link, request: None
         self._keyspace = keyspace
         self.changes = changes
         self._clock = clock

@@ -354,6 +354,8 @@ class UnitFeed(Feed):
         floors = {name: stores[name].floor for name in self._floors if name in stores and stores[name].floor}
         unit, self._floors = OutgoingUnit(position, 0, self._pop_keys(), floors, deque()), {}
         unit.relocations, self._relocations = self._relocations, Relocations()
+        if self._overwritten and self.recipient.is_old():
+            self._overwritten = {}
         unit.overwritten, self._overwritten = {name: keys for name, keys in self._overwritten.items() if name in stores}, {}
         unit.begun = self._begun.encode(self.window.replies_sent, self.frame_bytes)
         unit.first = reserve(unit.max_requests + UNIT_GAP_COUNT)

@@ -42,7 +42,7 @@ class Standings:
     def __init__(self, keyspace: Keyspace, state: Callable[[], ControlState]) -> None:
         self._keyspace = keyspace
         self._state = state
-        self._files: StandingFiles | None = None
+        self.files: StandingFiles | None = None
         self._loaded = b""
         self._position = 0
         self._default = Rank()
@@ -51,7 +51,7 @@ class Standings:
     def load(self, files: StandingFiles) -> None:
         """Note the data that the stores have loaded."""
         stores = (self._keyspace.undefined | self._keyspace.stores).values()
-        self._files, self._loaded = files, files.saved_copies()
+        self.files, self._loaded = files, files.saved_copies()
         self._position = hlc_of(max((store.stamp for store in stores), default=0))
         if self._loaded or any(store.nonempty_slots() for store in stores):
             self._default = Rank(Claim.UNDATED)
@@ -101,11 +101,11 @@ class Standings:
     def save(self) -> None:
         """Save the standings. Below feature level 8, the files must stay readable for 0.7.0."""
         state = self._state()
-        if self._files is not None and state.feature_level >= WAITING_SLOTS_LEVEL:
+        if self.files is not None and state.feature_level >= WAITING_SLOTS_LEVEL:
             exceptions = {
                 name: [(rank, to_bitmap(slots)) for rank, slots in ranks.items()] for name, ranks in self._exceptions.items()
             }
-            self._files.save_copies(msgspec.msgpack.encode((state.lineage_id, self._default, exceptions)))
+            self.files.save_copies(msgspec.msgpack.encode((state.lineage_id, self._default, exceptions)))
 
     def _adopt_loaded(self, version: int) -> None:
         """Use the saved standings, unless their epochs are those of another cluster, or of one that was restored since."""

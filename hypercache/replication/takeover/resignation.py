@@ -52,7 +52,7 @@ class Resignation:
         self._clock = clock
         self._is_current = is_current
         self._attempt = object()  # replaced when a commit that is awaited no longer counts
-        self._has_sent_all = False  # whether this boot has been in sync, and has given up no write since
+        self.has_sent_all = False  # whether this boot has been in sync, and has given up no write since
         replicator.ring.changed.subscribe(self._ring_changed)
         replicator.refused_as_closed.subscribe(self._on_obstacle)
         committer.stuck.subscribe(self._on_obstacle)
@@ -69,14 +69,14 @@ class Resignation:
             if not has_ring():
                 response.callback(NOT_YET)
             else:
-                response.callback(STILL_SENDING if replicator.is_resigning else HandoverLagResponse(self._has_sent_all, b"", b""))
+                response.callback(STILL_SENDING if replicator.is_resigning else HandoverLagResponse(self.has_sent_all, b"", b""))
 
         replicator.progress.wait(lambda: has_ring() and not replicator.is_resigning, respond, _RESPONSE_SECONDS)
         return response
 
     def _ring_changed(self, old: View, new: View) -> None:
         replicator, own = self._replicator, new.own_id
-        self._has_sent_all |= own in new.live and self._is_current()
+        self.has_sent_all |= own in new.live and self._is_current()
         led = replicator.led_slots(new)
         has_lost = own in old.live - new.live or any(without(slots, led[name]) for name, slots in replicator.led_slots(old).items())
         if not (has_lost or replicator.is_resigning):
@@ -124,7 +124,7 @@ class Resignation:
     def _give_up(self) -> None:
         replicator = self._replicator
         self._attempt = attempt = object()
-        self._has_sent_all = False
+        self.has_sent_all = False
         self._committer.discard()
         self.gave_up()
 

@@ -16,7 +16,7 @@ from hypercache.cluster.serving.probes import Probes
 from hypercache.cluster_state.machine import ControlMachine
 from hypercache.cluster_state.plans import target_of
 from hypercache.cluster_state.sharding import affects_sharding
-from hypercache.cluster_state.state import ControlState
+from hypercache.cluster_state.state import ControlState, Loss
 from hypercache.persistence.identity import Identity
 from hypercache.raft_stores.command_replay import Replayer
 from hypercache.replication.clock_skew import ClockSkewMonitor
@@ -103,7 +103,7 @@ class ShardingWiring(DataPlane):
         skew_max_ms = int(settings.replication.clock_skew_max * 1000)
         self.clock_skew = ClockSkewMonitor(keyspace, self.ring, wall=wall, skew_max_ms=skew_max_ms, steady=reactor.seconds)
         keyspace.adjust_time = self.clock_skew.adjusted
-        self.ring.changing.subscribe(self.clock_skew.ring_changed)
+        self.ring.changing.subscribe(self.clock_skew.ring_changed, self.replication.old_members.expire_due_keys)
         self.replication.lost_writes.running_again.subscribe(lambda node_id: self.clock_skew.overtake())
         gate_slots(self.serving, self.handover)
         self.losses = LossMonitor(
@@ -252,6 +252,10 @@ class ShardingWiring(DataPlane):
     def data_since(self) -> int:
         """Return the first boot whose data this node has kept through all restarts; 0 for this boot."""
         return 0 if self._local_log is None else self._local_log.data_since()
+
+    def loss_findings(self) -> tuple[Loss, ...]:
+        """Return `MemberLevel.findings`, which only feature level 7 has."""
+        return self.replication.old_members.findings(self.data_since() or self._identity.boot)
 
     def keys_report(self) -> ReportKeys | None:
         """Return the command that records the stores with their first keys, if there are any."""
