@@ -253,7 +253,7 @@ class Replication:
         return self.is_current() and not (self.is_changing_primary or self.catch_up.is_merging)
 
     def _may_repair(self) -> bool:
-        return self._is_source() and self._state().feature_level >= COMMITS_LEVEL
+        return self.is_source() and self._state().feature_level >= COMMITS_LEVEL
 
     def join(self) -> bool:
         """Return whether this node may be marked as in sync, or a plan may end (`CatchUp.join`)."""
