@@ -488,16 +488,39 @@ def test_a_flush_reaches_the_tier_only_when_it_is_committed(sharding: str, is_re
 @pytest.mark.parametrize("command", [["FLUSHDB"], ["DEL", "k"]])
 @pytest.mark.parametrize("keeps_queue", [False, True])
 def test_the_successor_sends_a_committed_removal_that_the_tier_lacks(command: list[str], keeps_queue: bool) -> None:
-    cluster, _ = with_confirmed(b"k", "cluster.sharding=off", "replication.repair_interval=2")
+    cluster, _ = with_confirmed(b"k", "cluster.sharding=off")
     old = primary_of(cluster, b"k")
     cluster.partition([old], [cluster.storage.number])
     assert cluster.ask(old, *command) in (b"OK", 1)
-    cluster.run(8.0)
     cluster.kill(old, durable=keeps_queue)
     wait_until_down(cluster, old)
     if keeps_queue:
         cluster.start(old)
         recover(cluster)
+    cluster.drain()
+    assert cluster.stored(b"k") is None
+
+
+@pytest.mark.medium
+def test_replicas_drop_a_tombstone_that_the_tier_has(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("hypercache.replication.sync.retention.TOMBSTONE_SETTLE_SECONDS", 1)
+    cluster, _ = with_confirmed(b"k", "cluster.sharding=off", "replication.repair_interval=2")
+    assert cluster.ask(1, "DEL", "k") == 1
+    cluster.wait(lambda: not any(cluster.node(each).keyspace.stores["default"].tombstones for each in (1, 2, 3)))
+
+
+@pytest.mark.medium
+def test_a_successor_keeps_the_tombstones_of_slots_that_it_does_not_serve_yet(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("hypercache.replication.sync.retention.TOMBSTONE_SETTLE_SECONDS", 1)
+    monkeypatch.setattr("hypercache.replication.takeover.successor.LEASE_MARGIN", 20)
+    cluster, old = with_confirmed(b"k", "cluster.sharding=off")
+    cluster.partition([old], [cluster.storage.number])
+    assert cluster.ask(old, "DEL", "k") == 1
+    cluster.run(3.0)
+    cluster.kill(old)
+    wait_until_down(cluster, old)
+    assert cluster.serving() == []
+    cluster.wait(cluster.serving)
     cluster.drain()
     assert cluster.stored(b"k") is None
 

@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from hypercache.replication._local_log import LocalLog
     from hypercache.roles.wiring.cluster_port import ClusterPort
     from hypercache.roles.wiring.storage_tier import StorageTier
-    from hypercache.store import Keyspace
+    from hypercache.store import Keyspace, Store
 
 
 class ShardingWiring(DataPlane):
@@ -170,9 +170,13 @@ class ShardingWiring(DataPlane):
             tier.queue.solo = self.is_alone(new)
             tier.owned_changed()
 
+        def stored_until(store: Store) -> int:
+            # The backfill of a slot begins only when it is served.
+            return 0 if self.handover.waiting_of(store.name) else tier.stored_until(store)
+
         self.ring.changed.subscribe(moved)
         self.handover.changed.subscribe(tier.owned_changed)
-        self.replication.retention.stored_until = tier.stored_until
+        self.replication.retention.stored_until = stored_until
         moved(self.ring.view, self.ring.view)
 
     def suspects_changed(self, suspects: frozenset[int]) -> None:

@@ -133,7 +133,7 @@ class StorageTier:
         if self._started:
             self.warm_up.add(self.backfill.owned_changed())
 
-    def stored_until(self, store: Store) -> int | None:
+    def stored_until(self, store: Store) -> int:
         """Return the stamp up to which the storage tier has all of a store's deletions (`TombstoneRetention`)."""
         return self.queue.oldest_stamp() - 1 if self.backfill.progress.is_settled(store) else 0
 

@@ -166,7 +166,7 @@ class Backfill:
         for store in self._stores():
             now = bytes(store.owned) if store.owned is not None else _ALL
             before = self.progress.owned.get(store.name, _NONE)
-            if now == before:
+            if now == before and store.name in self.progress.owned:
                 continue
             self.progress.owned[store.name] = now
             changed = True
