@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from hypercache.remote.local_cluster import LocalCluster
     from hypercache.remote.messages import Part, Section, Unit
     from hypercache.replication.service import Replication
+    from hypercache.store import Store
 
 _VIEW_CHECK_SECONDS: Final = 0.02
 """A primary that must confirm its view checks this often whether it has."""
@@ -84,6 +85,8 @@ class Receiver:
         self._source = 0, 0, 0  # the pair, the epoch and `Remote.resumes`. Within those, the source's ring version only increases
         self._ring_version = 0  # the source's highest so far. A replaced primary has a lower one
         self._positions: dict[int, tuple[int, int]] = {}  # by source node: its session, and the last unit with a part for this node
+        self._inherited: dict[str, int] = {}  # by store, its stamp before the first part in the standby's ring version
+        cluster.ring.changed.subscribe(lambda old, new: self._inherited.clear())
         # With the time of arrival and the steps that decode large values. The senders' windows limit it.
         self._waiting: deque[tuple[Part, float, Iterator[None], Deferred[Any]]] = deque()
         self._task = Task(scheduler_of(cluster.clock), "standby", self._apply_waiting)
@@ -189,11 +192,14 @@ class Receiver:
     def _apply_section(self, section: Section, changes: list[Change], unit: Unit) -> Finding:
         finding, store = Finding(section.store), self._cluster.keyspace.stores.get(section.store)
         if store is not None:
-            floor = store.floor
+            floor, dropped = store.floor, self._latest_unknown_deletion(store)
             with store.relaying() as applied:
                 response = apply_unit(self._applier, changes, store.now_ms)
             if store.floor != floor:
                 self._replication.replicator.send_flush(store)
+            if dropped and (old := [key for key in applied if 0 < store.table.stamp_of(key) <= dropped]):
+                # The source may send a record again after it has discarded the key's deletion.
+                self._replication.replicator.overwrite(store.name, old)
             self._require(response)
             if len(applied) < sum(map(count_in_batch, section.batches)) + len(section.large):
                 note_conflicts(store, section, applied, finding)
@@ -201,6 +207,10 @@ class Receiver:
         if section.query is not None:
             answer_query(store, section.query, unit.cut_ms, finding)
         return finding
+
+    def _latest_unknown_deletion(self, store: Store) -> int:
+        """Return the stamp up to which a replica may have tombstones that this node has dropped, or has missed."""
+        return 0 if store.alone else max(store.latest_dropped_tombstone, self._inherited.setdefault(store.name, store.stamp))
 
     def _when_committed(self) -> Deferred[None]:
         """Fire when this node's changes so far are committed. Until then a takeover can discard them."""
