@@ -222,12 +222,13 @@ def test_evictions_for_a_replica_publish_their_events():
 
 @sharded_or_not
 def test_a_full_node_that_restarts_with_old_keys_catches_up_without_evictions_for_them(sharding):
-    cluster = limited("lru", sharding)
-    write(cluster, "old", 1100)
+    cluster = limited("lru", sharding, "replication.outbox=50")
+    write(cluster, "{t}old", 1100)
     cluster.kill(3, durable=True)
     cluster.run(2.0)
     assert cluster.ask(1, "DEL", *held(cluster)) > 500
-    written = write(cluster, "new", 450)
+    # In the same slot, the new keys arrive before the old ones are dropped.
+    written = write(cluster, "{t}new", 450)
     for store in 2 * [store_at(cluster, number) for number in (1, 2)]:
         store._tombstones.age_removals(store.now_ms, 0, expects_more=True)
     assert held(cluster) == written
