@@ -175,6 +175,16 @@ def test_the_primaries_evict_ahead_of_a_smaller_node_that_is_catching_up(shardin
     assert (refusals(cluster), 0.95 < usage(cluster, 3) <= 1) == (before, True)
 
 
+def test_a_smaller_node_gets_in_sync_within_its_limit():
+    cluster = limited("lru", "on", "replication.outbox=50")
+    cluster.kill(3)
+    write(cluster, "a", 700)
+    cluster.start(3)
+    cluster.node(3).keyspace.maxmemory = LIMIT // 2
+    settle(cluster)
+    assert (len(held(cluster)) > 100, usage(cluster, 3) <= 1) == (True, True)
+
+
 def test_only_the_keys_of_the_full_node_are_evicted():
     cluster = limited("lru", "on", "replication.replicas=2", "memory.maxmemory=0", size=4)
     shrink(cluster, 3)

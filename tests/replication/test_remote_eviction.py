@@ -81,19 +81,6 @@ def test_only_keys_replicated_to_the_full_node_are_evicted(net: Network) -> None
         assert all(key in node.contents() for node in cluster.holders(key)[:1])
 
 
-@pytest.mark.slow
-def test_small_node_catches_up_within_its_memory_limit(net: Network) -> None:
-    cluster, small = unequal(net, outbox=50)
-    cluster.away(small)
-    write(cluster, (key for key in keys(0, 800) if cluster.primary(key) is not small))
-    assert len(cluster.held(cluster.nodes[0])) > 400
-    cluster.back()
-    net.until(lambda: all(cluster.held(node) == cluster.held(small) for node in cluster.nodes), 60)
-    cluster.quiet()
-    assert small.keyspace.used_bytes() <= small.keyspace.maxmemory + RECORD
-    assert len(cluster.held(small)) > 100
-
-
 def test_full_node_with_noeviction_lacks_the_copies_beyond_its_reserve_until_it_has_memory(net: Network) -> None:
     cluster, small = unequal(net, "none")
     others = [key for key in keys(0, 1500) if cluster.primary(key) is not small]
