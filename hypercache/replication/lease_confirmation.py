@@ -10,20 +10,15 @@ the lease from the last traffic, which is the request at the earliest.
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from hypercache.errors import HyperCacheError
-from hypercache.replication._requests import NOT_YET, in_version
-from hypercache.replication.stream.feed import is_success
+from hypercache.replication._requests import NOT_YET, Requests
 from hypercache.wire.messages import DONE, ConfirmLease
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from twisted.internet.interfaces import IReactorTime
 
-    from hypercache.errors import RequestError
     from hypercache.replication.commits import Committer
     from hypercache.replication.stream.replicator import RingReplicator
-    from hypercache.wire import Extension, Message
+    from hypercache.wire import Message
 
 _ROUNDS_PER_LEASE: Final = 3
 
@@ -36,54 +31,40 @@ class LeaseConfirmation:
         self._committer = committer
         self._lease = lease
         self._clock = clock
-        self._is_running = False  # whether a round is under way or scheduled
+        self._requests: Requests | None = None  # those of the current rounds; None while the commits are not stuck
+        replicator.ring.changed.subscribe(lambda old, new: self._stop())
 
     # The primary
 
     def maintain(self) -> None:
-        """Begin the rounds of requests if the commits are stuck. They end with that, or at the first failure."""
-        if not self._is_running:
-            self._ask_all()
+        """Repeat the rounds of requests for as long as the commits are stuck."""
+        if not (self._committer.lessors and self._committer.is_stuck()):
+            self._stop()
+        elif self._requests is None:
+            self._requests = Requests(self._replicator, self._clock)
+            self._ask_all(self._requests)
 
-    def _ask_all(self) -> None:
-        missing = set(self._committer.lessors)
-        self._is_running = bool(missing) and self._committer.is_stuck()
-        if not self._is_running:
+    def _stop(self) -> None:
+        if self._requests is not None:
+            self._requests.cancel()
+            self._requests = None
+
+    def _ask_all(self, requests: Requests) -> None:
+        if requests is not self._requests:
             return
-        extend = self._committer.lease_extension()
-        extension = in_version(self._replicator.ring.view.version)
+        missing, extend = set(self._committer.lessors), self._committer.lease_extension()
+
+        def on_response(node_id: int, response: object) -> bool:
+            if response != DONE:
+                return False
+            missing.remove(node_id)
+            if not missing:
+                extend()
+                self._clock.callLater(self._lease / _ROUNDS_PER_LEASE, self._ask_all, requests)
+            return True
+
         for node_id in sorted(missing):
-            if not self._ask(node_id, extension, partial(self._on_response, missing, extend, node_id)):
-                self._fail(missing)
-                return
-
-    def _ask(self, node_id: int, extension: Extension, on_response: Callable[[int, Message | RequestError], None]) -> bool:
-        link = self._replicator.link_to(node_id)
-        if link is None:
-            return False
-        try:
-            link.ask(ConfirmLease(), on_response, timeout=self._lease, extension=extension)
-        except HyperCacheError:
-            return False
-        return True
-
-    def _on_response(
-        self, missing: set[int], extend: Callable[[], None], node_id: int, number: int, response: Message | RequestError
-    ) -> None:
-        if node_id not in missing:
-            return
-        if not is_success(response):
-            self._fail(missing)
-            return
-        missing.remove(node_id)
-        if not missing:
-            extend()
-            self._clock.callLater(self._lease / _ROUNDS_PER_LEASE, self._ask_all)
-
-    def _fail(self, missing: set[int]) -> None:
-        """End a round, and ignore its other responses."""
-        missing.clear()
-        self._is_running = False
+            requests.repeat(node_id, ConfirmLease(), partial(on_response, node_id))
 
     # The replica
 
