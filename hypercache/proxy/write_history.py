@@ -7,11 +7,10 @@ from hypercache.resp.client_writes import NO_POSITION
 from hypercache.wire import NodeType
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Hashable, Sequence
+    from collections.abc import Callable, Sequence
 
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.replication.ring_view import RingView
-    from hypercache.resp.wait.progress import Confirm
     from hypercache.ring import View
 
 
@@ -34,7 +33,7 @@ class ProxyWriteHistory(WriteHistory):
         """Return no position, because no write runs on a proxy."""
         return NO_POSITION
 
-    def has_received(self, store: Any, node_id: int, position: int) -> bool:
+    def has_received(self, node_id: int, position: int) -> bool:
         """Return False, because a proxy is no replica."""
         return False
 
@@ -42,15 +41,7 @@ class ProxyWriteHistory(WriteHistory):
         """Return True if no node is known to be in sync."""
         return not self._ring.view.live
 
-    def count(
-        self,
-        store: Any,
-        wanted: int,
-        seconds: float,
-        done: Callable[[int], None],
-        confirm: Confirm | None = None,
-        token: Hashable = None,
-    ) -> None:
+    def count(self, store: Any, wanted: int, seconds: float, done: Callable[[int], None]) -> None:
         """Report the highest possible count, because no write runs on a proxy."""
         done(self.max_replicas(store))
 

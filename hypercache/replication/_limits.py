@@ -4,9 +4,6 @@ from typing import Final
 
 from hypercache.limits import MIB
 
-# A node keeps the positions of a WAIT for its next query for this long, and for this many WAITs. Beyond that it captures new ones.
-WAIT_CAPTURE_SECONDS: Final = 10.0
-WAIT_CAPTURES_MAX_COUNT: Final = 4096
 # The failures that a node remembers. A repeated WAIT that needs an older one gets UNKNOWN.
 WAIT_FAILURES_MAX_COUNT: Final = 256
 # Remote eviction for a full replica: keys per event-loop iteration, and pending evictions per member and store.

@@ -124,8 +124,7 @@ class Committer:
 
     def after_commit(self, done: Callable[[bool], None]) -> None:
         """Call ``done`` with True once the changes so far are committed, in the stores of any level."""
-        self._replicator.queue_changes()
-        self.commits.hold(self._require(()), done)
+        self.commits.hold(self.commits.next_position(), done)
 
     def drop(self, node_id: int, reason: str) -> None:
         """Take a member out of sync, even if slots are then not served until it has caught up."""

@@ -259,11 +259,6 @@ class Replication:
         """Return whether this node may be marked as in sync, or a plan may end (`CatchUp.join`)."""
         return not self.is_changing_primary and self.catch_up.join()
 
-    def has_received(self, node_id: int, position: int) -> bool:
-        """Return whether this node is in sync, and has got a member's changes up to a position."""
-        view, stream = self.replicator.ring.view, self.inbound.by_node.get(node_id)
-        return view.own_id in view.live and stream is not None and stream.has_received(position)
-
     def stats(self) -> dict[str, str | int | float]:
         """Return the statistics for INFO and the admin port."""
         peers = self.replicator.peers.values()

@@ -48,6 +48,7 @@ class WriteHistory:
         self._voters = voters
         self._changed_ms = 0
         self._replaced_ms = 0  # when this node was last declared down or not in sync
+        self._replaced_version = 0  # the ring version of that
         self._failures: deque[tuple[int, NodeFailure]] = deque()
         self._forgotten_ms = 0  # the time of the last failure that was dropped from `_failures`
         # The primary of each unsharded store, and since when it has been.
@@ -72,6 +73,7 @@ class WriteHistory:
         """Record the primaries of the unsharded stores, and whether this node was replaced."""
         if view.own_id in failed_between(old, view):
             self.member_lost(view.own_id, old, now_ms)
+            self._replaced_version = view.version
         self._changed_ms = event_ms = self._next_event(now_ms)
         before, self._primaries = self._primaries, {}
         for name, each in view.stores.items():
@@ -91,6 +93,14 @@ class WriteHistory:
         forgotten = [_FORGOTTEN] if self._forgotten_ms > since_ms else []
         return forgotten + [failure for event_ms, failure in self._failures if event_ms > since_ms]
 
+    def ring_version(self) -> int:
+        """Return the version of this member's ring."""
+        return self._ring.view.version
+
+    def was_replaced_after(self, version: int) -> bool:
+        """Return whether this node has ceased to be in sync after a ring version, and so may have given up writes."""
+        return self._replaced_version > version
+
     def is_live(self, node_id: int) -> bool:
         """Return whether a node is up and in sync."""
         return node_id in self._ring.view.live
@@ -106,18 +116,26 @@ class WriteHistory:
 
     def may_have_lost(self, store: Any, since_ms: int) -> bool:
         """Return whether a node that ran writes to a store since a time may have been lost before it replicated them."""
-        lost = self.lost_ms > since_ms or self._replaced_ms > since_ms
-        return lost and self.sole_writer(store, since_ms) != self.own_id
+        if self.lost_ms <= since_ms and self._replaced_ms <= since_ms:
+            return False
+        writer = self.sole_writer(store, since_ms)
+        if writer in (OTHERS, self.own_id):
+            return writer == OTHERS
+        # While this node was not in sync, it may have missed a failure of the writer.
+        return any(each.node_id in (writer, self.own_id, OTHERS) for each in self.failures_since(since_ms))
 
     def max_replicas(self, store: Any) -> int:
         """Return the number of other nodes that hold each key of a store."""
         return max(0, min(self.copies_of(store), len(self._ring.view.table.members)) - 1)
 
+    def holders_of(self, store: Any) -> Sequence[int]:
+        """Return the nodes that hold keys of a store."""
+        view = self._ring.view.of(store.name)
+        return view.holders(0, self.copies_of(store)) if view.unsharded else [each.node_id for each in view.table.members]
+
     def replicas_in_sync(self, store: Any) -> int:
         """Return how many nodes besides the primary hold each key of a store and are in sync, at least."""
-        view = self._ring.view.of(store.name)
-        holders = view.holders(0, self.copies_of(store)) if view.unsharded else [each.node_id for each in view.table.members]
-        return max(0, self.max_replicas(store) - sum(not self.is_live(each) for each in holders))
+        return max(0, self.max_replicas(store) - sum(not self.is_live(each) for each in self.holders_of(store)))
 
     def guaranteed_replicas(self, store: Any) -> int | None:
         """Return how many other nodes are guaranteed to have each acknowledged write, or None if they must be counted."""

@@ -22,7 +22,8 @@ HOTKEYS_KEY_MAX_BYTES: Final = 1024
 
 # WAIT and transactions
 
-WAIT_REPEATED_RESPONSE_SECONDS: Final = 1.0
+# A repeated query of WAIT waits this long for the commit. It is less than the default of `cluster.forward_timeout`.
+WAIT_REPEATED_RESPONSE_SECONDS: Final = 4.0
 # The arguments of all commands between MULTI and EXEC, except for the largest command.
 TRANSACTION_MAX_BYTES: Final = 256 * MIB
 

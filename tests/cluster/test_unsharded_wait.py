@@ -42,6 +42,18 @@ def test_a_frozen_replica_does_not_delay_wait_at_the_other_replica(cluster):
     assert [client.ask("SET", "key", 1), client.ask("WAIT", 1, 400)] == [b"OK", 1]
 
 
+@pytest.mark.parametrize("is_forwarded", [False, True])
+@pytest.mark.parametrize(("timeout_ms", "count"), [(200, 0), (3000, 1)])
+def test_no_replica_counts_until_a_late_one_is_dropped(async_cluster, timeout_ms, count, is_forwarded):
+    cluster = async_cluster
+    (other, late), sharding = replicas(cluster), cluster.node(cluster.primary()).sharding
+    client = cluster.client(other if is_forwarded else cluster.primary())
+    cluster.extend_leases()
+    sharding.replication.replicator.feeds[late].window.max_count = 0
+    assert [client.ask("SET", "key", 1), client.ask("WAIT", 1, timeout_ms)] == [b"OK", count]
+    assert (late in sharding.ring.view.live) == (not count)
+
+
 @pytest.mark.medium
 def test_wait_does_not_confirm_the_write_of_a_primary_that_was_replaced_meanwhile(async_cluster):
     cluster = async_cluster

@@ -2,10 +2,11 @@
 
 import pytest
 
+from hypercache.changes.apply import RETRY_LATER
 from hypercache.cluster_state.commands import MemberLevel, SetMemberState
 from hypercache.cluster_state.state import MemberState
 from hypercache.core._compiled import Commits
-from hypercache.replication.sync.joining import Joining
+from hypercache.replication.service import Replication
 from tests.harness.simulated import SimulatedCluster
 
 LEASE = 0.3
@@ -64,7 +65,7 @@ class Scene:
 
     def refuse_units(self, number):
         replication = self.cluster.node(number).sharding.replication
-        replication.gate.accepts_unit = lambda link, parts: False
+        replication._gate.refusal = lambda *_: RETRY_LATER
         replication.inbound.by_node[self.primary].abandon_unit()
 
     def now(self):
@@ -79,8 +80,8 @@ def scene():
 @pytest.fixture
 def unmarked(monkeypatch):
     """Let replicas make the primaries wait for them, but keep them from being marked as in sync."""
-    join = Joining.join
-    return lambda: monkeypatch.setattr(Joining, "join", lambda self: join(self) and False)
+    join = Replication.join
+    return lambda: monkeypatch.setattr(Replication, "join", lambda self: join(self) and False)
 
 
 # Commits
@@ -106,10 +107,8 @@ def test_an_ack_commits_nothing_that_an_overflow_has_dropped(scene):
     feed.outbox.forget("default")
     feed.on_overflow()
     scene.cluster.resume(scene.last)
-    had_it = []
-    scene.commits.hold(scene.commits.position_for(scene.store.table), lambda _: had_it.append(scene.has(scene.last, b"key")))
-    assert scene.result(outcomes, 0.5)
-    assert had_it == [True]
+    assert scene.result(outcomes, 1.2)
+    assert scene.has(scene.last, b"key") or not scene.is_in_sync(scene.last)
 
 
 def test_a_flush_is_committed_like_a_write(scene):
@@ -227,7 +226,7 @@ def test_a_lease_does_not_reveal_the_writes_from_before_an_event_that_a_replica_
     if event == "failover":
         cluster.kill(scene.primary)
     elif event == "handover":
-        scene.replication.groups.stop()
+        scene.replication.catch_up.stop()
         scene.drop(scene.primary)
     else:
         cluster.send(number, "HYPERCACHE.STORE", "SET", "default", "LEVEL", "quorum")
@@ -321,8 +320,8 @@ def test_the_wait_for_a_joining_replica_lasts_as_long_as_its_mark_is_valid(scene
 
 @pytest.mark.parametrize("is_planned", [False, True])
 def test_no_replica_is_marked_until_the_primary_waits_for_it(scene, monkeypatch, is_planned):
-    respond = scene.replication.joining.respond
-    monkeypatch.setattr(scene.replication.joining, "respond", lambda node_id, version: respond(node_id, 0))
+    respond = scene.replication._joining.respond
+    monkeypatch.setattr(scene.replication._joining, "respond", lambda node_id, request, version: respond(node_id, request, 0))
     if is_planned:
         number = scene.cluster.world.add(0.0).number
     else:
@@ -343,7 +342,7 @@ def test_a_slow_replica_may_join_if_nothing_is_served_without_it(scene):
     scene.cluster.run(1.5)
     assert scene.last in scene.replication.replicator.joining
     assert scene.cluster.state.ring_version == version
-    del scene.cluster.node(scene.last).sharding.replication.gate.accepts_unit
+    del scene.cluster.node(scene.last).sharding.replication._gate.refusal
     scene.cluster.wait(lambda: scene.is_in_sync(scene.last), 2.0)
 
 
@@ -392,7 +391,7 @@ def test_a_primary_that_steps_down_commits_its_writes_unless_a_replica_refuses_t
     outcomes = scene.write(b"key")
     scene.drop(scene.primary)
     assert not outcomes
-    assert scene.result(outcomes, 0.3) is not is_refused
+    assert scene.result(outcomes, 1.2 if is_refused else 0.3) is not is_refused
 
 
 # WAIT

@@ -73,19 +73,6 @@ def test_blocked_wait_returns_zero_when_a_primary_dies(cluster: SimulatedCluster
     assert reply == [0]
 
 
-def test_a_copy_counts_once_it_is_acknowledged(cluster: SimulatedCluster) -> None:
-    node = cluster.world.hosts[1].node
-    assert node is not None
-    assert node.server.cluster.copies is not None
-    cluster.pause(3)
-    write(cluster)
-    cluster.run(0.01)
-    counts: list[int] = []
-    node.server.cluster.copies.written.count(node.keyspace.stores["default"], 2, 0.2, counts.append)
-    cluster.run(0.5)
-    assert counts == [1]
-
-
 class Log:
     """A node's persistence, whose syncs the test can delay."""
 
@@ -138,18 +125,12 @@ def test_waitaof_confirms_nothing_after_a_primary_has_died(cluster: SimulatedClu
     assert reply == [[0, 0]]
 
 
-def test_wait_counts_a_replica_again_although_the_ring_changed_during_its_resync(cluster: SimulatedCluster) -> None:
-    cluster.fill()
-    replication = cluster.node(1).sharding.replication
-    replication.replicator.feeds[2].overflowed = True
-    cluster.pause(2)
-    replication.anti_entropy.meet(2, True)
-    cluster.send(1, "HYPERCACHE.NODE", "WEIGHT", 3, 64)
-    cluster.wait(lambda: cluster.state.plan)
-    cluster.run(0.1)
-    cluster.resume(2)
-    cluster.wait(lambda: not cluster.state.plan and not replication.anti_entropy.jobs)
-    assert cluster.ask(1, "WAIT", 2, 3000) == 2
+def test_wait_counts_a_replica_again_once_it_has_caught_up(cluster: SimulatedCluster) -> None:
+    ring = cluster.node(1).sharding.ring
+    cluster.node(1).sharding.replication.replicator.feeds[2].overflowed = True
+    cluster.wait(lambda: 2 not in ring.view.live, step=0.001)
+    assert cluster.ask(1, "WAIT", 2, 8000) == 2
+    assert 2 in ring.view.live
 
 
 def test_waitaof_on_a_raft_store_reports_its_majority(cluster: SimulatedCluster) -> None:

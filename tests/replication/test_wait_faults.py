@@ -38,16 +38,16 @@ def test_wait_confirms_on_a_slow_link_while_others_write(primary, pipelined, win
 
 
 @pytest.mark.medium
-def test_wait_keeps_its_positions_while_a_replica_lags_for_longer_than_any_query():
+def test_wait_confirms_although_a_needed_replica_lags_for_longer_than_the_first_query():
     cluster = SimulatedCluster(3, "cluster.sharding=off", level="async")
     cluster.run(1.0)
     primary = cluster.primary()
     for round_trip in (0.4, 0.8, 1.2):
-        cluster.slow_down(round_trip, [primary], [primary % 3 + 1])
+        cluster.slow_down(round_trip, [primary], [number for number in (1, 2, 3) if number != primary])
         cluster.run(2.0)
     cluster.extend_leases()
     keep_writing(cluster, primary, "counter")
-    assert cluster.ask((primary + 1) % 3 + 1, "WAIT", 2, 8000) == 2
+    assert cluster.ask(primary, "WAIT", 2, 8000) == 2
 
 
 @pytest.mark.medium
@@ -65,6 +65,50 @@ def test_a_repeated_wait_confirms_each_kind_of_write_that_has_survived(kind, thr
     cluster.kill(3)
     cluster.run(5.0)
     assert [client.ask("WAIT", 1, 500) for _ in range(2)] == [0, 1]
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("entry", ["successor", "last", "proxy"])
+def test_a_repeated_wait_does_not_confirm_a_write_that_the_successor_has_overwritten(entry):
+    cluster = steady_cluster()
+    key = cluster.key_of(3)
+    _, successor, last = cluster.node(1).sharding.ring.view.holders(slot_of(key), 3)
+    client = cluster.client(cluster.add_proxy() if entry == "proxy" else {"successor": successor, "last": last}[entry])
+    cluster.extend_leases()
+    cluster.node(3).sharding.replication.replicator.feeds[successor].window.max_count = 0
+    assert client.ask("SET", key, "lost") == b"OK"
+    cluster.wait(lambda: cluster.node(last).keyspace.stores["default"].get(key) == b"lost")
+    cluster.kill(3)
+    cluster.run(5.0)
+    assert (client.ask("GET", key) != b"lost", client.ask("WAIT", 1, 500)) == (True, 0)
+    assert "may be lost" in str(client.ask("WAIT", 1, 500))
+
+
+@pytest.mark.medium
+def test_a_replaced_primary_confirms_nothing_to_a_member_with_an_older_ring():
+    cluster = steady_cluster()
+    client, ring = cluster.client(1), cluster.node(1).sharding.ring
+    written, version = cluster.node(1).server.cluster.copies.written, ring.view.version
+    cluster.pause(3)
+    cluster.wait(lambda: 3 not in ring.view.live)
+    cluster.resume(3)
+    cluster.wait(cluster.world.is_healthy)
+    cluster.run(1.0)
+    assert [client.ask("WAIT", 2, 500) for _ in range(2)] == [0, 2]
+    written.ring_version = lambda: version
+    assert client.ask("WAIT", 2, 500) == 0
+
+
+@pytest.mark.parametrize("sharding", ["on", "off"])
+def test_wait_in_a_quorum_store_does_not_count_by_the_old_ring_of_a_proxy(sharding):
+    cluster = SimulatedCluster(3, f"cluster.sharding={sharding}")
+    proxy = cluster.add_proxy()
+    client, written = cluster.client(proxy), cluster.proxy(proxy).server.cluster.copies.written
+    assert client.ask("WAIT", 2, 0) == 2
+    written.is_live = lambda node_id: True
+    cluster.kill(cluster.node(1).sharding.ring.view.of("default").holders(0, 3)[-1])
+    cluster.run(3.0)
+    assert [client.ask("SET", "key", 1), client.ask("WAIT", 2, 0)] == [b"OK", 1]
 
 
 def test_a_link_reports_positions_although_it_was_busy_for_its_first_writes(monkeypatch):

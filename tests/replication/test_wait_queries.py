@@ -40,9 +40,9 @@ def ask_all(cluster, client, *commands):
 
 @pytest.mark.medium
 @pytest.mark.parametrize("primary", [1, 2])
-def test_a_frozen_node_that_ran_none_of_the_writes_does_not_delay_a_pipelined_wait(cluster, primary):
+def test_a_pipelined_wait_confirms_nothing_while_a_frozen_replica_is_in_sync(cluster, primary):
     cluster.pause(3)
-    assert ask_all(cluster, cluster.client(1), ("SET", cluster.key_of(primary), 1), ("WAIT", 1, 500)) == [b"OK", 1]
+    assert ask_all(cluster, cluster.client(1), ("SET", cluster.key_of(primary), 1), ("WAIT", 1, 200)) == [b"OK", 0]
 
 
 def test_a_pipelined_wait_after_a_local_write_sends_no_query(cluster):
@@ -105,11 +105,10 @@ def test_a_later_wait_still_covers_a_write_that_an_earlier_one_did_not_confirm(c
     assert [client.ask("SET", cluster.key_of(3), 1), client.ask("WAIT", 1, 100)] == [b"OK", 0]
 
 
-def test_a_later_wait_for_more_replicas_covers_the_earlier_writes(cluster):
+def test_a_write_that_only_one_replica_has_is_not_confirmed(cluster):
     client = cluster.client(1)
     cluster.node(2).sharding.replication.replicator.feeds[3].window.max_count = 0
-    assert [client.ask("SET", cluster.key_of(2), 1), client.ask("WAIT", 1, 100)] == [b"OK", 1]
-    assert [client.ask("SET", cluster.key_of(3), 1), client.ask("WAIT", 2, 400)] == [b"OK", 1]
+    assert [client.ask("SET", cluster.key_of(2), 1), client.ask("WAIT", 1, 100)] == [b"OK", 0]
 
 
 @pytest.mark.medium
@@ -147,12 +146,10 @@ def test_a_pooled_wait_at_a_proxy_does_not_count_a_frozen_node(cluster):
 
 def test_counts_of_one_store_do_not_confirm_a_write_to_another(cluster):
     client = cluster.client(1, 1)
+    withhold_from_replicas(cluster, 2)
     assert client.ask("SET", cluster.key_of(2), 1) == b"OK"
-    cluster.run(1.0)
-    cluster.node(2).sharding.replication.replicator.feeds[3].rejected["db1"] = {b"key"}
-    cluster.node(2).sharding.replication.replicator.feeds[3].resend_rejected = lambda store: None
-    assert [client.ask("SELECT", 0), client.ask("SET", cluster.key_of(1), 1), client.ask("WAIT", 2, 0)] == [b"OK", b"OK", 2]
-    assert [client.ask("SELECT", 1), client.ask("SET", cluster.key_of(1), 1), client.ask("WAIT", 2, 400)] == [b"OK", b"OK", 1]
+    commands = [("SET", cluster.key_of(1), 1), ("WAIT", 2, 300)]
+    assert ask_all(cluster, client, ("SELECT", 0), *commands, ("SELECT", 1), *commands)[-1] == 0
 
 
 def test_wait_asks_all_nodes_after_the_ring_has_changed(cluster):

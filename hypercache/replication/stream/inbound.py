@@ -95,7 +95,8 @@ class InboundStream:
         # The backlog: the changes after `_since`, unless they are committed. All replicas in sync have those up to `_settled`.
         self._entries: deque[_Entry] = deque()
         self._last_part = self._entries_bytes = self._since = self._settled = 0
-        # The changes from this position to `position` have all arrived; 0 for none. The same for earlier ranges.
+        # The changes after this position up to `position` have all arrived; 0 for none. The same for earlier ranges.
+        # A write that was given up may have got the position of the first unit.
         self._first = 0
         self._earlier: deque[range] = deque(maxlen=WAIT_INTERRUPTED_MAX_COUNT)
 
@@ -179,14 +180,14 @@ class InboundStream:
         since = self._since if self._since > self._settled else 0
         tail = Tail(max(self.position, self._settled), since, self._entries, self.is_torn, self.begun, self.replies)
         if self._first:
-            self._earlier.append(range(self._first, self.position + 1))
+            self._earlier.append(range(self._first + 1, self.position + 1))
         self._entries, self.replies, self.begun, self.is_torn = deque(), RecentReplies(), b"", False
         self.position = self.expected = self._first = self._entries_bytes = self._since = self._settled = 0
         return tail
 
     def has_received(self, position: int) -> bool:
         """Return whether the changes that a position covers have arrived in a unit."""
-        return 0 < self._first <= position <= self.position or any(position in each for each in self._earlier)
+        return 0 < self._first < position <= self.position or any(position in each for each in self._earlier)
 
     def forget_received(self) -> None:
         """Make `has_received` false for the closed streams, because this node is not in sync and may discard their changes."""

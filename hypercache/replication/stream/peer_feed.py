@@ -277,35 +277,3 @@ class PeerFeed:
         if stream is not None:
             stream.unregister_producer()
             stream.finish()
-
-
-class AckWatch:
-    """Tracks whether a member has acknowledged everything that was queued for it at one point in time.
-
-    With ``follows_position``, that point is now, and all changes must be queued. Otherwise it is when the queue is next empty.
-    """
-
-    __slots__ = ("_failures", "_in_flight", "_position", "peer")
-
-    def __init__(self, peer: PeerFeed, *, follows_position: bool = False) -> None:
-        self.peer = peer
-        self._in_flight: frozenset[int] | None = None
-        self._failures = 0
-        feed = peer.feed
-        # The unit that will have the queued changes. On a slow link the queue is never empty.
-        self._position = 0
-        if follows_position and feed.outbox.count and isinstance(feed, UnitFeed):
-            self._position = feed.queued_position
-
-    def is_in_sync(self) -> bool:
-        """Return True once it has."""
-        feed = self.peer.feed
-        if self._position and feed.window.last_confirmed >= self._position:
-            return True
-        if self._in_flight is None or self._failures != feed.failures:
-            if feed.is_behind:
-                return False
-            # Everything queued is now in flight.
-            self._in_flight, self._failures = frozenset(feed.window.requests), feed.failures
-        self._in_flight = self._in_flight.intersection(feed.window.requests)
-        return not self._in_flight

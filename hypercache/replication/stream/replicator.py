@@ -37,7 +37,7 @@ from hypercache.replication.stream._limits import (
 from hypercache.replication.stream._plan_cache import PlanCache
 from hypercache.replication.stream._store_operations import StoreOperations
 from hypercache.replication.stream.base_feed import BaseFeed
-from hypercache.replication.stream.peer_feed import AckWatch, PeerFeed
+from hypercache.replication.stream.peer_feed import PeerFeed
 from hypercache.replication.stream.recipient import Recipient
 from hypercache.replication.stream.request_writer import Sent
 from hypercache.replication.stream.unit_feed import UnitFeed
@@ -387,11 +387,6 @@ class RingReplicator(Sink):
         if self.position.last < position:
             # The changes are queued, or no member is due any.
             self.next_round()
-
-    def watch_acks(self) -> list[AckWatch]:
-        """Call `request_acks`, and return a watch for each member's acknowledgement of all changes so far."""
-        self.request_acks()
-        return [AckWatch(peer, follows_position=True) for peer in self._peers.values()]
 
     def send_before_script(self) -> bool:
         """Send all changes so far, because none can be sent while a script runs. Return False if scripts start too often."""

@@ -6,9 +6,7 @@ from hypercache.resp.client_writes import FailureHistory
 from hypercache.resp.replies import array, integer
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Hashable
-
-    Confirm = Callable[[set[int], Callable[[set[int]], None]], None]
+    from collections.abc import Callable, Sequence
 
 
 class ReplicationProgress(FailureHistory, Protocol):
@@ -24,6 +22,12 @@ class ReplicationProgress(FailureHistory, Protocol):
     def holds_confirmations(self) -> bool:
         """Return whether this node must confirm nothing, because it may have missed a failover."""
 
+    def ring_version(self) -> int:
+        """Return the version of this member's ring."""
+
+    def was_replaced_after(self, version: int) -> bool:
+        """Return whether this node has ceased to be in sync after a ring version."""
+
     def is_live(self, node_id: int) -> bool:
         """Return whether a node is up and in sync."""
 
@@ -33,8 +37,8 @@ class ReplicationProgress(FailureHistory, Protocol):
     def sole_writer(self, store: Any, since_ms: int) -> int:
         """Return the node that has run all writes to a store since a time, or 0 if several may have."""
 
-    def copies_of(self, store: Any) -> int:
-        """Return a store's replication factor."""
+    def holders_of(self, store: Any) -> Sequence[int]:
+        """Return the nodes that hold keys of a store."""
 
     def max_replicas(self, store: Any) -> int:
         """Return the number of other nodes that replicate each key of a store."""
@@ -45,21 +49,13 @@ class ReplicationProgress(FailureHistory, Protocol):
     def guaranteed_replicas(self, store: Any) -> int | None:
         """Return the number of other nodes that have every acknowledged write, or None if they must be queried."""
 
-    def has_received(self, store: Any, node_id: int, position: int) -> bool | None:
-        """Return whether this node has kept another's changes up to a position; None while a failover has yet to decide that."""
+    def has_received(self, node_id: int, position: int) -> bool | None:
+        """Return whether this node has got a member's changes up to a position, and has been in sync since; None if unsure."""
 
-    def count(
-        self,
-        store: Any,
-        wanted: int,
-        seconds: float,
-        done: Callable[[int], None],
-        confirm: Confirm | None = None,
-        token: Hashable = None,
-    ) -> None:
-        """Count the other nodes that have all local writes so far, and that ``confirm`` accepts. May stop at ``wanted``.
+    def count(self, store: Any, wanted: int, seconds: float, done: Callable[[int], None]) -> None:
+        """Call ``done`` with the number of replicas in sync once all local writes so far are committed, or with 0.
 
-        All calls with one ``token`` count the writes before the first of them.
+        It waits for some ``seconds`` at most, and not at all if no replica is ``wanted``.
         """
 
 

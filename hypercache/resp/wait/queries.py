@@ -1,6 +1,6 @@
 """The queries that WAIT and WAITAOF send to a node, which may be this one."""
 
-from functools import partial
+from itertools import count as numbers
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from hypercache.resp.client_writes import HERE
@@ -10,7 +10,7 @@ from hypercache.resp.session import internal_session
 from hypercache.resp.wait.progress import NOWHERE, Copies
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Hashable, Iterable
+    from collections.abc import Callable, Iterable
 
     from hypercache.resp.client_writes import InterruptedWrites
     from hypercache.resp.context import ServerContext
@@ -33,8 +33,7 @@ class CountQuery(NamedTuple):
     store: StoreLike
     wanted: Copies
     durable: bool
-    token: int  # repeated queries with one token concern the same writes
-    seconds: float  # how long the node waits for ``wanted`` before it responds
+    seconds: float  # how long the node waits for the commit before it responds
 
 
 class Queries:
@@ -43,20 +42,19 @@ class Queries:
     def __init__(self, server: ServerContext, progress: ReplicationProgress) -> None:
         self._server = server
         self._progress = progress
+        self._tokens = numbers(1)  # a node of 0.7.0 counts the same writes for all queries with one token
 
     def count(self, query: CountQuery, node: int, done: Callable[[Copies], None]) -> None:
         """Have a node, `HERE` or `OTHERS` count their replicas. ``done`` gets the least result."""
         store, wanted = query.store, query.wanted.replicas
         if node == HERE:
             if query.durable:
-                self.count_durable(store, wanted, query.seconds, query.token, done)
+                self.count_durable(store, wanted, query.seconds, done)
             else:
-                self._progress.count(store, wanted, query.seconds, lambda count: done(Copies(0, count)), token=query.token)
+                self._progress.count(store, wanted, query.seconds, lambda count: done(Copies(0, count)))
             return
-        name, arguments = (
-            DURABLE if query.durable else COPIED,
-            [b"%d" % wanted, b"%d" % query.token, b"%d" % (query.seconds * 1000)],
-        )
+        name = DURABLE if query.durable else COPIED
+        arguments = [b"%d" % each for each in (wanted, next(self._tokens), query.seconds * 1000, self._progress.ring_version())]
         if query.wanted.local and not has_log(self._server):
             # A proxy does not know whether the nodes have logs.
             arguments.append(REQUIRE_LOG)
@@ -66,65 +64,68 @@ class Queries:
 
         self._send(store, name, arguments, on_counts, node)
 
-    def count_durable(self, store: StoreLike, wanted: int, seconds: float, token: Hashable, done: Callable[[Copies], None]) -> None:
-        """Make this node's writes durable, here and on the replicas that have them. Call ``done`` once with the result."""
-        progress = self._progress
-
-        def confirm(nodes: set[int], confirmed: Callable[[set[int]], None]) -> None:
-            pending, synced = set(nodes), set[int]()
-
-            def on_reply(node: int, replies: list[bytes]) -> None:
-                pending.remove(node)
-                if replies == [ONE]:
-                    synced.add(node)
-                if not pending:
-                    confirmed(synced)
-
-            for node in nodes:
-                self._send(store, FSYNC, [], partial(on_reply, node), node)
-            if not nodes:
-                confirmed(synced)
+    def count_durable(self, store: StoreLike, wanted: int, seconds: float, done: Callable[[Copies], None]) -> None:
+        """Make this node's writes durable, here and after their commit on the replicas. Call ``done`` once with the result."""
 
         def on_synced(is_synced: bool) -> None:
-            # Any of the replicas may lack a log, so all of them are needed.
-            needed = progress.max_replicas(store) if wanted else 0
-            progress.count(store, needed, seconds, lambda count: done(Copies(int(is_synced), count)), confirm, token)
+            def on_commit(count: int) -> None:
+                self._sync_replicas(store, count, lambda synced: done(Copies(int(is_synced), synced)))
+
+            self._progress.count(store, wanted, seconds, on_commit)
 
         router = self._server.router
         if router is not None and router.relays:
-            done(Copies(1, progress.max_replicas(store)))
+            done(Copies(1, self._progress.max_replicas(store)))
         else:
             sync_log(self._server, on_synced)
 
+    def _sync_replicas(self, store: StoreLike, count: int, done: Callable[[int], None]) -> None:
+        """Have the ``count`` replicas in sync of each key sync their logs. ``done`` gets how many have, at least."""
+        progress, since_ms = self._progress, self._progress.now_ms
+        nodes = [each for each in progress.holders_of(store) if count and each != progress.own_id and progress.is_live(each)]
+
+        def on_replies(replies: list[bytes]) -> None:
+            # A node that has restarted meanwhile has synced a log without the writes.
+            done(0 if progress.has_changed(since_ms) else max(0, count - sum(each != ONE for each in replies)))
+
+        self._send_to_each(store, FSYNC, [], on_replies, nodes)
+
     def have_survived(self, store: StoreLike, writes: InterruptedWrites, done: Callable[[bool | None], None]) -> None:
-        """Find out whether the replicas of a failed node have some of its writes. ``done`` gets None if that is not decided yet."""
+        """Find out whether some writes of a failed node have survived. ``done`` gets None if that is not known yet.
+
+        Any other holder may have taken over, and have overwritten what it lacked. So each of them must have got the writes.
+        """
         progress, failure = self._progress, writes.failure
-        holders = failure.holders.get(store.name, failure.members)
-        # If the replicas hold different slots, it is not known which of them must have the writes.
-        needs_all = len(holders) > progress.copies_of(store)
-        nodes = [node for node in holders if node != failure.node_id]
-        decisive = not needs_all  # a single response with this value decides
-        responses: list[bool | None] = []
-
-        def on_response(has_them: bool | None) -> None:
-            if decisive not in responses:
-                responses.append(has_them)
-                if has_them == decisive:
-                    done(decisive)
-                elif len(responses) == len(nodes):
-                    done(None if None in responses else not decisive)
-
-        if not (nodes and writes.position):
+        nodes = set(failure.holders.get(store.name, failure.members)) - {failure.node_id}
+        if not (nodes and writes.position and all(map(progress.is_live, nodes))):
             done(False)
             return
-        for node in nodes:
-            if not progress.is_live(node):
-                on_response(False)
-            elif node == progress.own_id:
-                on_response(progress.has_received(store, failure.node_id, writes.position))
+        here = progress.has_received(failure.node_id, writes.position) if progress.own_id in nodes else True
+
+        def on_replies(replies: list[bytes]) -> None:
+            responses = {here, *map(_decode_received, replies)}
+            if False in responses:
+                done(False)
             else:
-                arguments = [b"%d" % failure.node_id, b"%d" % writes.position]
-                self._send(store, RECEIVED, arguments, lambda replies: on_response(_decode_received(replies[0])), node)
+                done(None if None in responses else True)
+
+        arguments = [b"%d" % failure.node_id, b"%d" % writes.position]
+        self._send_to_each(store, RECEIVED, arguments, on_replies, sorted(nodes - {progress.own_id}))
+
+    def _send_to_each(
+        self, store: StoreLike, name: str, arguments: list[bytes], done: Callable[[list[bytes]], None], nodes: list[int]
+    ) -> None:
+        replies: list[bytes] = []
+
+        def on_reply(reply: list[bytes]) -> None:
+            replies.extend(reply)
+            if len(replies) == len(nodes):
+                done(replies)
+
+        if not nodes:
+            done(replies)
+        for node in nodes:
+            self._send(store, name, arguments, on_reply, node)
 
     def _send(self, store: StoreLike, name: str, arguments: list[bytes], done: Callable[[list[bytes]], None], node: int) -> None:
         server = self._server

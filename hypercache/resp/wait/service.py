@@ -4,7 +4,6 @@ The compiled core has usually made the first query for WAIT before the command r
 """
 
 from functools import partial
-from itertools import count as numbers
 from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -16,7 +15,7 @@ from hypercache.resp.wait.queries import ALL_REPLICAS, CountQuery, Queries, leas
 from hypercache.waiters import round_end_scheduler
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Hashable
+    from collections.abc import Callable
 
     from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
@@ -37,9 +36,7 @@ class _Round(NamedTuple):
     store: StoreLike
     wanted: Copies
     durable: bool
-    # The nodes to ask, as in `ClientWrites.copies`, each with the replica count at which it responds.
-    nodes: tuple[tuple[int, int], ...]
-    token: int  # as in `CountQuery`; 0 for a new one
+    nodes: tuple[int, ...]  # the nodes to ask, as in `ClientWrites.copies`
     is_repeated: bool
 
 
@@ -47,8 +44,8 @@ class _Waiter:
     """A client blocked in WAIT or WAITAOF."""
 
     __slots__ = (
+        "asked_ms",
         "began",
-        "captured_ms",
         "deadline",
         "done",
         "durable",
@@ -57,7 +54,6 @@ class _Waiter:
         "since_ms",
         "store",
         "timer",
-        "token",
         "wanted",
     )
 
@@ -71,7 +67,7 @@ class _Waiter:
         # The time of the client's previous such command, or of its connect.
         self.since_ms = session.synced_ms if durable else session.copied_ms
         self.began, self.deadline = now, now + timeout_ms / 1000 if timeout_ms else inf  # in reactor time
-        self.token = self.captured_ms = 0  # the token of its queries, and when it was chosen
+        self.asked_ms = 0  # when its last queries were sent
         self.reached = NOWHERE  # the result of the last query
         self.done: Callable[[Copies], None] | None = done  # None once called
         self.timer: IDelayedCall | None = None  # set only if the first query has not ended the wait
@@ -103,7 +99,6 @@ class WaitService:
         self._queries = Queries(server, written)
         self._clock = clock
         self._after_round = round_end_scheduler(clock)
-        self._tokens = numbers(1)
         # The waiters of this round, and those that wait for a retry.
         self._waiting: dict[_Round, list[_Waiter]] = {}
         self._retries: list[_Waiter] = []
@@ -169,16 +164,26 @@ class WaitService:
             waiter.reached = Copies(0, min(writes.copies.values()))
         self._enqueue(waiter, is_repeated=False)
 
-    def count_durable(
-        self,
-        store: StoreLike,
-        wanted: int,
-        done: Callable[[Copies], None],
-        seconds: float = WAIT_RESPONSE_SECONDS,
-        token: Hashable = None,
-    ) -> None:
+    def count_durable(self, store: StoreLike, wanted: int, seconds: float, done: Callable[[Copies], None]) -> None:
         """Answer another node's query for WAITAOF (`Queries.count_durable`)."""
-        self._queries.count_durable(store, wanted, seconds, token, done)
+        self._queries.count_durable(store, wanted, seconds, done)
+
+    def count_in_sync(self, store: StoreLike, done: Callable[[int], None]) -> None:
+        """Call ``done`` later with the replicas in sync of a `quorum` store. Only its primaries know whom a commit has dropped."""
+        written = self.written
+        nodes = self._writers(store, written.now_ms)
+        query = CountQuery(store, Copies(0, 1), durable=False, seconds=WAIT_REPEATED_RESPONSE_SECONDS)
+        results: list[Copies] = []
+
+        def on_result(result: Copies) -> None:
+            results.append(result)
+            if len(results) == len(nodes):
+                # Even a primary that does not respond has committed each write on half of the holders.
+                count = max(least(results).replicas, written.max_replicas(store) // 2)
+                done(min(count, written.replicas_in_sync(store)))
+
+        for node in nodes:
+            self._after_round(partial(self._queries.count, query, node, on_result))
 
     # Writes on failed nodes
 
@@ -219,7 +224,6 @@ class WaitService:
         if interrupted:
             self._queries.have_survived(store, interrupted[-1], on_result)
         else:
-            # The replica that has them may still be sending them to the others.
             writes.reset_counts((HERE, OTHERS))
             self._enqueue(waiter, is_repeated=False)
 
@@ -233,14 +237,12 @@ class WaitService:
     def _enqueue(self, waiter: _Waiter, *, is_repeated: bool) -> None:
         wanted = min(waiter.wanted.replicas, self.written.max_replicas(waiter.store))
         if waiter.durable:
-            nodes = [(node, wanted) for node in self._writers(waiter.store, waiter.since_ms)]
+            nodes = self._writers(waiter.store, waiter.since_ms)
         else:
-            # A repeated query waits longer, and ends with each further replica, so that a timeout reports the latest count.
-            lacking = [(node, count) for node, count in waiter.session.writes.copies.items() if count < max(1, wanted)]
-            nodes = [(node, min(wanted, count + 1) if is_repeated else wanted) for node, count in lacking or [(HERE, 0)]]
+            nodes = tuple(node for node, count in waiter.session.writes.copies.items() if count < max(1, wanted)) or (HERE,)
         if not self._waiting:
             self._after_round(self._start_all)
-        round_ = _Round(waiter.store, waiter.wanted, waiter.durable, tuple(nodes), waiter.token, is_repeated)
+        round_ = _Round(waiter.store, waiter.wanted, waiter.durable, nodes, is_repeated)
         self._waiting.setdefault(round_, []).append(waiter)
 
     def _start_all(self) -> None:
@@ -259,12 +261,12 @@ class WaitService:
                     timer.cancel()
                 self._finish(round_, waiters, results)
 
-        token = round_.token or next(self._tokens)
-        for waiter in () if round_.token else waiters:
-            waiter.token, waiter.captured_ms = token, self.written.now_ms
+        for waiter in waiters:
+            waiter.asked_ms = self.written.now_ms
         seconds = WAIT_REPEATED_RESPONSE_SECONDS if round_.is_repeated else WAIT_RESPONSE_SECONDS
-        for node, wanted in round_.nodes:
-            query = CountQuery(round_.store, Copies(round_.wanted.local, wanted), round_.durable, token, seconds)
+        wanted = Copies(round_.wanted.local, max(0, round_.wanted.replicas))
+        query = CountQuery(round_.store, wanted, round_.durable, seconds)
+        for node in round_.nodes:
             self._queries.count(query, node, partial(on_result, node))
         # One timer for all: most waits end with their first query.
         deadline = min([waiter.deadline for waiter in waiters])
@@ -315,9 +317,7 @@ class WaitService:
         for waiter in retries:
             if waiter.done is None:
                 continue
-            if self.written.has_changed(waiter.captured_ms):
+            if self.written.has_changed(waiter.asked_ms) and not waiter.durable:
                 # Slots may have moved, and their writes with them.
-                waiter.token = 0
-                if not waiter.durable:
-                    waiter.session.writes.reset_counts(self._writers(waiter.store, waiter.since_ms))
-            self._enqueue(waiter, is_repeated=bool(waiter.token))
+                waiter.session.writes.reset_counts(self._writers(waiter.store, waiter.since_ms))
+            self._enqueue(waiter, is_repeated=True)

@@ -186,12 +186,9 @@ class RoutingWiring:
     def _make_replica_acks(self) -> ReplicaAcks:
         replication, serving = self._sharding.replication, self._sharding.serving
         acks = ReplicaAcks(
-            replication.changes,
-            replication.anti_entropy,
-            clock=self._reactor,
+            replication,
             voters=lambda: self._control.state.voters,
             holds_confirmations=lambda: serving.holds(StoreKind.RING, Request.CONFIRMATION),
-            has_received=lambda name, node_id, position: replication.has_received(node_id, position),
         )
         self._sharding.ring.changed.subscribe(lambda old, new: acks.ring_changed(old, new, int(self._wall() * 1000)))
         return acks

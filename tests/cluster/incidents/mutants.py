@@ -15,7 +15,6 @@ from hypercache.raft_stores.read_barrier import ReadBarrier
 from hypercache.replication.commits import Committer
 from hypercache.replication.stream.recipient import Recipient
 from hypercache.replication.stream.replicator import RingReplicator
-from hypercache.replication.wait import ReplicaAcks
 from hypercache.replication.write_history import WriteHistory
 from hypercache.resp.wait import service as wait_service
 from hypercache.resp.wait.queries import Queries
@@ -55,8 +54,7 @@ def a_stop_does_not_wait_for_large_changes() -> list[Any]:
 
 @mutant
 def a_repeated_query_waits_for_newer_writes() -> list[Any]:
-    briefly = patch.object(wait_service, "WAIT_REPEATED_RESPONSE_SECONDS", WAIT_RESPONSE_SECONDS)
-    return [briefly, patch.object(ReplicaAcks, "_capture", lambda self, token: list(self._replicator.watch_acks()))]
+    return [patch.object(wait_service, "WAIT_REPEATED_RESPONSE_SECONDS", WAIT_RESPONSE_SECONDS)]
 
 
 @mutant

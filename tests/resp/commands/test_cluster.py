@@ -258,6 +258,7 @@ class Waiting:
     """Stub that records WAIT requests."""
 
     def __init__(self) -> None:
+        self.written = SimpleNamespace(max_replicas=lambda store: 0)
         self.asked: list[tuple[object, Copies, int, Callable[[Copies], None]]] = []
 
     def count_if_known(self, session: object, wanted: int) -> None:
@@ -311,6 +312,6 @@ def test_wait_does_not_block_in_a_transaction(client: EngineClient) -> None:
 
 
 def test_wait_returns_immediately_if_writes_are_majority_acknowledged(client: EngineClient) -> None:
-    written: Any = SimpleNamespace(guaranteed_replicas=lambda store: 2)
+    written: Any = SimpleNamespace(guaranteed_replicas=lambda store: 2, max_replicas=lambda store: 0)
     client.server.cluster.copies = WaitService(client.server, written, Clock())
     assert client.run("wait", 5, 0) == b":2\r\n"

@@ -1,7 +1,7 @@
 """WAIT and WAITAOF, and the internal commands that answer their queries. `hypercache.resp.wait` does the counting."""
 
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from hypercache.errors import CommandError
 from hypercache.levels import QUORUM, RAFT, level_of
@@ -12,11 +12,8 @@ from hypercache.resp.metadata.traits import SKIP_COMMIT, WAITS
 from hypercache.resp.replies import ONE, ZERO, error, integer
 from hypercache.resp.session import Session
 from hypercache.resp.table import command
-from hypercache.resp.wait.progress import MAY_BE_LOST, NO_LOG, NOWHERE, Copies
+from hypercache.resp.wait.progress import MAY_BE_LOST, NO_LOG, NOWHERE, Copies, ReplicationProgress
 from hypercache.resp.wait.queries import COPIED, DURABLE, FSYNC, RECEIVED, REQUIRE_LOG, has_log, sync_log
-
-if TYPE_CHECKING:
-    from collections.abc import Hashable
 
 _NO_LOG_ERROR: Final = "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled."
 _MAY_BE_LOST_ERROR: Final = (
@@ -61,10 +58,8 @@ def wait(session: Session, args: list[bytes]) -> bytes | None:
     if copies is None or not _may_block(session, args):
         return ZERO
     store = session.store
-    commits = store.table.commits if level_of(store) == QUORUM else None
-    if commits is not None and (position := commits.position_for(store.table)):
-        # The commit of the earlier writes may drop a replica.
-        session.later = lambda done: commits.hold(position, lambda _: done(integer(copies.written.replicas_in_sync(store))))
+    if level_of(store) == QUORUM and copies.written.max_replicas(store):
+        session.later = lambda done: copies.count_in_sync(store, lambda reached: done(integer(reached)))
         return None
     known = copies.count_if_known(session, count)
     if known is not None:
@@ -120,36 +115,36 @@ def waitaof(session: Session, args: list[bytes]) -> bytes | None:
 _internal = partial(command, group="server", between_nodes=True, traits={SKIP_COMMIT})
 
 
-def _token_and_seconds(session: Session, args: list[bytes]) -> tuple[Hashable, float]:
-    """Return the options of a query, which the compiled core leaves out."""
-    if len(args) < 4:
-        return None, WAIT_RESPONSE_SECONDS
-    seconds = min(_parse_timeout(args[3]) / 1000, WAIT_REPEATED_RESPONSE_SECONDS)
-    return (session.origin_link, parse_int(args[2])), seconds
+def _seconds_to_wait(args: list[bytes]) -> float:
+    """Return a query's timeout, which the compiled core leaves out."""
+    return WAIT_RESPONSE_SECONDS if len(args) < 4 else min(_parse_timeout(args[3]) / 1000, WAIT_REPEATED_RESPONSE_SECONDS)
+
+
+def _has_missed_failover(written: ReplicationProgress, args: list[bytes]) -> bool:
+    """Return whether the sender of a query does not know yet that this node may have given up its writes."""
+    return len(args) > 4 and args[4].isdigit() and written.was_replaced_after(parse_int(args[4]))
 
 
 @_internal(COPIED, -2, "readonly stale", "Counts the replicas that have this node's writes, for another node.")
 def copied(session: Session, args: list[bytes]) -> bytes | None:
-    """Reply with the replica count for this node's writes: ``numreplicas [token milliseconds]``."""
+    """Reply with the replica count for this node's writes: ``numreplicas [token milliseconds [version]]``."""
     copies = session.server.cluster.copies
-    if copies is None:
+    if copies is None or _has_missed_failover(copies.written, args):
         return ZERO
-    token, seconds = _token_and_seconds(session, args)
-    count = partial(copies.written.count, session.store, parse_int(args[1]), seconds, token=token)
+    count = partial(copies.written.count, session.store, parse_int(args[1]), _seconds_to_wait(args))
     session.later = lambda done: count(lambda reached: done(integer(reached)))
     return None
 
 
 @_internal(DURABLE, -2, "readonly stale", "Makes this node's writes durable and counts their copies, for another node.")
 def durable_copies(session: Session, args: list[bytes]) -> bytes | None:
-    """Reply as WAITAOF does, for this node's writes: ``numreplicas [token milliseconds] [REQUIRE-LOG]``."""
+    """Reply as WAITAOF does, for this node's writes: ``numreplicas [token milliseconds [version]] [REQUIRE-LOG]``."""
     copies = session.server.cluster.copies
-    if copies is None:
+    if copies is None or _has_missed_failover(copies.written, args):
         return NOWHERE.encode()
     if REQUIRE_LOG in args[2:] and not has_log(session.server):
         return NO_LOG.encode()
-    token, seconds = _token_and_seconds(session, args)
-    count = partial(copies.count_durable, session.store, parse_int(args[1]), seconds=seconds, token=token)
+    count = partial(copies.count_durable, session.store, parse_int(args[1]), _seconds_to_wait(args))
     session.later = lambda done: count(lambda reached: done(reached.encode()))
     return None
 
@@ -162,9 +157,9 @@ def fsync(session: Session, args: list[bytes]) -> None:
 
 @_internal(RECEIVED, 3, "readonly stale", "Reports whether this node has the changes of a failed one, for another node.")
 def received(session: Session, args: list[bytes]) -> bytes:
-    """Reply with 1 or 0, or with -1 while a failover has yet to decide that: ``node position``."""
+    """Reply with 1 or 0, or with -1 while this node must confirm its ring: ``node position``."""
     copies = session.server.cluster.copies
     if not (args[1].isdigit() and len(args[1]) <= 20):
         raise CommandError("ERR invalid node id")
-    has_them = copies is not None and copies.written.has_received(session.store, int(args[1]), parse_int(args[2]))
+    has_them = copies is not None and copies.written.has_received(int(args[1]), parse_int(args[2]))
     return integer(-1 if has_them is None else int(has_them))
