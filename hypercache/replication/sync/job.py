@@ -69,7 +69,7 @@ class SyncJob:
         done: Callable[[SyncJob, bool], None],
         *,
         merges: bool,
-        last_deletions: Mapping[str, int],
+        last_deletions: Mapping[str, int] | None = None,
     ) -> None:
         self.node_id = node_id
         self.has_tried_all = False
@@ -79,7 +79,7 @@ class SyncJob:
         self._changing = changing
         self._done = done
         self._merges = merges
-        self._last_deletions = last_deletions
+        self._last_deletions = last_deletions or {}
         self._extension = in_version(anti_entropy.replicator.ring.view.version)
         names = [name for name, slots in missing.items() if slots]
         # The stores that are empty here, until the member is asked which of them it has.
