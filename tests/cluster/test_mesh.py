@@ -287,20 +287,20 @@ def test_message_with_another_node_id_is_refused_and_closes_the_link(net: Networ
 
 
 @pytest.mark.parametrize("order", list(permutations((1, 2, 3))))
-def test_three_nodes_relink_and_sync_in_any_restart_order(net: Network, order: tuple[int, ...]) -> None:
+def test_three_nodes_relink_and_replicate_in_any_restart_order(net: Network, order: tuple[int, ...]) -> None:
     one = net.replica(1)
     two = net.replica(2, join=(one,))
     three = net.replica(3, join=(one,))
     nodes = {1: one, 2: two, 3: three}
     net.until(lambda: is_mesh(*nodes.values()))
-    one.store().put(b"k", b"v")
-    net.run(0.1)
     for number in order:
         nodes[number].kill()
         net.run(0.3)
         nodes[number] = net.replica(number, join=() if number == 1 else (one,))
         net.until(lambda: is_mesh(*nodes.values()), 20)
         net.run(0.1)
+    nodes[1].store().put(b"k", b"v")
+    net.run(0.1)
     for node in nodes.values():
         assert node.contents() == {b"k": (b"v", 0)}
 

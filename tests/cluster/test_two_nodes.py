@@ -1,5 +1,6 @@
 """Replication between two nodes, including link failures."""
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -7,8 +8,11 @@ import pytest
 
 from hypercache.replication.sync._limits import ANTI_ENTROPY_MESSAGE_BYTES
 from hypercache.wire.messages import StreamReset
+from tests.cluster.nodes import GivenRing
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from tests.cluster.network import Network
     from tests.cluster.nodes import Replica
 
@@ -91,21 +95,33 @@ def test_deadline_change_is_sent_without_the_value(net: Network, pair: tuple[Rep
     assert link.transport.written - before < 1000
 
 
+def one_holder(net: Network) -> tuple[Replica, Replica, Callable[[], None]]:
+    """Return a node with all slots, one without any, and a function that begins the plan that gives the latter a copy."""
+    ring = GivenRing(2)
+    one = net.replica(1, ring=ring)
+    two = net.replica(2, join=(one,), ring=ring)
+    net.until(lambda: one.linked() and two.linked())
+    ring.become([one])
+    return one, two, partial(ring.become, [one], live=[one, two], pending=[one, two])
+
+
 def test_joining_node_gets_existing_data(net: Network) -> None:
-    one = net.replica(1)
+    one, two, begin_plan = one_holder(net)
     for number in range(3000):
         one.store().put(b"key%d" % number, b"v%d" % number, one.now_ms() + 100_000 if number % 2 else 0)
-    two = net.replica(2, join=(one,))
+    net.run(0.01)
+    begin_plan()
     wait_in_sync(net, one, two)
     assert len(two.contents()) == 3000
 
 
 @pytest.mark.parametrize(("value", "count", "streams"), [(b"v", 3000, 0), (LONG, 300, 1)])
 def test_new_writes_overtake_backfill_and_large_values_use_a_stream(net: Network, value: bytes, count: int, streams: int) -> None:
-    one = net.replica(1)
+    one, two, begin_plan = one_holder(net)
     for number in range(count):
         one.store().put(b"%d" % number, value)
-    two = net.replica(2, join=(one,))
+    net.run(0.01)
+    begin_plan()
     net.until(lambda: len(two.store()) > count // 30)
     (link,) = one.membership.links()
     assert len(link.streams) == streams
@@ -118,19 +134,21 @@ def test_new_writes_overtake_backfill_and_large_values_use_a_stream(net: Network
 
 
 def test_backfill_is_sent_inline_if_the_peer_refuses_streams(net: Network) -> None:
-    one = net.replica(1)
+    one, two, begin_plan = one_holder(net)
     one.store().put(b"k", LONG)
-    two = net.replica(2, join=(one,))
+    net.run(0.01)
+    begin_plan()
     two.peers.settings = msgspec.structs.replace(two.peers.settings, streams_max=0)
     net.until(lambda: two.store().get(b"k") == LONG, 60)
     wait_in_sync(net, one, two)
 
 
 def test_backfill_continues_inline_if_the_peer_resets_its_stream(net: Network) -> None:
-    one = net.replica(1)
+    one, two, begin_plan = one_holder(net)
     for number in range(100):
         one.store().put(b"%d" % number, LONG)
-    two = net.replica(2, join=(one,))
+    net.run(0.01)
+    begin_plan()
     net.until(lambda: len(two.store()) > 10)
     assert [len(link.streams) for link in one.membership.links()] == [1]
     (link,) = two.membership.links()
@@ -188,34 +206,6 @@ def test_a_half_open_connection_is_cut_and_replaced(net: Network, pair: tuple[Re
     assert two.store().get(b"k") == b"v"
 
 
-def test_restarted_node_resyncs(net: Network, pair: tuple[Replica, Replica]) -> None:
-    one, two = pair
-    for number in range(500):
-        one.store().put(b"%d" % number, b"v")
-    one.store().delete(b"7")
-    wait_in_sync(net, one, two)
-    one.kill()
-    two.store().put(b"while away", b"v")
-    net.run(1)
-    again = net.replica(1)
-    assert again.identity.node_id == one.identity.node_id
-    assert again.identity.boot == one.identity.boot + 1
-    wait_in_sync(net, again, two)
-    assert len(again.contents()) == 500
-
-
-def test_delete_on_a_restarted_node_before_it_links_is_kept(net: Network, pair: tuple[Replica, Replica]) -> None:
-    one, two = pair
-    one.store().put(b"k", b"v")
-    wait_in_sync(net, one, two)
-    one.kill()
-    again = net.replica(1)
-    again.store().put(b"k", b"newer")
-    again.store().delete(b"k")
-    wait_in_sync(net, again, two)
-    assert again.contents() == {}
-
-
 def test_node_restarted_at_another_address_is_relinked(net: Network, pair: tuple[Replica, Replica]) -> None:
     one, two = pair
     two.kill()
@@ -233,23 +223,6 @@ def test_single_node_tracks_no_changes(net: Network) -> None:
     one.store().delete(b"k")
     assert one.store().dirty is None
     assert not one.store().tombstone(b"k")
-
-
-@pytest.mark.medium
-def test_stalled_peer_has_a_limited_outbox_and_is_resynced(net: Network, pair: tuple[Replica, Replica]) -> None:
-    one, two = pair
-    link = one.membership.links()[0]
-    feed = one.replicator.feeds[two.identity.node_id]
-    link.transport.stuck = True
-    for number in range(3000):
-        one.store().put(b"%d" % number, b"v")
-        net.clock.advance(0)
-        assert len(feed.outbox) <= 1000
-    assert feed.outbox.overflows
-    link.transport.unstick()
-    wait_in_sync(net, one, two)
-    assert len(two.contents()) == 3000
-    assert one.replication.anti_entropy.records > 1000
 
 
 def test_flush_waits_for_recent_writes(net: Network, pair: tuple[Replica, Replica]) -> None:

@@ -3,6 +3,7 @@
 import pytest
 
 from hypercache.cluster.control._loss_monitor import LossMonitor
+from hypercache.limits import HEARTBEAT_INTERVAL_SECONDS
 from hypercache.replication._requests import NOT_YET
 from hypercache.slots import ALL_SLOTS, SLOTS
 from hypercache.wire.messages import AwaitReplica
@@ -14,6 +15,7 @@ from tests.harness.simulated import SimulatedCluster
 pytestmark = pytest.mark.few_slots
 CACHE = ("memory.maxmemory=100mb", "memory.policy=lru")
 ACCEPT = ("HYPERCACHE.STORE", "RECOVER", "default", "ACCEPT-LOSS")
+LOG = ("persistence.mode=log", "persistence.segment=1mb", "raft.segment=1mb")
 both_layouts = pytest.mark.parametrize("sharded", [False, True])
 
 
@@ -275,16 +277,51 @@ def test_a_recovered_survivor_serves_the_waiting_slots_at_once(net):
 @pytest.mark.medium
 @pytest.mark.parametrize("loses_power", [False, True])
 def test_after_a_crash_of_all_nodes_two_logs_suffice_unless_the_machines_have_rebooted(net, loses_power):
-    settings = ("persistence.mode=log", "persistence.segment=1mb", "raft.segment=1mb")
-    nodes, keys = loaded.start(net, 3, *settings, levels=("async",))
+    nodes, keys = loaded.start(net, 3, *LOG, levels=("async",))
     for node in nodes:
         node.kill()
     net.power_losses += loses_power
-    nodes = [net.node(number, overrides=settings) for number in (1, 2)]
+    nodes = [net.node(number, overrides=LOG) for number in (1, 2)]
     net.until(lambda: all(node.parts.data.sharding.ring.view.live == {each.identity.node_id for each in nodes} for node in nodes))
     if loses_power:
         assert "waits for n3" in str(loaded.ask(nodes[0], "async", "GET", keys[2]))
-        nodes.append(net.node(3, overrides=settings))
+        nodes.append(net.node(3, overrides=LOG))
         loaded.wait_ready(nodes)
     assert [loaded.ask(nodes[0], "async", "GET", key) for key in keys] == [b"0"] * 3
     assert nodes[0].cluster_state.data_losses == loses_power
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("is_late", [False, True])
+def test_no_step_of_an_election_waits_for_a_heartbeat(net, is_late, monkeypatch):
+    nodes, _ = loaded.start(net, 3, *LOG, levels=())
+    for node in nodes:
+        node.kill()
+    net.power_losses += is_late
+    nodes = [net.node(number, overrides=LOG) for number in range(1, 4 - is_late)]
+    if is_late:
+        net.until(lambda: nodes[0].cluster_state.awaited_copies)
+        net.run(2 * HEARTBEAT_INTERVAL_SECONDS)
+        nodes.append(net.node(3, overrides=LOG))
+    monkeypatch.setattr("tests.cluster.network.STEP_SECONDS", 0.001)
+    net.until(lambda: all(each.is_alive and each.boot == 2 for each in nodes[0].cluster_state.members.values()))
+    began = net.clock.seconds()
+    loaded.wait_ready(nodes)
+    assert net.clock.seconds() - began < HEARTBEAT_INTERVAL_SECONDS / 4
+
+
+@pytest.mark.medium
+def test_the_old_keys_of_a_cache_that_has_started_empty_return_from_no_log(net):
+    settings = (*LOG, *CACHE)
+    nodes, keys = loaded.start(net, 3, *settings, levels=())
+    assert all(loaded.ask(nodes[0], "default", "SET", key, "old") == b"OK" for key in keys)
+    net.run(1.5)
+    for numbers, loses_power in [((1, 2), True), ((1, 2), False), ((1, 2, 3), False)]:
+        for node in nodes:
+            node.kill()
+        net.power_losses += loses_power
+        nodes = [net.node(number, overrides=settings) for number in numbers]
+        loaded.wait_ready(nodes)
+        net.run(1)
+        assert loaded.ask(nodes[0], "default", "MGET", *keys) == [None] * 3
+        assert [node.contents() for node in nodes] == [{}] * len(nodes)

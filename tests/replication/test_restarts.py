@@ -11,6 +11,7 @@ from hypercache.roles.process._limits import LAST_COPY_ABSENT_SECONDS
 from hypercache.roles.process.last_copy import LastCopy
 from hypercache.slots import slot_of
 from tests.harness.simulated import SimulatedCluster
+from tests.replication.outages import settle
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -218,3 +219,19 @@ def test_an_empty_replica_never_wins_after_all_nodes_restart(keeper: int) -> Non
     assert cluster.ask(empty[0], b"EXISTS", *KEYS) == len(KEYS)
     cluster.wait(lambda: any(map(cluster.is_ready, empty)))
     assert all(cluster.held(number) == len(KEYS) for number in empty if cluster.is_ready(number))
+
+
+def test_the_changes_for_a_silent_replica_are_limited_and_it_gets_all_writes_and_deletions_when_it_is_back() -> None:
+    cluster = SimulatedCluster(3, "replication.outbox=20", sharded=False)
+    primary = cluster.primary()
+    replica, keys = primary % 3 + 1, range(100)
+    client = cluster.client(primary)
+    assert client.ask("MSET", *(word for key in KEYS for word in (key, 1))) == b"OK"
+    cluster.pause(replica)
+    replies = client.send_all(("DEL", *KEYS), *(("SET", key, 1) for key in keys))
+    cluster.run(0.05)
+    assert cluster.node(primary).sharding.replication.replicator.feeds[replica].waiting <= 20
+    cluster.wait(lambda: len(replies) > len(keys))
+    cluster.resume(replica)
+    settle(cluster)
+    assert (replies, cluster.counts()) == ([len(KEYS), *[b"OK"] * len(keys)], [len(keys)] * 3)

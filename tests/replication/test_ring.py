@@ -4,9 +4,10 @@ from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 
 import pytest
+from twisted.python.failure import Failure
 
-from hypercache.slots import ALL_SLOTS, SLOTS, flags_of, slot_of, slots_in
-from hypercache.wire import ErrorCode, Status
+from hypercache.slots import SLOTS, flags_of, slot_of
+from hypercache.wire import ErrorCode
 from hypercache.wire.messages import (
     DigestRequest,
     DigestResponse,
@@ -15,7 +16,6 @@ from hypercache.wire.messages import (
     ReplicateData,
     SlotDigest,
     SlotPull,
-    SlotPullResponse,
 )
 from tests.cluster.network import connect_raw
 from tests.cluster.nodes import GivenRing
@@ -85,16 +85,6 @@ class ReplicaRing:
         self.net.heal()
         alive = [node for node in self.nodes if node.clock.alive]
         self.net.until(lambda: all(len(node.linked()) == len(alive) - 1 for node in alive))
-
-    def restart(self, node: Replica) -> Replica:
-        """Kill a node and restart it without its data."""
-        node.kill()
-        self.net.run(0.2)
-        again = self.net.replica(
-            node.number, join=[each for each in self.nodes if each is not node][:1], ring=self.ring, **self.options
-        )
-        self.nodes[self.nodes.index(node)] = again
-        return again
 
 
 @pytest.fixture
@@ -172,43 +162,6 @@ def test_returning_member_gets_its_hints_without_a_comparison(five: ReplicaRing)
     assert sum(records(node) for node in five.nodes) == 0
 
 
-def test_anti_entropy_sends_nothing_of_a_script_that_has_not_ended(net: Network) -> None:
-    cluster = ReplicaRing(net, 2, 2)
-    cluster.write(KEYS[:1], b"before")
-    cluster.quiet()
-    writer, replica = cluster.holders(KEYS[0])
-    writer.replication.changes.script_suspended = lambda: True
-    writer.store().put(KEYS[0], b"halfway")
-    results: list[bool] = []
-    for node, peer in ((writer, replica), (replica, writer)):
-        node.replication.anti_entropy.repair_slots(
-            peer.identity.node_id, [(node.store().name, slot_of(KEYS[0]))], lambda _, in_sync: results.append(in_sync)
-        )
-    net.run(0.3)
-    assert (replica.store().get(KEYS[0]), results) == (b"before", [])
-    writer.replication.changes.script_suspended = lambda: False
-    net.until(lambda: results == [True, True])
-    assert replica.store().get(KEYS[0]) == b"halfway"
-
-
-def test_hints_are_bounded_and_a_member_that_missed_more_is_synced(net: Network) -> None:
-    cluster = ReplicaRing(net, 3, 2, outbox=20)
-    cluster.write(KEYS[:100], b"old")
-    cluster.quiet()
-    away = cluster.nodes[2]
-    cluster.away(away)
-    for key in KEYS:
-        if cluster.primary(key) is not away:
-            cluster.write([key], b"new")
-            net.run(0.01)
-    for node in cluster.nodes[:2]:
-        assert node.replicator.feeds[away.identity.node_id].waiting <= 20
-    cluster.back()
-    written = [key for key in KEYS if cluster.primary(key) is not away]
-    net.until(lambda: all(away.store().get(key) == b"new" for key in cluster.of(away, written)))
-    assert sum(records(node) for node in cluster.nodes) > 0
-
-
 def test_keys_deleted_while_a_member_was_offline_stay_deleted(five: ReplicaRing) -> None:
     five.write(KEYS)
     five.sync()
@@ -220,20 +173,6 @@ def test_keys_deleted_while_a_member_was_offline_stay_deleted(five: ReplicaRing)
     five.net.run(0.2)
     five.back()
     five.sync(keys=set(KEYS) - set(gone))
-
-
-def test_deleted_keys_stay_deleted_even_if_hints_are_lost(net: Network) -> None:
-    cluster = ReplicaRing(net, 3, 3, outbox=10)
-    cluster.write(KEYS)
-    cluster.sync()
-    away = cluster.nodes[1]
-    cluster.away(away)
-    gone = [key for key in KEYS if cluster.primary(key) is not away]
-    for key in gone:
-        cluster.primary(key).store().delete(key)
-    net.run(0.2)
-    cluster.back()
-    cluster.sync(keys=set(KEYS) - set(gone))
 
 
 @pytest.mark.medium
@@ -263,48 +202,6 @@ def test_flush_is_relayed_after_its_origin_dies(net: Network) -> None:
     net.until(lambda: not cluster.held(away) and away.store().floor == witness.store().floor)
 
 
-def test_empty_restarted_member_is_synced_automatically(five: ReplicaRing) -> None:
-    five.write(KEYS)
-    five.sync()
-    five.restart(five.nodes[2])
-    five.sync()
-
-
-def test_member_considered_dead_does_not_report_in_sync(five: ReplicaRing) -> None:
-    five.write(KEYS)
-    five.sync()
-    empty = five.nodes[2]
-    empty.kill()
-    five.ring.become(five.nodes, live=[node for node in five.nodes if node is not empty])
-    five.net.run(0.2)
-    again = five.restart(empty)
-    assert not again.replication.catching_up.is_in_sync
-    five.net.until(lambda: again.replication.catching_up.is_in_sync)
-    assert five.held(again) == five.of(again)
-
-
-def test_syncing_member_pulls_from_the_acting_primaries_and_reports_when_done(five: ReplicaRing) -> None:
-    five.write(KEYS)
-    five.sync()
-    empty = five.nodes[2]
-    others = [node for node in five.nodes if node is not empty]
-    told: list[bool] = []
-    empty.kill()
-    five.ring.become(five.nodes, live=others)
-    five.net.run(0.2)
-    again = five.restart(empty)
-    again.replication.catching_up.on_in_sync.subscribe(lambda: told.append(True))
-    five.net.until(lambda: len(again.linked()) == 4)
-    five.ring.become(five.nodes, syncing=[again])
-    assert not again.replication.catching_up.is_in_sync
-    five.net.until(lambda: told)
-    assert again.replication.catching_up.is_in_sync
-    assert five.held(again) == five.of(again)
-    five.ring.become(five.nodes)
-    five.net.run(0.5)
-    assert told == [True]
-
-
 def test_two_nodes_compare_their_slots_from_opposite_ends(net: Network, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("hypercache.replication.sync.job._CHUNK_SLOTS_COUNT", 1)
     cluster = ReplicaRing(net, 2, 2, repair=3600.0)
@@ -329,17 +226,17 @@ def test_a_plan_gives_a_new_member_its_slots_and_the_old_owners_drop_theirs(net:
     cluster.write(KEYS)
     net.until(lambda: sum(len(cluster.held(node)) for node in old) == 400)
     cluster.ring.become(old, pending=cluster.nodes)
-    catching_up = new.replication.catching_up
-    assert catching_up.progress()[0] < catching_up.progress()[1]
-    net.until(lambda: catching_up.progress()[0] == catching_up.progress()[1])
-    _, total, count, size = catching_up.progress()
+    catch_up = new.replication.catch_up
+    assert catch_up.progress()[0] < catch_up.progress()[1]
+    net.until(lambda: catch_up.progress()[0] == catch_up.progress()[1])
+    _, total, count, size = catch_up.progress()
     assert total > 4000
     assert count >= len(cluster.held(new)) > 50
     assert size > 0
     # During the plan, writes go to both the old and the new nodes.
     cluster.write(KEYS[:20], b"while pending")
     cluster.ring.become(cluster.nodes)
-    assert new.replication.catching_up.progress()[:2] == (0, 0)
+    assert new.replication.catch_up.progress()[:2] == (0, 0)
     cluster.sync(seconds=20)
     for key in KEYS[:20]:
         assert {node.store().get(key) for node in cluster.holders(key)} == {b"while pending"}
@@ -357,6 +254,22 @@ def test_abandoned_plan_leaves_no_data_on_its_target(net: Network) -> None:
     net.until(lambda: all(cluster.held(node) == cluster.of(node) for node in old))
 
 
+def test_a_plan_copies_nothing_of_a_script_that_has_not_ended(net: Network) -> None:
+    cluster = ReplicaRing(net, 2, 2)
+    writer, replica = cluster.nodes
+    cluster.ring.become([writer])
+    cluster.write(KEYS[:1], b"before")
+    cluster.quiet()
+    writer.replication.changes.script_suspended = lambda: True
+    writer.store().put(KEYS[0], b"halfway")
+    cluster.ring.become([writer], live=cluster.nodes, pending=cluster.nodes)
+    net.run(0.3)
+    assert (replica.store().get(KEYS[0]), replica.replication.catch_up.is_complete) == (None, False)
+    writer.replication.changes.script_suspended = lambda: False
+    net.until(lambda: replica.replication.catch_up.is_complete)
+    assert replica.store().get(KEYS[0]) == b"halfway"
+
+
 def test_writes_between_two_plans_are_synced_by_the_second(net: Network) -> None:
     cluster = ReplicaRing(net, 4, 2)
     old, new = cluster.nodes[:3], cluster.nodes[3]
@@ -364,14 +277,14 @@ def test_writes_between_two_plans_are_synced_by_the_second(net: Network) -> None
     cluster.write(KEYS)
     cluster.quiet()
     cluster.ring.become(old, pending=cluster.nodes)
-    catching_up = new.replication.catching_up
+    catch_up = new.replication.catch_up
     net.until(lambda: cluster.held(new))
-    assert catching_up.progress()[0] < catching_up.progress()[1]
+    assert catch_up.progress()[0] < catch_up.progress()[1]
     cluster.ring.become(old)
     cluster.write(KEYS, b"between")
     net.run(0.01)
     cluster.ring.become(old, pending=cluster.nodes)
-    net.until(lambda: catching_up.progress()[0] == catching_up.progress()[1])
+    net.until(lambda: catch_up.progress()[0] == catch_up.progress()[1])
     cluster.ring.become(cluster.nodes)
     mine = [key for key in KEYS if new in cluster.holders(key)]
     assert {new.store().get(key) for key in mine} == {b"between"}
@@ -386,9 +299,9 @@ def test_sync_is_retried_until_the_source_has_the_new_ring(net: Network) -> None
     cluster.ring.become(old, pending=cluster.nodes, only=[new])
     net.run(2)
     # The other nodes would not replicate new writes to the new node yet, so it must not report being in sync.
-    assert new.replication.catching_up.progress()[0] == 0
+    assert new.replication.catch_up.progress()[0] == 0
     cluster.ring.become(old, pending=cluster.nodes)
-    net.until(lambda: new.replication.catching_up.progress()[0] == new.replication.catching_up.progress()[1])
+    net.until(lambda: new.replication.catch_up.progress()[0] == new.replication.catch_up.progress()[1])
 
 
 @pytest.mark.medium
@@ -404,91 +317,6 @@ def test_sync_honors_the_rebalance_rate(net: Network) -> None:
     net.until(lambda: len(cluster.held(two)) == 400, 60)
     # 400 kB at 20 kB/s, less the first message.
     assert 16 < net.clock.seconds() - began < 24
-
-
-def test_write_on_a_non_replica_is_moved_to_the_replicas(net: Network) -> None:
-    cluster = ReplicaRing(net, 3, 1, repair=2.0)
-    key = KEYS[0]
-    stranger = next(node for node in cluster.nodes if node not in cluster.holders(key))
-    stranger.store().put(key, b"v")
-    net.until(lambda: cluster.primary(key).store().get(key) == b"v")
-    net.until(lambda: not cluster.held(stranger), 10)
-    assert cluster.primary(key).store().get(key) == b"v"
-
-
-def test_pending_hint_does_not_delete_a_key_that_was_handed_off(net: Network) -> None:
-    cluster = ReplicaRing(net, 3, 2, repair=2.0)
-    key = next(key for key in KEYS if cluster.primary(key) is cluster.nodes[0])
-    primary, replica = cluster.holders(key)
-    third = next(node for node in cluster.nodes if node not in (primary, replica))
-    cluster.away(replica)
-    primary.store().put(key, b"v")
-    net.run(0.1)
-    cluster.ring.become([third, replica], live=[third])
-    net.until(lambda: third.store().get(key) == b"v", 10)
-    net.until(lambda: not cluster.held(primary), 10)
-    net.heal()
-    net.until(lambda: len(replica.linked()) == 2)
-    cluster.ring.become([third, replica])
-    net.run(6)
-    assert third.store().get(key) == b"v"
-    assert replica.store().get(key) == b"v"
-
-
-def test_pending_hint_does_not_delete_a_key_whose_slot_is_returning(net: Network) -> None:
-    cluster = ReplicaRing(net, 3, 3)
-    key = next(key for key in KEYS if cluster.primary(key) is cluster.nodes[0])
-    primary, replica, third = cluster.holders(key)
-    cluster.away(replica)
-    primary.store().put(key, b"v")
-    net.until(lambda: third.store().get(key) == b"v")
-    # The slot has left the primary and is assigned to it again. Its records have not arrived yet.
-    cluster.ring.become(cluster.nodes, live=[primary, third])
-    primary.replication.changes.drop_slot(primary.store(), slot_of(key))
-    feed = primary.replicator.feeds[replica.identity.node_id]
-    assert (feed.waiting, feed.recipient.needs_key("default", key)) == (1, False)
-    assert slot_of(key) not in slots_in(feed.recipient.needed_slots("default"))
-    cluster.back()
-    net.run(1)
-    assert not any(node.store().tombstone(key) for node in cluster.nodes)
-
-
-@pytest.mark.parametrize("replicas", [2, 3])
-def test_backlog_of_a_returning_replica_is_not_checked_key_by_key(net: Network, monkeypatch, replicas: int) -> None:
-    cluster = ReplicaRing(net, 3, replicas)
-    primary, replica, _ = cluster.nodes
-    keys = [key for key in KEYS if cluster.primary(key) is primary and replica in cluster.holders(key)]
-    cluster.away(replica)
-    for key in keys:
-        primary.store().put(key, b"v")
-    net.run(1)
-    cluster.ring.become(cluster.nodes, live=[node for node in cluster.nodes if node is not replica])
-    feed = primary.replicator.feeds[replica.identity.node_id]
-    assert (feed.checks_keys, feed.waiting) == (True, len(keys))
-    needed = set(slots_in(feed.recipient.needed_slots("default")))
-    assert [key for key in KEYS if slot_of(key) in needed] == [key for key in KEYS if feed.recipient.needs_key("default", key)]
-    monkeypatch.setattr(feed.recipient, "needs_key", lambda *_: pytest.fail("a key was checked"))
-    cluster.back()
-    net.until(lambda: all(replica.store().get(key) == b"v" for key in keys))
-
-
-def test_member_that_never_saw_a_key_gets_its_tombstone(net: Network) -> None:
-    cluster = ReplicaRing(net, 3, 3, outbox=5)
-    away = cluster.nodes[2]
-    cluster.write(KEYS)
-    cluster.sync()
-    cluster.away(away)
-    # The slots of these keys are otherwise identical.
-    keys = [b"{%s}short-lived" % key for key in KEYS if cluster.primary(key) is not away]
-    cluster.write(keys)
-    net.run(0.1)
-    for key in keys:
-        cluster.primary(key).store().delete(key)
-    net.run(0.1)
-    assert not any(away.store().tombstone(key) for key in keys)
-    cluster.back()
-    # The node may become primary of these slots, and must then reject older copies.
-    net.until(lambda: all(away.store().tombstone(key) for key in keys))
 
 
 def test_non_members_cannot_request_digests_or_records(net: Network) -> None:
@@ -514,7 +342,7 @@ def test_out_of_range_slots_are_rejected(net: Network) -> None:
         link.request(question).addBoth(answers.append)
     net.run(0.1)
     assert [answer for answer in answers if isinstance(answer, DigestResponse)] == [DigestResponse(b"\0")]
-    assert [answer.status for answer in answers if isinstance(answer, SlotPullResponse)] == [Status.ERROR] * 2
+    assert [answer.value.code for answer in answers if isinstance(answer, Failure)] == [ErrorCode.MALFORMED_MESSAGE] * 2
     assert two.linked()
 
 
@@ -528,16 +356,4 @@ def test_members_sync_with_a_small_frame_limit(net: Network) -> None:
         one.store().put(key, b"v")
     cluster.quiet()
     cluster.ring.become([one], pending=[one, two])
-    net.until(lambda: len(cluster.held(two)) == 3000, 30)
-    # Reverse direction: node one starts the sync and lacks records that node two has.
-    cluster.ring.become([one, two])
-    # Until it is in sync, node two would drop what a primary lacks.
-    cluster.quiet()
-    for key in keys[:1000]:
-        one.store().drop_slot(slot_of(key))
-    one.replication.anti_entropy.sync(two.identity.node_id, ALL_SLOTS, lambda job, level: None)
-    net.until(lambda: len(cluster.held(one)) == 3000, 30)
-    for key in keys[:1000]:
-        two.store().drop_slot(slot_of(key))
-    one.replication.anti_entropy.sync(two.identity.node_id, ALL_SLOTS, lambda job, level: None)
     net.until(lambda: len(cluster.held(two)) == 3000, 30)
