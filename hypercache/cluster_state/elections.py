@@ -17,10 +17,10 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from hypercache.cluster_state._holders import Holders, by_holders, in_sync, ring_stores, tables_of
+from hypercache.cluster_state._holders import Holders, in_sync, ring_stores, tables_of
 from hypercache.cluster_state.commands import Code
 from hypercache.cluster_state.effects import Effect, refused
-from hypercache.cluster_state.sharding import is_ring_store, stores_in_use
+from hypercache.cluster_state.sharding import anchor_slot, is_ring_store, stores_in_use
 from hypercache.cluster_state.state import Claim, Loss, LossKind
 from hypercache.slots import from_bitmap, to_bitmap, without
 
@@ -36,31 +36,34 @@ _LOSSES: Final = {Claim.EMPTY: LossKind.TOTAL, Claim.DATED: LossKind.PARTIAL}
 _Records = dict[Loss, int]
 """The waits of one store: each without its stores and slots, and those slots as a slot set."""
 
+_Groups = dict[tuple[str, ...], _Records]
+"""The same for stores that are alike. An entry then costs no more for 16 databases than for one."""
+
 
 # Queries
 
 
 def winners(state: ControlState) -> dict[str, dict[int, int]]:
     """Return, by store and holder, the waiting slots whose election the holder has won."""
-    return {name: _by_holder(_won(records)) for name, records in _by_store(state).items()}
+    return _by_store({names: _won(records) for names, records in _groups(state).items()})
 
 
 def undated_wins(state: ControlState, node_id: int, store: str) -> int:
     """Return the slots of a store that a holder has won with an undated copy. It must merge those of the other holders."""
-    return _by_holder(_undated(_won(_by_store(state)[store]))).get(node_id, 0)
+    return _by_holder(_undated(_won(_records_of(state, store)))).get(node_id, 0)
 
 
 def awaited(state: ControlState) -> dict[str, dict[int, int]]:
     """Return, by store and holder, the slots that wait for the holder: for its report, or for its copy if it has won."""
-    return {name: _by_holder(_won(records) | _unreported(records)) for name, records in _by_store(state).items()}
+    return _by_store({names: _won(records) | _unreported(records) for names, records in _groups(state).items()})
 
 
 def due_reports(state: ControlState, node_id: int) -> list[tuple[str, int, int]]:
     """Return what a holder has yet to report: each store, its slots, and their `Loss.intact_boot`."""
     if not any(each.holder == node_id and each.rank is None for each in state.awaited_copies):
         return []
-    unreported = ((name, *each) for name, records in _by_store(state).items() for each in _unreported(records).items())
-    return [(name, slots, key.intact_boot) for name, key, slots in unreported if key.holder == node_id]
+    unreported = ((names, *each) for names, records in _groups(state).items() for each in _unreported(records).items())
+    return [(name, slots, key.intact_boot) for names, key, slots in unreported if key.holder == node_id for name in names]
 
 
 def awaited_holders(state: ControlState, may_start_empty: Callable[[str], bool]) -> set[int]:
@@ -100,9 +103,9 @@ def report(state: ControlState, command: ReportCopies) -> Effect:
     """Record the ranks of a holder's copies."""
     if command.version != state.ring_version:
         return refused(state, Code.STALE, f"ring version {command.version} is outdated")
-    by_store = _by_store(state)
+    groups = _groups(state, *(each.stores for each in command.copies))
     for each in command.copies:
-        for records in (by_store[name] for name in each.stores):
+        for records in (records for names, records in groups.items() if names[0] in each.stores):
             slots = from_bitmap(each.slots) & _union(_unreported(records).values())
             if command.is_emptied:
                 records |= {key: without(some, slots) for key, some in records.items()}
@@ -112,7 +115,7 @@ def report(state: ControlState, command: ReportCopies) -> Effect:
                 # A copy that is not intact does not become so when the winner's has replaced it.
                 is_intact = each.rank is not None and each.rank.claim is Claim.INTACT
                 _move(records, key, replace(key, rank=each.rank, intact_boot=key.intact_boot if is_intact else 0), slots)
-    return Effect(replace(_with_records(state, by_store), ring_version=state.ring_version + 1))
+    return Effect(replace(_with_records(state, groups), ring_version=state.ring_version + 1))
 
 
 def end_wait(state: ControlState, store: str) -> Effect | None:
@@ -120,13 +123,14 @@ def end_wait(state: ControlState, store: str) -> Effect | None:
 
     The store ``default`` stands for the numbered stores that are not in use too.
     """
-    by_store, has_ended = _by_store(state), False
-    unused = by_store.keys() - stores_in_use(state) if store == "default" else ()
-    for records in (by_store[name] for name in (store, *unused)):
+    unused = set(ring_stores(state)) - stores_in_use(state) if store == "default" else ()
+    accepted = {store, *unused}
+    groups, has_ended = _groups(state, accepted), False
+    for records in (records for names, records in groups.items() if names[0] in accepted):
         absent = {key: slots for key, slots in _unreported(records).items() if not state.members[key.holder].is_alive}
         records |= {key: without(records[key], slots) for key, slots in absent.items()}
         has_ended |= bool(absent)
-    return Effect(replace(_with_records(state, by_store), ring_version=state.ring_version + 1)) if has_ended else None
+    return Effect(replace(_with_records(state, groups), ring_version=state.ring_version + 1)) if has_ended else None
 
 
 # The steps of each entry
@@ -136,12 +140,12 @@ def decide(before: ControlState, after: ControlState) -> ControlState:
     """Return the state after a command, without outdated reports, and without the marks of the holders that must catch up."""
     if after is before or not any(each.kind is LossKind.WAITING for each in after.awaited_copies):
         return after
-    by_store, earlier = _by_store(after), winners(before)
-    for records in by_store.values():
+    groups, earlier = _groups(after, *(each.stores for each in before.awaited_copies)), winners(before)
+    for records in groups.values():
         _follow_members(records, before, after)
     marked = {node_id for node_id, each in after.members.items() if each.is_in_sync}
     table_of, losers = tables_of(after), set()
-    for name, records in by_store.items():
+    for (name, *_), records in groups.items():
         for winner, slots in _by_holder(_won(records)).items():
             if new := without(slots, earlier.get(name, {}).get(winner, 0)):
                 table, count = table_of(name), after.replicas_of(name)
@@ -150,7 +154,7 @@ def decide(before: ControlState, after: ControlState) -> ControlState:
                 others = marked if must_merge else marked - {winner}
                 losers |= {node_id for node_id in others if new & table.slots_with(node_id, count)}
     members = {node_id: replace(each, synced_boot=0) if node_id in losers else each for node_id, each in after.members.items()}
-    return replace(_with_records(after, by_store), members=members)
+    return replace(_with_records(after, groups), members=members)
 
 
 def _follow_members(records: _Records, before: ControlState, after: ControlState) -> None:
@@ -173,42 +177,42 @@ def _follow_members(records: _Records, before: ControlState, after: ControlState
 
 def follow(before: ControlState, after: ControlState) -> tuple[ControlState, list[Loss]]:
     """Return the state with its waits updated after a change of the absences, and the possible losses of those that have ended."""
-    by_store, earlier, lost = _by_store(after), _by_store(before), {}
-    if earlier:
-        table_of, marked = tables_of(after), in_sync(after)
-        for name in (each for each in sorted(earlier) if is_ring_store(after, each)):
-            records, served = by_store[name], Holders(table_of(name), after.replicas_of(name)).held_by(marked)
-            lost[name] = {Loss(LossKind.PARTIAL, ()): without(_union(earlier[name].values()), _union(records.values()))}
-            given_up = _given_up(earlier[name], records)
-            for winner, slots in _won(records).items():
-                records |= {key: without(some, slots & served) for key, some in records.items()}
-                if winner.rank is not None and (kind := _LOSSES.get(winner.rank.claim)):
-                    _add(lost[name], Loss(kind, ()), slots & served)
-                elif winner.rank is not None and winner.rank.claim is Claim.UNDATED:
-                    _add(lost[name], Loss(LossKind.PARTIAL, ()), slots & given_up)
-    _begin_waits(by_store, after, after.absences.keys() - before.absences.keys())
-    return _with_records(after, by_store), _as_losses(lost)
+    all_stores, left = ring_stores(after, after.databases_count), after.absences.keys() - before.absences.keys()
+    may_begin = bool(left) and len(after.absences) >= min(len(after.ring), *map(after.replicas_of, all_stores))
+    if not (may_begin or before.awaited_copies):
+        return after, []
+    groups, lost = _groups(after, all_stores, *(each.stores for each in before.awaited_copies)), {}
+    table_of = tables_of(after)
+    for names, records in groups.items():
+        holders = Holders(table_of(names[0]), after.replicas_of(names[0]))
+        lost[names] = _end_waits(records, _records_of(before, names[0]), holders.held_by(in_sync(after)))
+        if may_begin:
+            _begin_waits(records, after, holders, left)
+    return _with_records(after, groups), _as_losses(lost)
 
 
-def _given_up(earlier: _Records, records: _Records) -> int:
-    """Return the slots that no longer wait for a holder although it has not reported."""
-    held = _by_holder(records)
-    return _union(without(slots, held.get(key.holder, 0)) for key, slots in _unreported(earlier).items())
+def _end_waits(records: _Records, earlier: _Records, served: int) -> _Records:
+    """Drop the records of the slots that have a winner and a holder in sync. Return the possible losses since ``earlier``."""
+    partial, held = Loss(LossKind.PARTIAL, ()), _by_holder(records)
+    lost = {partial: without(_union(earlier.values()), _union(records.values()))}
+    given_up = _union(without(slots, held.get(key.holder, 0)) for key, slots in _unreported(earlier).items())
+    won = _won(records)
+    _add(lost, partial, given_up & _union(_undated(won).values()))
+    for winner, slots in won.items():
+        if winner.rank is not None and (kind := _LOSSES.get(winner.rank.claim)):
+            _add(lost, Loss(kind, ()), slots & served)
+    if ended := served & _union(won.values()):
+        records |= {key: without(some, ended) for key, some in records.items()}
+    return lost
 
 
-def _begin_waits(by_store: defaultdict[str, _Records], state: ControlState, left: Collection[int]) -> None:
+def _begin_waits(records: _Records, state: ControlState, holders: Holders, left: Collection[int]) -> None:
     """Add the records of the slots whose last holders in sync were among the members that have just ``left``."""
-    names = ring_stores(state, state.databases_count)
-    if not left or len(state.absences) < min(len(state.ring), *map(state.replicas_of, names)):
-        return
-    for holders, stores in by_holders(state, names, tables_of(state)).items():
-        found = _orphaned(holders, state.absences, left)
-        for records in (by_store[name] for name in stores):
-            # The holders that were in sync during a wait have never had those slots.
-            waiting = _union(records.values())
-            for (node_id, is_latest), slots in found.items():
-                key = Loss(LossKind.WAITING, (), holder=node_id, intact_boot=state.absences[node_id].boot if is_latest else 0)
-                _add(records, key, without(slots, waiting) if node_id in state.members else 0)
+    # The holders that were in sync during a wait have never had those slots.
+    waiting = _union(records.values())
+    for (node_id, is_latest), slots in _orphaned(holders, state.absences, left).items():
+        key = Loss(LossKind.WAITING, (), holder=node_id, intact_boot=state.absences[node_id].boot if is_latest else 0)
+        _add(records, key, without(slots, waiting) if node_id in state.members else 0)
 
 
 def _orphaned(holders: Holders, absences: Mapping[int, Absence], left: Collection[int]) -> dict[tuple[int, bool], int]:
@@ -227,29 +231,42 @@ def _orphaned(holders: Holders, absences: Mapping[int, Absence], left: Collectio
 # The records by store
 
 
-def _by_store(state: ControlState) -> defaultdict[str, _Records]:
-    by_store: defaultdict[str, _Records] = defaultdict(dict)
-    for each in state.awaited_copies:
-        if each.kind is LossKind.WAITING:
-            key, slots = replace(each, stores=(), slots=b""), from_bitmap(each.slots)
-            for name in each.stores:
-                _add(by_store[name], key, slots)
-    return by_store
+def _groups(state: ControlState, *others: Collection[str]) -> _Groups:
+    """Group the stores that wait or are in ``others`` by their holders, their records, and the ``others`` that have them."""
+    parts: dict[str, list[int]] = defaultdict(list)
+    for number, names in enumerate((*(each.stores for each in state.awaited_copies), *others)):
+        for name in names:
+            parts[name].append(number)
+    alike: dict[object, list[str]] = defaultdict(list)
+    for name in sorted(each for each in parts if is_ring_store(state, each)):
+        anchor = anchor_slot(state.layout, name) if name in state.layout.unsharded else None
+        alike[state.replicas_of(name), anchor, *parts[name]].append(name)
+    return {tuple(names): _records_of(state, names[0]) for names in alike.values()}
 
 
-def _with_records(state: ControlState, by_store: Mapping[str, _Records]) -> ControlState:
+def _records_of(state: ControlState, store: str) -> _Records:
+    waits = (each for each in state.awaited_copies if each.kind is LossKind.WAITING and store in each.stores)
+    return {replace(each, stores=(), slots=b""): from_bitmap(each.slots) for each in waits}
+
+
+def _by_store(groups: _Groups) -> dict[str, dict[int, int]]:
+    """Return the slots by store and holder."""
+    return {name: slots for names, records in groups.items() for name, slots in dict.fromkeys(names, _by_holder(records)).items()}
+
+
+def _with_records(state: ControlState, groups: _Groups) -> ControlState:
     others = (each for each in state.awaited_copies if each.kind is not LossKind.WAITING)
-    return replace(state, awaited_copies=(*others, *_as_losses(by_store)))
+    return replace(state, awaited_copies=(*others, *_as_losses(groups)))
 
 
-def _as_losses(by_store: Mapping[str, _Records]) -> list[Loss]:
-    """Join the equal records of all stores."""
-    names: dict[tuple[Loss, int], list[str]] = {}
-    for name, records in sorted(by_store.items()):
+def _as_losses(groups: _Groups) -> list[Loss]:
+    """Join the equal records of all groups."""
+    joined: dict[tuple[Loss, int], list[str]] = defaultdict(list)
+    for names, records in groups.items():
         for key, slots in records.items():
             if slots:
-                names.setdefault((key, slots), []).append(name)
-    return [replace(key, stores=tuple(stores), slots=to_bitmap(slots)) for (key, slots), stores in names.items()]
+                joined[key, slots] += names
+    return [replace(key, stores=tuple(sorted(names)), slots=to_bitmap(slots)) for (key, slots), names in joined.items()]
 
 
 def _by_holder(records: _Records) -> dict[int, int]:

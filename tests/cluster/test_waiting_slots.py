@@ -304,7 +304,7 @@ def test_no_step_of_an_election_waits_for_a_heartbeat(net, is_late, monkeypatch)
         net.run(2 * HEARTBEAT_INTERVAL_SECONDS)
         nodes.append(net.node(3, overrides=LOG))
     monkeypatch.setattr("tests.cluster.network.STEP_SECONDS", 0.001)
-    net.until(lambda: all(each.is_alive and each.boot == 2 for each in nodes[0].cluster_state.members.values()))
+    net.until(lambda: [each.boot for each in nodes[0].cluster_state.members.values() if each.is_alive] == [2, 2, 2])
     began = net.clock.seconds()
     loaded.wait_ready(nodes)
     assert net.clock.seconds() - began < HEARTBEAT_INTERVAL_SECONDS / 4

@@ -205,6 +205,8 @@ def test_a_wait_that_is_ended_early_records_a_loss(command, rank):
     copies = (Loss(LossKind.WAITING, ("default",), to_bitmap(ALL_SLOTS), rank=Rank(Claim.DATED)),)
     start_empty = ReportCopies(2, copies, ring.state.ring_version, is_emptied=True)
     ring.do({"accept": AcceptLoss("default"), "start empty": start_empty, "remove": RemoveMember(3)}[command])
+    # An undated winner merges the other copies first.
+    ring.sync(*winners(ring))
     assert (awaited(ring), ring.losses, kinds(ring), in_sync(ring.state)) == (set(), 1, [LossKind.PARTIAL], {2})
 
 

@@ -151,7 +151,7 @@ class ShardingWiring(DataPlane):
         self.replication.catch_up.refresh()
         if before.feature_level != after.feature_level and self.replication.catch_up.is_current:
             self.replication.standings.save()
-        if before.awaited_copies != after.awaited_copies:
+        if after.awaited_copies and before.ring_version != after.ring_version:
             self._reactor.callLater(0, self.candidacy.report_due)
         self.losses.applied(after)
         if affects_sharding(before, after):
