@@ -21,7 +21,9 @@ class Expired(Trio):
         if options:
             assert cluster.ask(1, "HYPERCACHE.STORE", "CREATE", "b", *options) == b"OK"
             cluster.run(1.0)
-            assert cluster.primary("b") == self.primary
+            self.primary = cluster.primary("b")
+            self.other, self.slow = (each for each in (1, 2, 3) if each != self.primary)
+            self.nodes = {"primary": self.primary, "other": self.other}
         cluster.node(self.primary).keyspace.expires_actively = False
         assert self.client(self.primary).ask("SET", "k", 1, "PX", 100) == b"OK"
         cluster.run(1.0)

@@ -4,7 +4,6 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from hypercache.slots import ALL_SLOTS
 from tests.replication.test_ring import ReplicaRing
 
 if TYPE_CHECKING:
@@ -52,24 +51,13 @@ def test_interrupted_large_value_is_resent_after_reconnect(two: ReplicaRing) -> 
     two.net.until(lambda: other.store().peek(b"k") == LONGER)
 
 
-def test_empty_restarted_node_gets_large_values(two: ReplicaRing) -> None:
+def test_new_holder_pulls_large_values(two: ReplicaRing) -> None:
+    one, other = two.nodes
+    two.ring.become([one])
     keys = [b"%d" % number for number in range(8)]
     two.write(keys, LONG)
     two.quiet()
-    again = two.restart(two.nodes[1])
-    two.net.until(lambda: all(again.store().peek(key) == LONG for key in keys), 30)
+    assert not other.contents()
+    two.ring.become([one], pending=two.nodes)
+    two.net.until(lambda: all(other.store().peek(key) == LONG for key in keys), 30)
     two.quiet()
-
-
-def test_sync_transfers_large_values_in_both_directions(two: ReplicaRing) -> None:
-    one, other = two.nodes
-    two.ring.become([one])
-    one.store().put(b"k", LONG)
-    two.quiet()
-    assert other.store().peek(b"k") is None
-    two.ring.become([other])
-    other.store().put(b"l", LONG)
-    two.quiet()
-    two.ring.become([one, other])
-    one.replication.anti_entropy.sync(other.identity.node_id, ALL_SLOTS, lambda job, level: None)
-    two.net.until(lambda: all(node.store().peek(key) == LONG for node in two.nodes for key in (b"k", b"l")), 30)

@@ -121,7 +121,7 @@ def test_longest_pause_is_that_of_the_last_ten_minutes(monitor, monkeypatch):
         ("twisted.internet.base", "event-loop"),
         ("hypercache.replication.sync.job hypercache.store.store hypercache.values.rdb", "repair"),
         ("hypercache.resp.execution.call hypercache.store.eviction", "eviction-cycle"),
-        ("hypercache.replication.sync.handover", "handover"),
+        ("hypercache.replication.takeover.successor", "handover"),
         ("hypercache.resp.execution.call hypercache.plugins.greeter hypercache.store.eviction", "plugin-greeter"),
     ],
 )

@@ -201,7 +201,7 @@ def test_delta_does_not_change_the_value_that_a_snapshot_shares(net: Network) ->
     del snapshot
 
 
-def test_keys_of_deltas_are_kept_for_a_failover_and_reported_to_sinks(net: Network) -> None:
+def test_keys_of_deltas_are_kept_for_a_takeover_and_reported_to_sinks(net: Network) -> None:
     cluster = Large(net)
     received: list[bytes] = []
     sink = Sink()
@@ -213,4 +213,4 @@ def test_keys_of_deltas_are_kept_for_a_failover_and_reported_to_sinks(net: Netwo
     assert cluster.told()
     net.until(lambda: received)
     keys = {cluster.names["l"], cluster.names["n"]}
-    assert (set(received), stream.pop_backlog().keys_after(position)) == (keys, {"default": keys})
+    assert (set(received), stream.close().keys_after(position)) == (keys, {"default": keys})
