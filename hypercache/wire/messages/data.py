@@ -54,7 +54,7 @@ class RecordsTaken(Message, frozen=True, gc=False):
 
 
 class FailoverRequest(Message, frozen=True, gc=False):
-    """Asks another replica for the changes of a failed primary that the sender lacks; answered by FailoverResponse.
+    """Asks another replica for a failed primary's changes; only with members of 0.7.0, and answered by FailoverResponse.
 
     The receiver must have applied the ring version in the request (MORE tag 4). It sends the changes as a unit before it responds.
     """
@@ -78,7 +78,7 @@ class FailoverResponse(Message, frozen=True, gc=False):
 
 
 class CopyReport(Message, frozen=True, gc=False):
-    """The histories of the sender's copies of slots; answered by CopyReportResponse."""
+    """The histories of the sender's copies of slots; only with members of 0.7.0, and answered by CopyReportResponse."""
 
     TYPE, ANSWER, IDEMPOTENT = 0x2E, 0x2F, True
     PARTS = (u64("ring_version"), flag("is_settled"), flag("is_recipient_in_sync"), rest("copies"))
@@ -96,7 +96,7 @@ class CopyReportResponse(Message, frozen=True, gc=False):
 
 
 class ReplaceRequest(Message, frozen=True, gc=False):
-    """Tells the primary what the sender drops from a copy that it replaces, or that copy's floor; answered by ReplaceResponse."""
+    """Asks for a store's floor before a copy is replaced; only with members of 0.7.0, and answered by ReplaceResponse."""
 
     TYPE, ANSWER, IDEMPOTENT = 0x57, 0x58, True
     PARTS = (
