@@ -65,6 +65,8 @@ def always_slow(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.medium
 def test_a_catch_up_ignores_the_rate_only_while_clients_wait_for_it() -> None:
     cluster = SlowCopies()
+    # Each source has a budget of its own, and these few keys fit into the pulls that may be in flight.
+    cluster.set_sharding("off")
 
     def catch_up_seconds(*numbers: int) -> float:
         cluster.restart(*numbers)

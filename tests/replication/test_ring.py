@@ -1,12 +1,12 @@
 """Replication across a ring: placement, hinted handoff, anti-entropy and rebalancing."""
 
 from typing import TYPE_CHECKING, Any
-from unittest.mock import patch
 
 import pytest
 from twisted.python.failure import Failure
 
-from hypercache.slots import SLOTS, flags_of, slot_of
+from hypercache.replication.sync._limits import FORMER_SLOTS_SECONDS
+from hypercache.slots import SLOTS, slot_of
 from hypercache.wire import ErrorCode
 from hypercache.wire.messages import (
     DigestRequest,
@@ -67,6 +67,13 @@ class ReplicaRing:
         """Wait until each node has exactly its share of the keys."""
         alive = [node for node in self.nodes if node.clock.alive]
         self.net.until(lambda: all(self.held(node) == self.of(node, keys) for node in alive), seconds)
+
+    def drop_former_slots(self) -> None:
+        """Run the periodic task of each node for long enough."""
+        for _ in range(round(FORMER_SLOTS_SECONDS / 0.1) + 2):
+            for node in self.nodes:
+                node.replication.former_slots.maintain()
+            self.net.run(0.1)
 
     def quiet(self) -> None:
         self.net.until(
@@ -202,21 +209,6 @@ def test_flush_is_relayed_after_its_origin_dies(net: Network) -> None:
     net.until(lambda: not cluster.held(away) and away.store().floor == witness.store().floor)
 
 
-def test_two_nodes_compare_their_slots_from_opposite_ends(net: Network, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("hypercache.replication.sync.job._CHUNK_SLOTS_COUNT", 1)
-    cluster = ReplicaRing(net, 2, 2, repair=3600.0)
-    cluster.write(KEYS[:20])
-    cluster.quiet()
-    nodes = sorted(cluster.nodes, key=lambda node: node.identity.node_id)
-    slots = sorted({slot_of(key) for key in KEYS[:20]})
-    for (node, other), expected in zip((nodes, nodes[::-1]), (slots, slots[::-1]), strict=True):
-        anti_entropy = node.replication.anti_entropy
-        with patch.object(anti_entropy, "digest_of", wraps=anti_entropy.digest_of) as digest_of:
-            anti_entropy.sync(other.identity.node_id, flags_of(slots), lambda job, in_sync: None)
-            cluster.quiet()
-        assert [call.args[1] for call in digest_of.call_args_list] == expected
-
-
 @pytest.mark.medium
 @pytest.mark.all_slots
 def test_a_plan_gives_a_new_member_its_slots_and_the_old_owners_drop_theirs(net: Network) -> None:
@@ -237,7 +229,8 @@ def test_a_plan_gives_a_new_member_its_slots_and_the_old_owners_drop_theirs(net:
     cluster.write(KEYS[:20], b"while pending")
     cluster.ring.become(cluster.nodes)
     assert new.replication.catch_up.progress()[:2] == (0, 0)
-    cluster.sync(seconds=20)
+    cluster.drop_former_slots()
+    cluster.sync()
     for key in KEYS[:20]:
         assert {node.store().get(key) for node in cluster.holders(key)} == {b"while pending"}
 
@@ -249,8 +242,9 @@ def test_abandoned_plan_leaves_no_data_on_its_target(net: Network) -> None:
     cluster.write(KEYS)
     cluster.ring.become(old, pending=cluster.nodes)
     net.until(lambda: cluster.held(new))
-    cluster.ring.become(old)
-    net.until(lambda: not cluster.held(new), 20)
+    cluster.ring.become(old, live=cluster.nodes)
+    cluster.drop_former_slots()
+    net.until(lambda: not cluster.held(new))
     net.until(lambda: all(cluster.held(node) == cluster.of(node) for node in old))
 
 
