@@ -166,11 +166,13 @@ def test_keys_are_not_listed_for_a_member_that_is_down(monkeypatch):
 
 
 @pytest.mark.parametrize("command", ["RENAME a c", "SWAPDB 0 1"])
-def test_operation_that_one_replica_has_survives_a_failover(command):
+@pytest.mark.parametrize("successor_has_it", [False, True])
+def test_operation_that_one_replica_has_survives_only_at_the_successor(command, successor_has_it):
     cluster = Unsharded()
-    cluster.partition([cluster.first], cluster.replicas[:1], one_way=True)
+    (successor, other), before = cluster.replicas, cluster.contents(cluster.first)
+    cluster.partition([cluster.first], [other if successor_has_it else successor], one_way=True)
     cluster.send_commands(command)
-    expected = cluster.contents(cluster.first)
+    expected = cluster.contents(cluster.first) if successor_has_it else before
     cluster.kill(cluster.first)
     cluster.heal()
     cluster.run(6)
@@ -198,7 +200,8 @@ def test_operation_that_no_replica_has_is_discarded_as_a_whole(command, restarts
 
 @pytest.mark.parametrize("waits_for_lease", [False, True])
 def test_swap_that_only_a_member_without_the_stores_has_seen_deletes_nothing(waits_for_lease):
-    cluster = Unsharded(4)
+    # The lease outlasts the detection of the failure.
+    cluster = Unsharded(4, "replication.lease=0.6")
     expected = cluster.values(cluster.first)
     (other,) = {*cluster.running()} - {cluster.first, *cluster.replicas}
     cluster.partition([cluster.first], cluster.replicas)
@@ -286,12 +289,13 @@ def test_single_failures_neither_lose_nor_duplicate_a_value_that_is_moved_around
 
 
 @pytest.mark.parametrize("which", [0, 1])
-def test_swap_that_one_replica_got_in_full_survives_a_failover(monkeypatch, which):
+def test_swap_that_one_replica_got_in_full_survives_only_at_the_successor(monkeypatch, which):
     cluster = Unsharded()
+    before = cluster.values(cluster.first)
     monkeypatch.setattr(UnitFeed, "takes_relocations", False)
     cluster.partition([cluster.first], [cluster.replicas[which]], one_way=True)
     cluster.send_commands("SWAPDB 0 1")
-    expected = cluster.values(cluster.first)
+    expected = cluster.values(cluster.first) if which else before
     cluster.kill(cluster.first)
     cluster.heal()
     cluster.run(8)
