@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from hypercache.changes.stamps import origin_of
 from hypercache.cluster_state import elections
 from hypercache.listeners import Listeners
 from hypercache.releases import WAITING_SLOTS_LEVEL
@@ -51,6 +52,7 @@ class _Source(msgspec.Struct):
     merges: bool = False  # whether it keeps its own versions if they are later
     missing: _Slots = {}  # those that are not compared yet
     token: int = 0
+    stamps: dict[str, bytes] = {}  # those of its last `Opening`
     job: SyncJob | None = None
     # In the current ring version:
     is_open: bool = False  # whether the member has given the token
@@ -246,6 +248,7 @@ class CatchUp:
             source.token, source.missing = response.token, dict(source.slots)
         source.is_open = source.is_asked = False
         opening = _OPENING.decode(response.opening)
+        source.stamps = opening.stamps
         for member, epoch in opening.closed.items():
             if member != view.own_id:
                 self._epochs.close(member, epoch)
@@ -338,6 +341,11 @@ class CatchUp:
         source = self._sources.get(link.node_id)
         is_current = version in (None, self._replicator.ring.view.version)
         return is_current and source is not None and source.job is not None and name in source.slots
+
+    def is_new_at_source(self, node_id: int, name: str, stamp: int) -> bool:
+        """Return whether a stamp is that of a write which a member has made during the running comparison."""
+        source = self._sources.get(node_id)
+        return origin_of(stamp) == node_id and (source is None or stamp > int.from_bytes(source.stamps.get(name, b"")))
 
     def free_memory(self) -> bool:
         """Return whether this full node has yet to drop what its sources lack. They would otherwise evict for its old keys."""

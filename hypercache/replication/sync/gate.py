@@ -4,7 +4,6 @@ from typing import TYPE_CHECKING
 
 from hypercache.changes.apply import RETRY_LATER
 from hypercache.changes.record_codec import stamp_in
-from hypercache.changes.stamps import origin_of
 from hypercache.changes.units import FORGET
 from hypercache.replication.old_members import is_old
 
@@ -75,21 +74,20 @@ class Gate:
             return True
         if self._changes.script_suspended():
             return False
-        stale = [key for key, stamp in versions if _may_be_kept_out(store, key, stamp, link.node_id, dropped)]
+        stale = [key for key, stamp in versions if self._may_be_kept_out(store, key, stamp, link.node_id, dropped)]
         if stale:
             self._changes.forget_keys(store, stale)
         return True
 
+    def _may_be_kept_out(self, store: Store, key: bytes, stamp: int, sender: int, dropped: int) -> bool:
+        """Return whether a pulled record may lose against a deletion that no comparison lists.
 
-def _may_be_kept_out(store: Store, key: bytes, stamp: int, sender: int, dropped: int) -> bool:
-    """Return whether a pulled record may lose against a deletion that no comparison lists.
-
-    That is a recent removal, or a tombstone up to the stamp ``dropped`` that only the log still has.
-    """
-    if own := store.tombstone(key):
-        # One by the sender itself has only overtaken the record.
-        return own > stamp and origin_of(own) != sender
-    return stamp < dropped and not store.last_stamp(key)
+        That is a recent removal, or a tombstone up to the stamp ``dropped`` that only the log still has.
+        """
+        if own := store.tombstone(key):
+            # One that the sender has just made has only overtaken the record.
+            return own > stamp and not self._catch_up.is_new_at_source(sender, store.name, own)
+        return stamp < dropped and not store.last_stamp(key)
 
 
 def _versions_of(message: PackedRecords) -> Iterable[tuple[bytes, int]]:

@@ -44,6 +44,7 @@ class Opening(msgspec.Struct, array_like=True):
     floors: dict[str, bytes]  # by store, if it has one; 16 bytes
     closed: dict[int, int]  # `Epochs.closed`
     last_deletions: dict[str, bytes] = {}  # `Store.last_deletion`, for the stores that do not need their tombstones; 16 bytes
+    stamps: dict[str, bytes] = {}  # by store, a stamp that precedes those of the source's later writes; 16 bytes
 
 
 class Joining:
@@ -94,7 +95,9 @@ class Joining:
             stores = self._keyspace.stores.items()
             floors = {name: store.floor.to_bytes(16) for name, store in stores if store.floor}
             deletions = {name: store.last_deletion.to_bytes(16) for name, store in stores if not store.needs_tombstones}
-            return succeed(AwaitResponse(feed.token, 0, msgspec.msgpack.encode(Opening(floors, self._epochs.closed(), deletions))))
+            stamps = {name: store.next_stamp().to_bytes(16) for name, store in stores if store.log is None}
+            opening = Opening(floors, self._epochs.closed(), deletions, stamps)
+            return succeed(AwaitResponse(feed.token, 0, msgspec.msgpack.encode(opening)))
         _, paused_until = self._paused.get(node_id, (0, 0.0))
         if self._clock.seconds() < paused_until and not self._committer.needs_replicas():
             return succeed(NOT_YET)

@@ -77,6 +77,35 @@ def test_a_returning_node_drops_deleted_keys_that_have_no_tombstones(monkeypatch
     assert [set(cluster.copy(each)) for each in cluster.holders] == [{("default", b"{k}")}] * 3
 
 
+def test_a_discarded_removal_by_the_source_does_not_keep_the_key_out() -> None:
+    cluster = Holders("replication.replicas=5", size=5)
+    cluster.write_only_to([cluster.third], ("DEL", "{k}"))
+    # A full cache keeps no tombstone that a comparison would list.
+    store = cluster.node(cluster.third).keyspace.stores["default"]
+    stamp = store.tombstone(b"{k}")
+    store._tombstones.discard(slot_of(b"k"), b"{k}")
+    store._tombstones.begin_removals(0)
+    store._tombstones.removals[0][b"{k}"] = stamp
+    cluster.pause(cluster.third)
+    cluster.crash(cluster.first)
+    cluster.start(cluster.first)
+    cluster.await_marks()
+    cluster.resume(cluster.third)
+    cluster.await_marks()
+    assert cluster.values() == {b"old"}
+
+
+def test_a_returning_node_gets_a_flush_that_no_feed_has_kept() -> None:
+    cluster = Holders()
+    remove_third(cluster)
+    assert cluster.ask(cluster.first, "FLUSHDB") == b"OK"
+    cluster.replication(cluster.first).replicator.feeds[cluster.third].restart()
+    cluster.start(cluster.third)
+    cluster.await_marks()
+    stores = [cluster.node(each).keyspace.stores["default"] for each in cluster.holders]
+    assert {(len(each), each.floor) for each in stores} == {(0, stores[0].floor)}
+
+
 def test_a_lower_floor_of_one_source_repeats_the_finished_comparison_with_another() -> None:
     cluster = Holders(sharded=True)
     cluster.fill()
