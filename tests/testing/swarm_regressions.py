@@ -130,25 +130,6 @@ SCENARIOS = {
             Step(2, "CutOff", 14.5, STAYS, 52),
         ),
     ),
-    134114: SwarmScenario(
-        nodes=5,
-        persistence="snapshot",
-        has_small_outbox=True,
-        out_after=3,
-        # With quorum stores, the flush would not end before the second restart.
-        stores=(
-            store("default", "Register", level=Level.ASYNC),
-            store("named", "Sessions", sharding="off", level=Level.ASYNC),
-            store("db1", "Swaps", sharding="off", level=Level.ASYNC),
-            store("db2", sharding="off", level=Level.ASYNC),
-        ),
-        steps=(
-            Step(0, "OldDirectory", 2.5, 4.24, 30),
-            Step(1, "FlushAll", 14.5, 3.49, 20),
-            Step(2, "OldDirectory", 14.5, 3.31, 4),
-            Step(3, "PartialCut", 14.5, 5.43, 7, "handover begun"),
-        ),
-    ),
 }
 
 

@@ -18,7 +18,10 @@ from hypercache.cluster_state import elections
 from hypercache.cluster_state.state import Level
 from hypercache.persistence.stores.log import StoreLog
 from hypercache.replication.commits import Committer
-from hypercache.replication.sync.joining import Joining
+from hypercache.replication.stream.epochs import Epochs
+from hypercache.replication.stream.replicator import RingReplicator
+from hypercache.replication.sync.catch_up import CatchUp
+from hypercache.replication.sync.job import SyncJob
 from hypercache.resp.pubsub.held_messages import HeldMessages
 from hypercache.resp.wait.service import WaitService
 from hypercache.ring import View
@@ -43,6 +46,8 @@ _LEVELS = (
 _FLUSHED = StoreSpec("db1", sharding="off", workloads=("Flushes",))
 _SWAPPED = (replace(_FLUSHED, workloads=("Swaps",)), StoreSpec("db2", sharding="off"))
 _PLAIN = SwarmScenario(stores=(StoreSpec("default", workloads=("Appends",)),))
+# So many keys that a later write seldom hides a difference between copies.
+_SPARSE = SwarmScenario(stores=(StoreSpec("default", workloads=("Appends",) * 12),))
 _ASYNC = SwarmScenario(stores=(StoreSpec("default", Level.ASYNC, sharding="off", workloads=("Appends",)),))
 
 WITHOUT_FAULTS = (
@@ -77,7 +82,7 @@ def a_reply_does_not_wait_for_the_commit() -> list[Any]:
 @mutant
 def one_ack_commits_a_write() -> list[Any]:
     def commit_position(self: Committer) -> int:
-        last, acks = self._replicator.position.last, map(self._acknowledged, self._awaited)
+        last, acks = self._replicator.position.last, map(self._acknowledged, self.awaited)
         return max([last if each is None else each for each in acks] or [last])
 
     return [patch.object(Committer, "_commit_position", commit_position)]
@@ -85,7 +90,29 @@ def one_ack_commits_a_write() -> list[Any]:
 
 @mutant
 def a_replica_is_marked_without_joining() -> list[Any]:
-    return [patch.object(Joining, "join", lambda self: True)]
+    return [patch.object(CatchUp, "join", lambda self: self.is_complete)]
+
+
+@mutant
+def a_closed_epoch_takes_units() -> list[Any]:
+    refusal = Epochs.refusal
+    return [patch.object(Epochs, "refusal", lambda self, link, epoch: refusal(self, link, self._ring.view.version))]
+
+
+@mutant
+def a_primary_drops_a_replica_by_itself() -> list[Any]:
+    acknowledged = Committer._acknowledged
+    return [patch.object(Committer, "_acknowledged", lambda self, node: None if node in self.late else acknowledged(self, node))]
+
+
+@mutant
+def a_returning_node_keeps_its_own_versions() -> list[Any]:
+    return [patch.object(SyncJob, "_drop"), patch("hypercache.replication.sync.anti_entropy.keys_of", lambda *_: [])]
+
+
+@mutant
+def a_successor_overwrites_no_tail() -> list[Any]:
+    return [patch.object(RingReplicator, "overwrite")]
 
 
 @mutant
@@ -123,6 +150,12 @@ def the_tier_drops_writes() -> list[Any]:
 
 
 SCENARIOS = {
+    "a_closed_epoch_takes_units": SwarmScenario(
+        stores=(StoreSpec("default", workloads=("Transfers",) * 4),), steps=(Step(0, "CutOff", 0.5, 1.6),)
+    ),
+    "a_primary_drops_a_replica_by_itself": replace(_PLAIN, steps=(Step(0, "CutOff", 0.5, 2.5),)),
+    "a_returning_node_keeps_its_own_versions": replace(_SPARSE, steps=(Step(0, "CutOff", 0.5, 2.5),)),
+    "a_successor_overwrites_no_tail": replace(_SPARSE, steps=(Step(0, "PartialCut", 0.5, 2.5), Step(1, "Kill", 0.6, 3.0))),
     "events_wait_for_no_commit": replace(_PLAIN, has_subscribers=True, steps=(Step(0, "CutOff", 0.5, 5.0),)),
     "the_tier_drops_writes": replace(_PLAIN, persistence="storage"),
     "a_lease_never_ends": replace(_ASYNC, steps=(Step(0, "CutOff", 0.5, 5.0),)),

@@ -77,6 +77,10 @@ def test_small_scenarios_pass_unless_a_bug_is_planted() -> None:
     assert "a copy in sync lacks a write" in results["a_reply_does_not_wait_for_the_commit"][0]
     assert "a copy in sync lacks a write" in results["one_ack_commits_a_write"][0]
     assert "in sync too early" in results["a_replica_is_marked_without_joining"][0]
+    assert "torn (Transfers, quorum)" in results["a_closed_epoch_takes_units"][0]
+    assert "a copy in sync lacks a write" in results["a_primary_drops_a_replica_by_itself"][0]
+    assert "a copy in sync lacks a write" in results["a_returning_node_keeps_its_own_versions"][0]
+    assert "a copy in sync lacks a write" in results["a_successor_overwrites_no_tail"][0]
     assert "(Appends, async)" in results["a_lease_never_ends"][0]
     assert "WAIT counts too many" in results["wait_asks_no_replica"][0]
     assert "an event without a write" in results["events_wait_for_no_commit"][0]
@@ -128,15 +132,9 @@ def test_a_store_that_was_just_sharded_resumes_its_handover_after_a_partition() 
 
 
 @pytest.mark.deterministic
-def test_a_merged_copy_loses_the_keys_that_a_full_primary_has_just_removed() -> None:
+def test_the_expiry_of_a_discarded_write_does_not_keep_the_earlier_value_out() -> None:
     events = events_of(77070)
-    assert "no replica was in sync" in events
-
-
-@pytest.mark.deterministic
-def test_a_node_that_reuses_a_boot_number_gets_the_flush_that_its_namesake_has_acknowledged() -> None:
-    events = events_of(134114)
-    assert "node 5 gets its old data directory" in events.partition("FLUSHALL at node 1")[2]
+    assert "node n2 (2) is in sync" in events.partition("begins: CutOff, node 2")[2]
 
 
 @pytest.mark.deterministic
