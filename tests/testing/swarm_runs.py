@@ -159,7 +159,7 @@ SCENARIOS = {
     "events_wait_for_no_commit": replace(_PLAIN, has_subscribers=True, steps=(Step(0, "CutOff", 0.5, 5.0),)),
     "the_tier_drops_writes": replace(_PLAIN, persistence="storage"),
     "a_lease_never_ends": replace(_ASYNC, steps=(Step(0, "CutOff", 0.5, 5.0),)),
-    "wait_asks_no_replica": _ASYNC,
+    "wait_asks_no_replica": replace(_ASYNC, steps=(Step(0, "CutOff", 0.5, 5.0),)),
     "a_reply_does_not_wait_for_the_commit": _PLAIN,
     "one_ack_commits_a_write": replace(_PLAIN, steps=(Step(0, "SlowLinks", 0.5, 5.0),)),
     "a_replica_is_marked_without_joining": replace(_PLAIN, steps=(Step(0, "SlowLinks", 0.5, 5.5), Step(1, "Kill", 0.6, 0.2))),
