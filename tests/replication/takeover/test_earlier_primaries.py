@@ -36,6 +36,7 @@ def mark_down_unnoticed(cluster: Holders) -> None:
 def test_a_successor_waits_for_the_lease_of_a_primary_that_still_runs() -> None:
     cluster = Holders()
     mark_down_unnoticed(cluster)
+    cluster.partition([cluster.first], cluster.holders[1:])
     cluster.await_takeover(cluster.second)
     assert cluster.ask(cluster.second, "SET", "{k}", "new") == b"OK"
     replies = cluster.send(cluster.first, "GET", "{k}")
@@ -48,7 +49,8 @@ def test_a_successor_does_not_wait_for_the_lease_of_a_primary_that_has_restarted
     began = cluster.world.clock.seconds()
     cluster.crash(cluster.first)
     cluster.start(cluster.first)
-    cluster.await_takeover(cluster.second)
+    with patch.object(Resignation, "respond", lambda *_: NOT_YET):
+        cluster.await_takeover(cluster.second)
     assert cluster.world.clock.seconds() - began < 2
 
 
@@ -117,7 +119,8 @@ def test_a_primary_that_has_stepped_down_gives_up_if_a_replica_is_late() -> None
         replies = cluster.send(cluster.first, "SET", "{k}", "new")
         cluster.run(0.01)
         cluster.take_out_of_sync(cluster.first)
-        cluster.await_takeover(cluster.second)
+        cluster.run(1.5)
+    assert cluster.replication(cluster.second).slots.given_up
     assert cluster.ask(cluster.second, "GET", "{k}") == b"old"
     assert cluster.copy(cluster.second) == cluster.copy(cluster.third)
     assert str(cluster.wait_reply(replies)).startswith("UNKNOWN")
@@ -163,6 +166,7 @@ def test_a_replica_that_names_no_tails_is_dropped() -> None:
 def test_the_next_successor_waits_for_a_primary_that_its_predecessor_has_not_replaced() -> None:
     cluster = Holders("replication.replicas=5", size=5)
     mark_down_unnoticed(cluster)
+    cluster.partition([cluster.first], cluster.holders[1:])
     cluster.take_out_of_sync(cluster.second)
     with patch.object(CatchUp, "join", lambda _: False):
         cluster.await_takeover(cluster.third)
