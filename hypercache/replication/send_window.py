@@ -67,4 +67,6 @@ class SendWindow[RequestT: _Sized]:
         """Remove a request of `add_unit` that the replica has acknowledged."""
         unit = self.requests.pop(number)
         self.size -= unit.size
-        self.last_confirmed = unit.stamp
+        # A replica batches the acks of the compiled core apart from the others, so they can overtake earlier ones.
+        if unit.stamp > self.last_confirmed:
+            self.last_confirmed = unit.stamp
