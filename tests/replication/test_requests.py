@@ -8,7 +8,7 @@ from hypercache.replication._requests import NOT_YET, Requests
 
 
 def test_a_request_replaces_the_earlier_one_and_its_retries() -> None:
-    replicator, clock = Mock(**{"ring.view.version": 1}), Clock()
+    replicator, clock = Mock(**{"ring.view.version": 1, "ask_old.return_value": None}), Clock()
     requests, ask = Requests(replicator, clock), replicator.link_to(2).ask
     handlers = [Mock(return_value=False) for _ in range(3)]
     requests.repeat(2, NOT_YET, handlers[0])

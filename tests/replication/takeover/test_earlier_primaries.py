@@ -30,6 +30,8 @@ def hide_log_from_first(cluster: Holders) -> None:
 
 def mark_down_unnoticed(cluster: Holders) -> None:
     hide_log_from_first(cluster)
+    # The leader would mark it up again at once.
+    cluster.node(cluster.third).control.reconciler.stop()
     cluster.world.log.append(SetMemberState(cluster.first, MemberState.DOWN))
 
 
