@@ -25,6 +25,7 @@ RELEASE_5, RELEASE_6, PREVIOUS_RELEASE = released_source.COMMITS[4], released_so
 HELD = {"HYPERCACHE_CLUSTER_MAX_FEATURE_LEVEL": str(LOWEST_LEVEL)}
 STORES = ("default", "named", "logged")
 WRITE_PAUSE_SECONDS = 0.01
+DELETION_DELAY_COUNT = 50
 
 
 @pytest.fixture
@@ -104,18 +105,18 @@ def test_s3fifo_survives_a_failover(start: Callable[..., Node]) -> None:
             second.kill()
 
 
-def switch(node: Node, environment: dict[str, str]) -> None:
+def switch(node: Node, environment: dict[str, str], end: Callable[[Node], None] = stop) -> None:
     """Restart a node on another release."""
-    stop(node)
+    end(node)
     node.environment = environment
     node.start()
     node.wait_ready()
 
 
-def restart(node: Node, environment: dict[str, str], nodes: list[Node]) -> None:
+def restart(node: Node, environment: dict[str, str], nodes: list[Node], end: Callable[[Node], None] = stop) -> None:
     """Do one step of a rolling upgrade or rollback."""
     boot = next(each["boot"] for each in node.json("/status")["members"] if each["name"] == node.directory.name)
-    switch(node, environment)
+    switch(node, environment, end)
     for each in nodes:
         until(lambda each=each: any(m["name"] == node.directory.name and m["boot"] > boot for m in each.json("/status")["members"]))
         until(lambda each=each: in_sync(each, len(nodes)))
@@ -132,6 +133,16 @@ def old_cluster(
         client("HYPERCACHE.STORE", "CREATE", "named", "LEVEL", level)
         client("HYPERCACHE.STORE", "CREATE", "logged", "LEVEL", "raft")
     return nodes
+
+
+def shard_and_flush(nodes: list[Node]) -> None:
+    """Give ``named`` several primaries and ``default`` one, and both a floor."""
+    with nodes[0].client() as client:
+        for store, sharding in (("named", "on"), ("default", "off")):
+            until(lambda store=store, sharding=sharding: client("HYPERCACHE.STORE", "SET", store, "SHARDING", sharding))
+            until(lambda: all(in_sync(each, len(nodes)) for each in nodes))
+            until(lambda store=store: client("SELECT", store) and client("FLUSHDB"))
+    assert len(nodes[0].json("/status")["unsharded"]) == 1
 
 
 def write(node: Node, phase: str) -> None:
@@ -152,8 +163,8 @@ def check(node: Node, *phases: str) -> None:
 
 
 @contextmanager
-def load(node: Node) -> Iterator[dict[str, list[int]]]:
-    """Write new keys to all stores through a node. Yield the acknowledged ones, by store."""
+def load(node: Node, replicas: int = 0) -> Iterator[dict[str, list[int]]]:
+    """Write and delete keys in all stores through a node. Yield the new ones that WAIT has confirmed for some replicas, by store."""
     acknowledged: dict[str, list[int]] = {store: [] for store in STORES}
     has_ended = Event()
 
@@ -164,8 +175,11 @@ def load(node: Node) -> Iterator[dict[str, list[int]]]:
                 client("SELECT", store)
                 while not has_ended.wait(WRITE_PAUSE_SECONDS):
                     key = next(keys)
+                    client("SET", f"brief:{key}", key)
+                    client("DEL", f"brief:{key - DELETION_DELAY_COUNT}")
                     client("SET", key, key)
-                    acknowledged[store].append(key)
+                    if not replicas or client("WAIT", replicas, 1000) >= replicas:
+                        acknowledged[store].append(key)
 
     with ThreadPoolExecutor(len(STORES)) as pool:
         writers = [pool.submit(write_to, store) for store in STORES]
@@ -188,6 +202,8 @@ def assert_kept(node: Node, acknowledged: dict[str, list[int]]) -> None:
             until(lambda store=store: client("SELECT", store))
             values = until(lambda keys=keys: client("MGET", *keys))
             assert [key for key, value in zip(keys, values, strict=True) if value != b"%d" % key] == [], store
+            deleted = [f"brief:{key}" for key in {each - DELETION_DELAY_COUNT for each in keys}.intersection(keys)]
+            assert not any(until(lambda deleted=deleted: client("MGET", "absent", *deleted))), store
 
 
 def levels(*nodes: Node) -> set[int]:
@@ -197,6 +213,7 @@ def levels(*nodes: Node) -> set[int]:
 def test_a_rolling_upgrade_under_load_loses_no_acknowledged_write(start: Callable[..., Node], release: Release) -> None:
     old = release(PREVIOUS_RELEASE)
     nodes = a, b, c = old_cluster(start, old, "persistence.fsync=everysec")
+    shard_and_flush(nodes)
     proxy = start("proxy", role="proxy", join=nodes, environment=old)
     with load(proxy) as acknowledged:
         for node in (c, b, proxy, a):
@@ -206,6 +223,22 @@ def test_a_rolling_upgrade_under_load_loses_no_acknowledged_write(start: Callabl
         until(lambda: levels(proxy, *nodes) == {FEATURE_LEVEL})
         wait_for_writes(acknowledged)
     assert_kept(proxy, acknowledged)
+
+
+def test_a_kill_in_a_mixed_cluster_loses_no_write_that_wait_has_confirmed(start: Callable[..., Node], release: Release) -> None:
+    old = release(PREVIOUS_RELEASE)
+    nodes = a, b, c = old_cluster(start, old, "persistence.fsync=everysec")
+    shard_and_flush(nodes)
+    proxy = start("proxy", role="proxy", join=nodes, environment=old)
+    with load(proxy, replicas=1) as acknowledged:
+        # Each release fails, with survivors of each release and of both.
+        for node, environment in ((a, {}), (b, {}), (c, old), (a, old), (b, old)):
+            wait_for_writes(acknowledged)
+            restart(node, environment, nodes, Node.kill)
+        wait_for_writes(acknowledged)
+    assert_kept(proxy, acknowledged)
+    assert not any(each["lost_at"] for each in a.json("/stats")["losses"].values())
+    assert not any("merged by stamp" in (log := each.log.read_text()) or "Traceback" in log for each in nodes)
 
 
 def test_a_held_upgrade_is_rolled_back_and_a_finished_one_refuses_the_old_release(
