@@ -1,6 +1,7 @@
 """A cluster whose data directories are below the lowest feature level raises itself before it serves."""
 
 from contextlib import contextmanager
+from itertools import combinations, product
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -84,6 +85,43 @@ def test_no_node_serves_or_changes_the_cluster_state_until_the_last_one_has_star
     wait_ready(nodes)
     assert_whole(nodes[2], keys)
     assert [each.identity.feature_level for each in nodes] == [FEATURE_LEVEL] * 3
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("options", [("SHARDING", "on"), ("SHARDING", "off"), ("CONFLICT", "later-stamp")], ids="-".join)
+def test_differing_copies_are_merged_although_the_nodes_start_one_by_one(net: Network, options: tuple[str, str]) -> None:
+    with older_release():
+        nodes = cluster(net, 3, overrides=ALWAYS, announces=OLD)
+        wait_ready(nodes)
+        tags = [key_of(node) for node in nodes]
+        assert ask(nodes[0], "default", "HYPERCACHE.STORE", "CREATE", "old", "LEVEL", "async", *options) == b"OK"
+        net.run(1)
+        expected: dict[bytes, bytes | None] = {}
+        for tag in tags:
+            assert all(ask(nodes[0], "old", "SET", b"{%s}%d" % (tag, number), 1) == b"OK" for number in range(6))
+        net.run(1)
+        for one, other in combinations(nodes, 2):
+            net.cut(one, other)
+        for tag, (number, node) in product(tags, enumerate(nodes)):
+            store = node.keyspace.stores["old"]
+            changed, deleted, added = (b"{%s}%d" % (tag, number + offset) for offset in (0, 3, 6))
+            store.put(changed, b"2")
+            store.delete(deleted)
+            store.put(added, b"3")
+            node.replication.changes.drain()
+            expected |= {changed: b"2", deleted: None, added: b"3"}
+        net.run(0.1)
+        for node in nodes:
+            node.kill()
+    net.heal()
+    nodes = []
+    for number in (3, 1, 2):
+        nodes += start(net, number)
+        net.run(3)
+    wait_ready(nodes)
+    for node in nodes:
+        assert {key: node.keyspace.stores["old"].get(key) for key in expected} == expected
+        assert node.cluster_state.data_losses == 0
 
 
 @pytest.mark.medium

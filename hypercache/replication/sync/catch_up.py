@@ -213,7 +213,8 @@ class CatchUp:
         won, state = ring.winners.get(name, {}).get(ring.own_id, 0), self._state()
         slots = without(own_slots, won) | (own_slots & elections.undated_wins(state, ring.own_id, name) if won else 0)
         # Below that level, nothing else keeps a slot from being served without a holder that is down.
-        holders = ring.syncing if state.feature_level >= WAITING_SLOTS_LEVEL else state.members.keys()
+        members = {node_id for node_id, each in state.members.items() if not each.gone}
+        holders = ring.syncing if state.feature_level >= WAITING_SLOTS_LEVEL else members
         table = ring.of(name).table
         others = sorted(holders - {ring.own_id}) if slots else ()
         return {node_id: some for node_id in others if (some := slots & table.slots_with(node_id, count))}

@@ -80,6 +80,12 @@ class Standings:
             self._default, self._position = Rank(Claim.DATED, view.version, is_whole=True), _IN_MEMORY
         self.save()
 
+    def follow_raise(self, view: View) -> None:
+        """Follow the raise to level 8. Unless this node is in sync, later copies may be in files without a standing."""
+        if view.own_id not in view.live:
+            self._default, self._exceptions = Rank(min(self._default.claim, Claim.UNDATED)), {}
+        self.save()
+
     def follow_primary(self, slots_by_store: dict[str, int], version: int) -> None:
         """Record that some copies have all writes up to a ring version, and get whole units."""
         for name, slots in slots_by_store.items():

@@ -150,7 +150,7 @@ class ShardingWiring(DataPlane):
         """Follow a change of the cluster state, after the ring has."""
         self.replication.catch_up.refresh()
         if before.feature_level != after.feature_level and self.replication.catch_up.is_current:
-            self.replication.standings.save()
+            self.replication.standings.follow_raise(self.ring.view)
         if after.awaited_copies and before.ring_version != after.ring_version:
             self._reactor.callLater(0, self.candidacy.report_due)
         self.losses.applied(after)
