@@ -164,7 +164,7 @@ def check(node: Node, *phases: str) -> None:
 
 @contextmanager
 def load(node: Node, replicas: int = 0) -> Iterator[dict[str, list[int]]]:
-    """Write and delete keys in all stores through a node. Yield the new ones that WAIT has confirmed for some replicas, by store."""
+    """Write and delete keys in all stores through a node. Yield the new ones that WAIT has confirmed, by store."""
     acknowledged: dict[str, list[int]] = {store: [] for store in STORES}
     has_ended = Event()
 
@@ -225,16 +225,19 @@ def test_a_rolling_upgrade_under_load_loses_no_acknowledged_write(start: Callabl
     assert_kept(proxy, acknowledged)
 
 
-def test_a_kill_in_a_mixed_cluster_loses_no_write_that_wait_has_confirmed(start: Callable[..., Node], release: Release) -> None:
+def test_kills_and_a_rollback_in_a_mixed_cluster_lose_no_write_that_wait_has_confirmed(
+    start: Callable[..., Node], release: Release
+) -> None:
     old = release(PREVIOUS_RELEASE)
-    nodes = a, b, c = old_cluster(start, old, "persistence.fsync=everysec")
+    nodes = a, b, _ = old_cluster(start, old, "persistence.fsync=everysec")
     shard_and_flush(nodes)
     proxy = start("proxy", role="proxy", join=nodes, environment=old)
     with load(proxy, replicas=1) as acknowledged:
-        # Each release fails, with survivors of each release and of both.
-        for node, environment in ((a, {}), (b, {}), (c, old), (a, old), (b, old)):
+        # Each release stops, and fails with survivors of both releases.
+        for node, environment, end in ((a, {}, stop), (b, {}, Node.kill), (a, old, Node.kill), (b, old, stop)):
             wait_for_writes(acknowledged)
-            restart(node, environment, nodes, Node.kill)
+            restart(node, environment, nodes, end)
+            assert_kept(proxy, {store: list(keys) for store, keys in acknowledged.items()})
         wait_for_writes(acknowledged)
     assert_kept(proxy, acknowledged)
     assert not any(each["lost_at"] for each in a.json("/stats")["losses"].values())

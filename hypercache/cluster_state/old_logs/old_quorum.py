@@ -32,11 +32,6 @@ def stores(state: ControlState) -> dict[str, StoreDefinition]:
     return {name: each for name, each in state.stores.items() if each.level is Level.QUORUM}
 
 
-def unmerged_at(state: ControlState, node_id: int) -> tuple[str, ...]:
-    """Return the stores whose copies on a node have yet to be merged with the others."""
-    return state.unmerged_stores if node_id in state.unmerged_nodes else ()
-
-
 # Entries below level 8
 
 
