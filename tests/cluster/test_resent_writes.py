@@ -5,6 +5,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from hypercache.changes.stamps import milliseconds_of
+from hypercache.cluster_state.commands import MemberLevel, SetMemberState
+from hypercache.cluster_state.state import MemberState
 from hypercache.routing.bundles import Bundles
 from hypercache.slots import slot_of
 from tests.harness.simulated import KEYS, SimulatedCluster
@@ -114,6 +116,21 @@ def test_write_to_a_frozen_primary_runs_at_its_successor_only() -> None:
     client = scene.cluster.client(scene.third)
     scene.cluster.pause(scene.primary)
     client.send("INCR", scene.key)
+    assert scene.replies(client) == [2]
+    assert scene.final_values() == {b"2"}
+
+
+@pytest.mark.parametrize("is_replicated", [False, True])
+def test_write_runs_once_if_its_primary_steps_down_and_is_then_marked_down(is_replicated: bool) -> None:
+    scene = Scene()
+    cluster, client = scene.cluster, scene.cluster.client(scene.third)
+    scene.cut_off(scene.third, *[scene.successor] * (not is_replicated))
+    client.send("INCR", scene.key)
+    cluster.run(0.05)
+    cluster.pause(scene.primary)
+    cluster.world.log.append(MemberLevel(scene.primary, cluster.state.members[scene.primary].boot, level=False))
+    cluster.run(0.05)
+    cluster.world.log.append(SetMemberState(scene.primary, MemberState.DOWN))
     assert scene.replies(client) == [2]
     assert scene.final_values() == {b"2"}
 

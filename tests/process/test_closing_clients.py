@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING
 
 import hiredis
 import pytest
-import redis
 
 from tests.conftest import PATIENCE_SECONDS, wait_until
 from tests.harness.processes import Member, ProcessCluster
@@ -91,16 +90,6 @@ def primary_port(member: Member) -> int:
         return int(client.execute_command("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster")[1])
 
 
-def is_acknowledged(client: redis.Redis, key: str, value: str) -> bool:
-    """Send a SET. Return False if its outcome is unknown, as it may be if it was forwarded to a frozen primary."""
-    try:
-        return bool(client.set(key, value))
-    except redis.ResponseError as error:
-        if not str(error).startswith("UNKNOWN"):
-            raise
-        return False
-
-
 @pytest.mark.parametrize("frozen", ["proxy", "replica", "primary"])
 def test_abandoned_writes_do_not_run_after_a_freeze(members: list[Member], frozen: str) -> None:
     *nodes, proxy = members
@@ -124,7 +113,7 @@ def test_abandoned_writes_do_not_run_after_a_freeze(members: list[Member], froze
                 time.sleep(0.5)
                 early.shutdown(socket.SHUT_WR)
                 queued.shutdown(socket.SHUT_WR)
-                wait_until(lambda: is_acknowledged(retry, frozen, "new"))
+                assert retry.set(frozen, "new")
                 for pid in pids:
                     os.kill(pid, signal.SIGCONT)
                 assert [early.recv(100), queued.recv(100)] == [b"-ERR the client has disconnected\r\n"] * 2

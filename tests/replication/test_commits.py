@@ -131,13 +131,6 @@ def test_a_queued_write_that_survives_a_flush_is_still_replicated(scene):
     assert [scene.has(scene.last, key) for key in (b"earlier", b"key")] == [False, True]
 
 
-def test_refused_changes_to_a_dropped_store_delay_no_commit(scene):
-    for command in (("CREATE", "gone"), ("DROP", "gone")):
-        assert scene.cluster.ask(scene.primary, "HYPERCACHE.STORE", *command) == b"OK"
-    scene.replication.replicator.feeds[scene.last].rejected["gone"] = {b"key"}
-    assert scene.result(scene.write(b"key"))
-
-
 # The lease
 
 

@@ -139,7 +139,7 @@ def test_the_tier_gets_no_write_that_a_full_replica_in_sync_refuses(monkeypatch:
     cluster = TierCluster(3)
     key, applier = cluster.key_of(1), cluster.node(2).sharding.applier
     monkeypatch.setattr(handler, "check_unit", lambda each, parts, *_: FULL if each is applier and parts else DONE)
-    cluster.node(2).sharding.replication.inbound.restart_range(1)
+    cluster.node(2).sharding.replication.inbound.by_node[1].expected = 0
     cluster.send(1, "SET", key, "v")
     cluster.wait(lambda: cluster.stored(key))
     assert 2 not in cluster.node(1).sharding.ring.view.live
