@@ -103,7 +103,9 @@ class Successor:
         self.stop()
         self.must_step_down = False
         if not (was_current and self._was_current):
-            # The earlier views are those of another boot.
+            # The earlier views are those of another boot, which had the same number if the node has lost its directory since.
+            self._earlier = set()
+            self._slots.set_pending({})
             return
         self._earlier = (self._earlier - (new.live - old.live)) | self._former_primaries(old, new)
         before = replicator.led_slots(old)
