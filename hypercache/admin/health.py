@@ -256,7 +256,7 @@ def _password_list(numbers: tuple[int, ...]) -> str:
 
 
 def _wait_reasons(members: list[dict[str, Any]]) -> Iterator[Reason]:
-    """Yield the slots and the failovers that wait for a replica, and the dead links that no node relays."""
+    """Yield the slots that wait for a replica, and the dead links that no node relays."""
     if stores := {name for member in members for name in serving_of(member).get("short_of_replicas", ())}:
         yield (
             CRITICAL,
@@ -267,15 +267,6 @@ def _wait_reasons(members: list[dict[str, Any]]) -> Iterator[Reason]:
     unlinked = {member["id"]: serving_of(member).get("unlinked", ()) for member in members}
     for member in members:
         name = member_name(member)
-        for failover in serving_of(member).get("failovers", ()):
-            for peer in failover["waits_for"]:
-                failed, awaited = (names.get(each, each) for each in (failover["failed"], peer))
-                remedy = _LINK_ADVICE if peer in unlinked[member["id"]] else f"see the log of {awaited}"
-                yield (
-                    CRITICAL,
-                    f"the failover of {failed} at {name} waits for {awaited}, which may have writes that {name} lacks",
-                    f"{remedy}; or stop {awaited} and remove it, and the failover continues without those writes",
-                )
         for peer in unlinked[member["id"]]:
             if member["id"] < peer and member["id"] in unlinked.get(peer, ()):
                 yield WARNING, f"the link between {name} and {names[peer]} is dead, and no node relays it", _LINK_ADVICE

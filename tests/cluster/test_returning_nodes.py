@@ -175,7 +175,7 @@ def test_a_node_that_joins_a_cluster_without_a_leader_is_not_advised_to_found_on
     assert not any("without --join" in each for each in log_lines)
 
 
-def test_a_failover_across_a_dead_link_says_what_it_waits_for_and_what_ends_the_wait(net: Network) -> None:
+def test_a_takeover_across_a_dead_link_drops_the_replica_and_says_why_slots_are_not_served(net: Network) -> None:
     nodes, keys = start(net, 5, levels=("async",))
     ids = [node.identity.node_id for node in nodes]
     order = next(each for each in nodes[0].parts.data.sharding.ring.view.table.orders if ids[0] not in each)
@@ -188,12 +188,14 @@ def test_a_failover_across_a_dead_link_says_what_it_waits_for_and_what_ends_the_
     failed.kill()
     nodes.remove(failed)
     net.run(8)
-    wait = f"critical: the failover of n{failed.number} at n{successor.number} waits for n{replica.number}"
-    assert any(each.startswith(wait) and "cluster.relay" in each and f"stop n{replica.number}" in each for each in findings(nodes))
+    # Each of the two takes over slots that the other holds.
+    (dropped,) = successor.parts.data.sharding.ring.view.syncing
+    assert dropped in (successor.identity.node_id, replica.identity.node_id)
+    assert findings(nodes)[0].startswith("critical: slots of default, async are not served")
+    assert any("is dead, and no node relays it; repair the network" in each for each in findings(nodes))
     replica.kill()
     nodes.remove(replica)
     net.run(5)
-    assert not any("failover" in each for each in findings(nodes))
     assert findings(nodes)[0].startswith("critical: slots of default, async are not served")
     for node in (failed, replica):
         send(nodes[0], "default", "HYPERCACHE.NODE", "REMOVE", node.identity.node_id)

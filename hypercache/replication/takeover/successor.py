@@ -83,7 +83,7 @@ class Successor:
         self._awaited: set[int] = set()
         self._then: Callable[[], None] = self._ask_for_tails
         self._keys: Keys = {}
-        self._began = self._leases_end = 0.0
+        self._leases_end = 0.0
         self._timer: Any = None
         replicator.ring.changed.subscribe(self._ring_changed)
         replicator.unlinked.subscribe(self._note_last_traffic)
@@ -131,7 +131,7 @@ class Successor:
 
     def _begin(self) -> None:
         view = self._replicator.ring.view
-        self._keys, self._leases_end, self._began = {}, 0.0, self._clock.seconds()
+        self._keys, self._leases_end = {}, 0.0
         running = {each for each in self._earlier & (view.live | view.syncing) if not self._epochs.has_restarted(each)}
         for node_id in sorted(self._earlier - running):
             self._close_unheard(node_id)
@@ -256,8 +256,3 @@ class Successor:
     def _cancel_timer(self) -> None:
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
-
-    def overdue(self) -> list[dict[str, Any]]:
-        """Return, for `/cluster`, each earlier primary whose takeover has taken long, and the members that it waits for."""
-        is_overdue = bool(self._awaited) and self._clock.seconds() > self._began + TAKEOVER_SILENCE_SECONDS
-        return [{"failed": each, "waits_for": sorted(self._awaited)} for each in sorted(self._earlier) if is_overdue]

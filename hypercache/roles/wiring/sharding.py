@@ -209,7 +209,6 @@ class ShardingWiring(DataPlane):
         """Return what `serving` decides, for `/cluster`."""
         others = (each.node_id for each in self._state().members.values() if each.is_alive and each.node_id != self.ring.own_id)
         return serving_report(self.serving, self._reactor.seconds()) | {
-            "failovers": self.replication.successor.overdue(),
             "short_of_replicas": self.ring.stores_short_of_replicas(self._state()),
             "unlinked": [each for each in self._neighbors_among(others) if self.links.link_to(each) is None],
         }
