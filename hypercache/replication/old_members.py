@@ -174,7 +174,10 @@ class OldMembers:
             if node_id not in view.live:
                 self._tokens.setdefault(node_id, getattr(self._replicator.feeds[node_id], "token", 0))
             report = CopyReport(view.version, view.own_id in view.live, node_id in view.live, self._encode(view, is_source))
-            link.request(report).addErrback(lambda _, node_id=node_id: self._sent.pop(node_id, None))
+            link.request(report).addErrback(self._report_failed, node_id)
+
+    def _report_failed(self, failure: object, node_id: int) -> None:
+        self._sent.pop(node_id, None)
 
     def _encode(self, ring: View, is_source: bool) -> bytes:
         """Return the histories by store. The empty name stands for the sharded stores with the default number of replicas."""

@@ -6,7 +6,7 @@ from hypercache.config import Settings, load_settings
 from hypercache.config.sections import ClusterSettings
 from hypercache.errors import ConfigurationError
 from hypercache.raft_driver.settings import raft_options
-from hypercache.replication.sync._limits import LEASE_MARGIN
+from hypercache.replication._limits import LEASE_MARGIN
 
 
 def test_derived_values_equal_the_declared_defaults() -> None:

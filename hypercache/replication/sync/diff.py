@@ -109,7 +109,8 @@ def slot_diff(store: Store | None, request: SlotDiffRequest) -> SlotDiffResponse
     if store is None or request.slot >= SLOTS or len(request.records) % KNOWN_RECORD_BYTES:
         return GenericError(ErrorCode.MALFORMED_MESSAGE, 0, "no such store or slot, or the list of records is truncated")
     own, listed = _compiled.unmatched_records(store.table, [request.slot], request.records)
-    keys, size = [], 0
+    keys: list[bytes] = []
+    size = 0
     for _, _, key in own[:REPAIR_RECORDS_COUNT]:
         size += len(key)
         if keys and size > ANTI_ENTROPY_MESSAGE_BYTES:

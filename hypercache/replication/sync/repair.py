@@ -224,8 +224,8 @@ class Repair:
 
     def _list_keys(self, chunk: _Chunk) -> int:
         def on_response(response: object) -> None:
-            is_usable = isinstance(response, SlotDiffResponse) and not self._replicator.changes.script_suspended()
-            if is_usable and self._anti_entropy.keyspace.stores.get(store.name) is store and store.floor <= chunk.since:
+            is_unchanged = self._anti_entropy.keyspace.stores.get(store.name) is store and store.floor <= chunk.since
+            if isinstance(response, SlotDiffResponse) and is_unchanged and not self._replicator.changes.script_suspended():
                 keys = [key for key in differing_keys(store, slot, response) if store.last_stamp(key) <= chunk.since]
                 self.repaired += bool(keys)
                 self._replicator.overwrite(store.name, sorted(keys))

@@ -3,6 +3,7 @@
 They are saved in the log and the snapshot after the data, so a node that loses its files, or gets older ones, loses its claim too.
 """
 
+from functools import cache
 from typing import TYPE_CHECKING, Final, Protocol
 
 import msgspec
@@ -108,8 +109,10 @@ class Standings:
         """Save the standings. Below feature level 8, the files must stay readable for 0.7.0."""
         state = self._state()
         if self.files is not None and state.feature_level >= WAITING_SLOTS_LEVEL:
+            # Most stores have the same slots.
+            packed = cache(to_bitmap)
             exceptions = {
-                name: [(rank, to_bitmap(slots)) for rank, slots in ranks.items()] for name, ranks in self._exceptions.items()
+                name: [(rank, packed(slots)) for rank, slots in ranks.items()] for name, ranks in self._exceptions.items()
             }
             self.files.save_copies(msgspec.msgpack.encode((state.lineage_id, self._default, exceptions)))
 

@@ -99,7 +99,7 @@ def test_restart_recovers_version_vectors_of_records_and_tombstones(saved: bool)
     assert {key: again.version(key) for key in before} == before
 
 
-def test_tombstone_does_not_age_while_the_node_is_down() -> None:
+def test_a_loaded_tombstone_stays_until_replication_lets_it_go() -> None:
     node = written()
     node.store.delete(b"0:1")
     node.settle()
@@ -108,7 +108,7 @@ def test_tombstone_does_not_age_while_the_node_is_down() -> None:
     again = node.again(*LOG).store
     again.maintain(lambda: False)
     assert again.tombstone(b"0:1") == tombstone != 0
-    again.advance(again.now_ms + int(TOMBSTONE_TTL_SECONDS * 1000))
+    again.forgets_until = tombstone
     again.maintain(lambda: False)
     assert again.tombstone(b"0:1") == 0
 

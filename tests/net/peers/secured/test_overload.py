@@ -17,6 +17,7 @@ from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.endpoints import TCP4ClientEndpoint, connectProtocol
 from twisted.internet.task import deferLater
 
+from hypercache.changes.record_batches import PROMPT
 from hypercache.limits import KIB, MIB
 from hypercache.net.streams._limits import STREAM_OUTBOX_MAX_COUNT, STREAM_WINDOW_COUNT
 from hypercache.wire import Extension, Operation
@@ -199,8 +200,9 @@ async def test_frame_embedded_in_a_value_is_not_executed(siege: Siege) -> None:
     damaged[-1] ^= 1
     manual_peer.transport.write(bytes(damaged))
     await siege.ended(manual_peer)
-    # Members announce their stream's position with empty units.
-    assert all(each.operation == Operation.UNIT and not each.value for each in siege.node.of(ReplicateData))
+    # Members send empty units, and requests for their acks.
+    received = {(each.operation, each.value) for each in siege.node.of(ReplicateData)}
+    assert received <= {(Operation.UNIT, b""), (Operation.RECORDS, PROMPT)}
 
 
 @pytest_twisted.ensureDeferred
