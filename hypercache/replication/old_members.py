@@ -164,7 +164,7 @@ class OldMembers:
             return
         if view.own_id in view.live and view.version != self._saved_version and replication.standings.files is not None:
             self._saved_version = view.version
-            replication.standings.files.save_copies(state.lineage_id.to_bytes(8) + self._encode(view, is_source=False))
+            replication.standings.files.save_standings(state.lineage_id.to_bytes(8) + self._encode(view, is_source=False))
         is_source = replication.catch_up.is_current and replication.is_source()
         for node_id in sorted(self._met):
             link = self._replicator.link_to(node_id)

@@ -100,7 +100,7 @@ def test_the_files_have_a_history_for_a_rollback(net: Network) -> None:
     node, *_ = old_cluster(net)
     version, lineage = node.cluster_state.ring_version, node.cluster_state.lineage_id.to_bytes(8)
     node.kill()
-    saved = net.node(1, overrides=ALWAYS, announces=PREVIOUS).replication.standings.files.saved_copies()
+    saved = net.node(1, overrides=ALWAYS, announces=PREVIOUS).replication.standings.files.saved_standings()
     assert saved.startswith(lineage)
     ((names, ((copy, slots),)),) = msgspec.msgpack.decode(saved.removeprefix(lineage))
     assert (names, copy) == ([""], [[[[version, version]]], [[[0, version - 1]]], 1, 0])

@@ -255,7 +255,7 @@ def test_holders_that_were_only_marked_down_return_without_a_loss():
 
 def test_the_files_of_an_earlier_release_are_no_loss_even_without_keys():
     cluster = SimulatedCluster(1)
-    cluster.world.hosts[1].disk.save_copies(b"histories")
+    cluster.world.hosts[1].disk.save_standings(b"histories")
     cluster.kill(1, durable=True)
     cluster.start(1)
     wait_in_sync(cluster, 1)

@@ -95,7 +95,7 @@ class StoreLog(Sink):
         self._failed = failed  # called on a disk failure, after which the process must exit
         self._pending: dict[str, _Pending] = {}
         self._head = Batch()  # the start of the next batch: relocations and removals, and the changes before them
-        self._copies = b""  # the histories that follow the pending changes; empty if the log has them
+        self._standings = b""  # the standings that follow the pending changes; empty if the log has them
         self._waiting: list[Callable[[str | None], None]] = []
         # The batch that the disk has yet to accept, and the callbacks that wait for it or for an earlier one.
         self._batch: bytes | Buffers | None = None
@@ -130,7 +130,7 @@ class StoreLog(Sink):
     @property
     def unwritten(self) -> bool:
         """Whether a change is still unwritten or, under `ALWAYS`, not yet durable."""
-        has_changes = self._pending or self._copies or self._batch is not None
+        has_changes = self._pending or self._standings or self._batch is not None
         is_unsynced = self._fsync == ALWAYS and not self._segments.is_synced
         return bool(has_changes or is_unsynced or self._awaited or self._waiting)
 
@@ -258,9 +258,9 @@ class StoreLog(Sink):
             self._waiting.append(done)
             self._changes.schedule_dispatch()
 
-    def add_copies(self, encoded: bytes) -> None:
-        """Queue the histories of the copies (`Batch.copies`). They are written with the changes so far, or after them."""
-        self._copies = encoded
+    def add_standings(self, encoded: bytes) -> None:
+        """Queue the standings (`Batch.standings`). They are written with the changes so far, or after them."""
+        self._standings = encoded
         self._changes.schedule_dispatch()
 
     def sync(self, done: Callable[[str | None], None]) -> None:
@@ -318,13 +318,13 @@ class StoreLog(Sink):
 
     # Writing
 
-    def _encode_changes(self, generation: list[_Pending], copies: bytes) -> Batch:
+    def _encode_changes(self, generation: list[_Pending], standings: bytes) -> Batch:
         """Return the batch for a set of changes."""
         batch, self._head = self._head, Batch()
         self._add_incarnations(batch, (pending.store for pending in generation))
         _add_changes(batch, generation, self._acknowledged, self._write_part)
-        if copies:
-            batch.copies(copies)
+        if standings:
+            batch.standings(standings)
         return batch
 
     def _write_part(self, frames: Buffers) -> bool:
@@ -345,14 +345,14 @@ class StoreLog(Sink):
         if self._changes.has_changed():
             self._changes.drain()
         # A suspended script's flushes are queued, as are keys that it has changed again or that were drained before.
-        if self._changes.script_suspended() or not (self._pending or self._waiting or self._copies):
+        if self._changes.script_suspended() or not (self._pending or self._waiting or self._standings):
             return
-        generation, copies = list(self._pending.values()), self._copies
-        self._pending, self._copies = {}, b""
+        generation, standings = list(self._pending.values()), self._standings
+        self._pending, self._standings = {}, b""
         self._awaited, self._waiting = self._awaited + self._waiting, []
         self._may_write_parts = True
         try:
-            batch = self._encode_changes(generation, copies)
+            batch = self._encode_changes(generation, standings)
         except StorageError as error:
             self._fail(error)
             return

@@ -60,7 +60,7 @@ END: Final = 4
 
 _BEGUN: Final = b"*2\r\n$16\r\nHYPERCACHE.BEGUN\r\n$8\r\n"
 _LEVELS: Final = b"*2\r\n$17\r\nHYPERCACHE.LEVELS\r\n"
-_COPIES: Final = b"*2\r\n$17\r\nHYPERCACHE.COPIES\r\n"
+_STANDINGS: Final = b"*2\r\n$17\r\nHYPERCACHE.COPIES\r\n"
 _CORRECTED: Final = b"*1\r\n$20\r\nHYPERCACHE.CORRECTED\r\n"
 FORGET_COMMAND: Final = b"*1\r\n$17\r\nHYPERCACHE.FORGET\r\n"
 _RESET: Final = b"*2\r\n$16\r\nHYPERCACHE.RESET\r\n$16\r\n"
@@ -248,9 +248,9 @@ class Batch:
         """Add a marker that the store was created at log index ``created``. It voids the records of earlier incarnations."""
         self._add(_APPLY, 0, store, b"", _BEGUN + _NUMBER.pack(created) + _END, stamp)
 
-    def copies(self, encoded: bytes) -> None:
-        """Add the histories of the node's copies in all stores, from feature level 6 on. They replace the earlier ones."""
-        self._add(_APPLY, 0, b"default", b"", b"%s$%d\r\n%s\r\n" % (_COPIES, len(encoded), encoded), 1)
+    def standings(self, encoded: bytes) -> None:
+        """Add the node's standings in all stores (`hypercache.replication.sync.standings`). They replace the earlier ones."""
+        self._add(_APPLY, 0, b"default", b"", b"%s$%d\r\n%s\r\n" % (_STANDINGS, len(encoded), encoded), 1)
 
     def forget(self, store: bytes, key: bytes, until: int) -> None:
         """Add `Store.forget_keys` for one key, from feature level 7 on."""
@@ -328,9 +328,9 @@ def is_correction(value: bytes) -> bool:
     return value == _CORRECTED
 
 
-def copies_in(value: bytes) -> bytes | None:
-    """Return the encoded histories if the value is such a marker (`Batch.copies`), otherwise None."""
-    return value[value.index(_END, len(_COPIES)) + len(_END) : -len(_END)] if value.startswith(_COPIES) else None
+def standings_in(value: bytes) -> bytes | None:
+    """Return the encoded standings if the value is such a marker (`Batch.standings`), otherwise None."""
+    return value[value.index(_END, len(_STANDINGS)) + len(_END) : -len(_END)] if value.startswith(_STANDINGS) else None
 
 
 def is_synced_epochs(value: bytes) -> bool:

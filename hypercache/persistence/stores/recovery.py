@@ -34,11 +34,11 @@ from hypercache.persistence.stores.records import (
     ReadBatch,
     StoreReader,
     begun_in,
-    copies_in,
     dropped_slot_in,
     is_correction,
     is_synced_epochs,
     reset_floor_in,
+    standings_in,
 )
 from hypercache.persistence.stores.segments import ALWAYS, PART_NAME, snapshot_name, snapshot_numbers
 from hypercache.persistence.torn_tail import content_end, is_batch_end, is_unsynced
@@ -159,7 +159,7 @@ class StoreRecovery:
         self.next_number = 1
         self.position = NO_FILES  # of the newest file
         self.complete = False  # set at the end: whether all previously acknowledged writes are certain to be here
-        self.copies = b""  # the last histories of the copies (`Batch.copies`)
+        self.standings = b""  # the last standings (`Batch.standings`)
         self.large_keys: dict[str, set[bytes]] = {}  # by store, the keys that have had a large collection
         self.cut_bytes = 0  # size of the torn tail of the last segment
 
@@ -539,8 +539,8 @@ class StoreRecovery:
             store.forget_keys(store.slot_keys(slot), stamp)
         elif (floor := reset_floor_in(value)) is not None:
             store.reset(floor, stamp)
-        elif (copies := copies_in(value)) is not None:
-            self.copies = copies
+        elif (standings := standings_in(value)) is not None:
+            self.standings = standings
             self.records -= 1
         elif not is_synced_epochs(value):
             raise BadRecord(offset, "a command that is not valid in a store's log", checksum_ok=True)

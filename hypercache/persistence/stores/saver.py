@@ -83,7 +83,7 @@ class Saver(Sink):
         self._node_id = node_id
         self._boot = boot
         self._stores = stores
-        self.copies = b""  # the histories of the copies, which each snapshot includes
+        self.standings = b""  # the standings, which each snapshot includes
         self._journal = journal
         self._task = Task(scheduler_of(clock, timer), "snapshot", self._run_slice)
         self._wall = wall
@@ -255,7 +255,7 @@ class Saver(Sink):
         self._started_ms = int(self._wall() * 1000)
         self._changes_before, self._drops_before = self.changes, self.drops
         self._cancelled = ""
-        self._chunks = frozen_chunks(self._stores(), self.copies, self._feature_level())
+        self._chunks = frozen_chunks(self._stores(), self.standings, self._feature_level())
         if self._log is not None:
             self._log.note_snapshot()
         followed = self._log is not None

@@ -106,10 +106,10 @@ def snapshot_error(disk: Disk, error: OSError) -> StorageError:
     return translate_error(error, what) or StorageError(f"{what}: {error}")
 
 
-def frozen_chunks(stores: Iterable[Store], copies: bytes, level: int) -> Iterator[bytes | None]:
+def frozen_chunks(stores: Iterable[Store], standings: bytes, level: int) -> Iterator[bytes | None]:
     """Freeze the stores and return an iterator over their encoded snapshot. The stores may change during the iteration.
 
-    The iterator yields data, or None at points where the caller may pause. ``copies`` is as in `Batch.copies`.
+    The iterator yields data, or None at points where the caller may pause. ``standings`` is as in `Batch.standings`.
     ``level`` is the feature level whose releases must be able to read it.
     """
     frozen = [
@@ -121,8 +121,8 @@ def frozen_chunks(stores: Iterable[Store], copies: bytes, level: int) -> Iterato
     for store, _, _, _, stamp in frozen:
         if store.created:
             batch.begun(store.name.encode(), store.created, stamp)
-    if copies:
-        batch.copies(copies)
+    if standings:
+        batch.standings(standings)
     return _chunks(frozen, batch, states_total=level < GROWING_TOTAL_LEVEL)
 
 

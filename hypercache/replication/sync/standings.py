@@ -30,10 +30,10 @@ _DECODER: Final = msgspec.msgpack.Decoder(tuple[int, Rank, dict[str, list[tuple[
 class StandingFiles(Protocol):
     """Keeps the standings with the data."""
 
-    def saved_copies(self) -> bytes:
+    def saved_standings(self) -> bytes:
         """Return the standings that were saved with the data that this boot has loaded; empty if there are none."""
 
-    def save_copies(self, encoded: bytes) -> None:
+    def save_standings(self, encoded: bytes) -> None:
         """Save the standings with the changes so far."""
 
 
@@ -52,7 +52,7 @@ class Standings:
     def load(self, files: StandingFiles) -> None:
         """Note the data that the stores have loaded."""
         stores = (self._keyspace.undefined | self._keyspace.stores).values()
-        self.files, self._loaded = files, files.saved_copies()
+        self.files, self._loaded = files, files.saved_standings()
         self._position = hlc_of(max((store.stamp for store in stores), default=0))
         if self._loaded or any(store.nonempty_slots() for store in stores):
             self._default = Rank(Claim.UNDATED)
@@ -114,7 +114,7 @@ class Standings:
             exceptions = {
                 name: [(rank, packed(slots)) for rank, slots in ranks.items()] for name, ranks in self._exceptions.items()
             }
-            self.files.save_copies(msgspec.msgpack.encode((state.lineage_id, self._default, exceptions)))
+            self.files.save_standings(msgspec.msgpack.encode((state.lineage_id, self._default, exceptions)))
 
     def _adopt_loaded(self, version: int) -> None:
         """Use the saved standings, unless their epochs are those of another cluster, or of one that was restored since."""

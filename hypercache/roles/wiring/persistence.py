@@ -292,7 +292,7 @@ class LocalPersistence:
             manifest=self._manifest,
         )
         self._saver.saved_ms, self._saver.size = recovery.saved_ms, recovery.snapshot_bytes
-        self._saver.copies, self._saver.position = recovery.copies, recovery.position
+        self._saver.standings, self._saver.position = recovery.standings, recovery.position
         self._high_water.record(self._position())
         keyspace.end_loading()
         # Subscribe only now, so that loaded records do not count as changes.
@@ -413,16 +413,16 @@ class LocalPersistence:
         assert self._log is not None, "only a log has the changes of a running node"
         self._boots.update(is_saved=not self._log.full, is_synced=self._must_wait)
 
-    def saved_copies(self) -> bytes:
-        """Return the histories of the copies that were loaded with the stores; empty for none."""
-        return b"" if self._recovery is None else self._recovery.copies
+    def saved_standings(self) -> bytes:
+        """Return the standings that were loaded with the stores; empty for none."""
+        return b"" if self._recovery is None else self._recovery.standings
 
-    def save_copies(self, encoded: bytes) -> None:
-        """Save the histories of the copies after all changes so far."""
-        if self._saver is not None and encoded != self._saver.copies and not self._is_stopped:
-            self._saver.copies = encoded
+    def save_standings(self, encoded: bytes) -> None:
+        """Save the standings after all changes so far."""
+        if self._saver is not None and encoded != self._saver.standings and not self._is_stopped:
+            self._saver.standings = encoded
             if self._log is not None:
-                self._log.add_copies(encoded)
+                self._log.add_standings(encoded)
 
     def sync(self, done: Callable[[bool], None]) -> None:
         """Make all changes so far durable. ``done`` gets False if there is no log, or the disk is full."""

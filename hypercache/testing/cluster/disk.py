@@ -22,7 +22,7 @@ class StoreImage(msgspec.Struct, frozen=True):
     tombstones: Mapping[bytes, int]
     floor: int
     created: int  # the index of the entry that created a named store
-    copies: bytes = b""  # the histories of the node's copies, in the image of the default store
+    standings: bytes = b""  # the standings, in the image of the default store
 
 
 class HostDisk:
@@ -34,19 +34,19 @@ class HostDisk:
         self.images: dict[str, StoreImage] = {}  # the durable state
         self.device = Device("stores")
         self.boots: list[int] = []  # those whose records it has kept
-        self._copies = b""
+        self._standings = b""
 
     def data_since(self) -> int:
         """Return the first boot whose records it has kept."""
         return self.boots[0]
 
-    def saved_copies(self) -> bytes:
-        """Return the histories of the copies that were loaded."""
-        return self._copies
+    def saved_standings(self) -> bytes:
+        """Return the standings that were loaded."""
+        return self._standings
 
-    def save_copies(self, encoded: bytes) -> None:
-        """Put the histories of the copies into the next image."""
-        self._copies = encoded
+    def save_standings(self, encoded: bytes) -> None:
+        """Put the standings into the next image."""
+        self._standings = encoded
 
     def sync(self, done: Callable[[bool], None]) -> None:
         """Call ``done`` at once, because the current state is durable."""
@@ -57,7 +57,7 @@ class HostDisk:
     def load(self, keyspace: Keyspace) -> None:
         """Load the durable state into a node that is starting."""
         self._keyspace = keyspace
-        self._copies = self.images[DEFAULT_STORE].copies if DEFAULT_STORE in self.images else b""
+        self._standings = self.images[DEFAULT_STORE].standings if DEFAULT_STORE in self.images else b""
         if not self.images:
             return
         keyspace.begin_loading(RefusingLog(""))
@@ -85,5 +85,5 @@ class HostDisk:
     def _image_of(self, store: Store) -> StoreImage:
         keys = [key for slot in store.slots_in_use() for key in store.keys_in_slot(slot, 1 << 30)]
         records = {key: (record.value, record.deadline, record.stamp) for key in keys if (record := store.record(key)) is not None}
-        copies = self._copies if store.name == DEFAULT_STORE else b""
-        return StoreImage(records, dict(store.buried()), store.floor, store.created, copies)
+        standings = self._standings if store.name == DEFAULT_STORE else b""
+        return StoreImage(records, dict(store.buried()), store.floor, store.created, standings)

@@ -25,7 +25,7 @@ class SimulatedPersistence:
     def __init__(self, host: Host, clock: NodeClock) -> None:
         disk = host.disk
         self.sync = disk.sync
-        self.data_since, self.saved_copies, self.save_copies = disk.data_since, disk.saved_copies, disk.save_copies
+        self.data_since, self.saved_standings, self.save_standings = disk.data_since, disk.saved_standings, disk.save_standings
         self.discards_at_stop = False
         self._host = host
         self._clock = clock

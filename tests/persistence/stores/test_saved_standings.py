@@ -1,4 +1,4 @@
-"""The histories of the copies are saved with the data, and never get ahead of it (docs/internals/replication.md, "Elections")."""
+"""The standings are saved with the data, and never get ahead of it (docs/internals/replication.md, "Elections")."""
 
 from typing import TYPE_CHECKING
 
@@ -15,18 +15,18 @@ LOG = ("mode=log", "fsync=always", "segment=65536")
 
 
 def write(node: StoreNode, name: bytes) -> None:
-    """Write a key, and then histories that claim it."""
+    """Write a key, and then standings that claim it."""
     node.store.put(name, b"1")
-    node.kept.save_copies(name)
+    node.kept.save_standings(name)
     node.settle()
 
 
 def loaded(node: StoreNode, settings: tuple[str, ...], disk: Disk | None = None) -> tuple[bytes, set[bytes]]:
     again = node.again(*settings, disk=disk or copied(node.disk))
-    return again.kept.saved_copies(), set(again.held())
+    return again.kept.saved_standings(), set(again.held())
 
 
-def test_the_log_has_the_last_histories() -> None:
+def test_the_log_has_the_last_standings() -> None:
     node = StoreNode(SimulatedDisk(), *LOG)
     assert loaded(node, LOG) == (b"", set())
     write(node, b"first")
@@ -34,7 +34,7 @@ def test_the_log_has_the_last_histories() -> None:
     assert loaded(node, LOG) == (b"\r\nsecond\r\n", {b"first", b"\r\nsecond\r\n"})
 
 
-def test_a_snapshot_has_the_histories_of_its_start() -> None:
+def test_a_snapshot_has_the_standings_of_its_start() -> None:
     node = StoreNode(SimulatedDisk(), *SNAPSHOT)
     write(node, b"first")
     node.kept.save()
@@ -43,7 +43,7 @@ def test_a_snapshot_has_the_histories_of_its_start() -> None:
 
 
 @pytest.mark.parametrize("settings", [LOG, SNAPSHOT])
-def test_a_later_boot_keeps_the_histories_in_its_snapshots(settings: tuple[str, ...]) -> None:
+def test_a_later_boot_keeps_the_standings_in_its_snapshots(settings: tuple[str, ...]) -> None:
     node = StoreNode(SimulatedDisk(), *settings)
     write(node, b"first")
     assert node.save() is None
@@ -51,7 +51,7 @@ def test_a_later_boot_keeps_the_histories_in_its_snapshots(settings: tuple[str, 
     node = node.again(*settings)
     node.store.put(b"other", b"1")
     assert node.save() is None
-    assert node.again(*settings, boot=3, disk=copied(node.disk)).kept.saved_copies() == b"first"
+    assert node.again(*settings, boot=3, disk=copied(node.disk)).kept.saved_standings() == b"first"
 
 
 @pytest.mark.medium
@@ -72,7 +72,7 @@ def test_a_log_that_is_cut_off_claims_no_data_that_it_lacks() -> None:
     assert claims == {b"", b"a", b"b", b"c"}
 
 
-def test_histories_wait_for_a_suspended_script() -> None:
+def test_standings_wait_for_a_suspended_script() -> None:
     node = StoreNode(SimulatedDisk(), *LOG)
     node.changes.script_suspended = lambda: True
     write(node, b"first")
