@@ -107,7 +107,7 @@ class Router:
         link_to: returns the link to a member; None if it is unreachable.
         client_address: returns a node's client host and port; None if unknown.
         timeout: the timeout of a forwarded command, in seconds.
-        handover: tracks this node's slots that still await handover from their previous primary; None if there are never any.
+        waiting_slots: the slots that this node has yet to take over; None if there are never any.
         grace_period: returns for how many seconds beyond their deadline commands are retried, because a node has been busy.
         may_run_again: as `hypercache.replication.takeover.lost_writes.LostWrites.may_run_again`.
         replies_to: as `hypercache.replication.takeover.lost_writes.LostWrites.replies_to`.
@@ -133,7 +133,7 @@ class Router:
         client_address: Callable[[int], tuple[str, int] | None],
         timeout: float = FORWARD_TIMEOUT_SECONDS,
         tracer: Tracer | None = None,
-        handover: WaitingSlots | None = None,
+        waiting_slots: WaitingSlots | None = None,
         flush: FlushOptions | None = None,
         may_be_outdated: Callable[[], bool] = bool,
         grace_period: Callable[[], float] = float,
@@ -150,7 +150,7 @@ class Router:
         # Returns whether the ring is from before this node's restart, and a current one is likely to arrive.
         self._may_be_outdated = may_be_outdated
         # Returns whether the local copy of a primary's slots has only complete transactions.
-        self._handover = handover
+        self._waiting_slots = waiting_slots
         self._seen_waiting: object = None
         self._replicas = replicas
         self._clock = clock
@@ -211,10 +211,10 @@ class Router:
         return self._ring.view.of(store.name).unsharded
 
     def waiting_of(self, store: Store) -> bytearray | None:
-        """Return a slot map with 1 for the slots that await their handover here, replicas or a holder; None for none."""
-        if self._handover is None:
+        """Return a slot map with 1 for the slots that await their takeover here, replicas or a holder; None for none."""
+        if self._waiting_slots is None:
             return None
-        waiting, short = self._handover.waiting_of(store.name), self._short_of_replicas(store)
+        waiting, short = self._waiting_slots.waiting_of(store.name), self._short_of_replicas(store)
         short |= self._awaiting_holders(store)
         return bytearray((int.from_bytes(waiting or b"") | short).to_bytes(SLOTS)) if short else waiting
 
@@ -230,9 +230,9 @@ class Router:
         Unlike `owned`, it has those that lack replicas, because a full replica can catch up only if the primary evicts.
         """
         owned = self.owned(store)
-        if owned is None or self._handover is None or not (self._short_of_replicas(store) or self._awaiting_holders(store)):
+        if owned is None or self._waiting_slots is None or not (self._short_of_replicas(store) or self._awaiting_holders(store)):
             return owned
-        excluded = int.from_bytes(self._handover.waiting_of(store.name) or b"") | self._awaiting_holders(store)
+        excluded = int.from_bytes(self._waiting_slots.waiting_of(store.name) or b"") | self._awaiting_holders(store)
         assigned = self._ring.view.of(store.name).led(self.count_of(store))
         return bytearray(without(assigned, excluded).to_bytes(SLOTS))
 
@@ -269,8 +269,7 @@ class Router:
 
     def owned(self, store: Store) -> bytearray | None:
         """Return a slot map with 1 for the store's slots whose commands run locally; None if all do."""
-        handover = self._handover
-        view, token = self._ring.view, handover.waiting if handover is not None else None
+        view, token = self._ring.view, None if self._waiting_slots is None else self._waiting_slots.waiting
         if view is not self._seen or token is not self._seen_waiting:
             self._seen, self._seen_waiting = view, token
             self._owned = {}
@@ -287,7 +286,7 @@ class Router:
     @property
     def ownership_inputs(self) -> tuple[Ring, WaitingSlots | None]:
         """The inputs of `owned`. Its result is unchanged while their ``view`` and ``waiting`` are."""
-        return self._ring, self._handover
+        return self._ring, self._waiting_slots
 
     def replica_slots(self, store: Store) -> bytes | None:
         """Return a slot map with 1 for the store's slots that the compiled core may read here for a READONLY client, or None.
@@ -746,7 +745,7 @@ class Router:
     def _retry_later(self, session: Session, tasks: list[CommandTask]) -> None:
         """Schedule a retry, or fail the tasks if their deadline would pass first.
 
-        After a ring change they get a second timeout: detecting a failure may have used up the first, and a handover follows.
+        After a ring change they get a second timeout: detecting a failure may have used up the first, and a takeover follows.
         """
         extend_if_paused(session, tasks, self._clock.seconds() + self._timeout)
         extension = self._timeout if self._ring_age() < self._timeout else 0.0

@@ -180,7 +180,7 @@ def test_a_flush_skips_no_slot_that_is_held_while_it_runs(released: bool) -> Non
             store.put(key, b"x")
     client.send(request("FLUSHDB"))
     handover: Any = SimpleNamespace(waiting=bytearray(b"\1" * SLOTS), waiting_of=lambda _: handover.waiting)
-    net.nodes[1].router._handover = handover
+    net.nodes[1].router._waiting_slots = handover
     net.clock.pump([0.01] * 10)
     assert client.replies() == b""
     if released:

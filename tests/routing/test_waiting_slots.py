@@ -29,7 +29,7 @@ def routed() -> tuple[RouterNet, bytes, bytes, Any]:
     net = RouterNet(2)
     late, there = net.key_of(2), net.key_of(2, 1)
     waiting: Any = Waiting(late)
-    net.nodes[2].router._handover = waiting
+    net.nodes[2].router._waiting_slots = waiting
     return net, late, there, waiting
 
 

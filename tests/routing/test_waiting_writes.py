@@ -143,7 +143,7 @@ def test_nothing_overtakes_a_command_that_waits_for_the_slot_of_another_key(aske
     net = RouterNet(2)
     late, key = net.key_of(2), net.key_of(2, 1)
     handover: Any = Handover(late)
-    net.nodes[2].router._handover = handover
+    net.nodes[2].router._waiting_slots = handover
     client = net.nodes[asked].client()
     client.send(request("MSET", late, "1", key, "1") + request("SET", key, "2"))
     net.clock.pump([0.01] * 10)
@@ -157,7 +157,7 @@ def test_a_command_that_has_waited_checks_for_a_stall_before_it_runs() -> None:
     net = RouterNet(2)
     key, node = net.key_of(2), net.nodes[2]
     handover: Any = Handover(key)
-    node.router._handover = handover
+    node.router._waiting_slots = handover
     client = node.client()
     client.send(request("SET", key, "1"))
     held, handover.waiting = handover.waiting, None

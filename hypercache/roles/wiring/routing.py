@@ -86,7 +86,7 @@ class RoutingWiring:
         self._silence = settings.cluster.suspicion_seconds
         cluster, ring, replication = settings.cluster, sharding.ring, sharding.replication
         busy = cluster_port.busy
-        self._old_fences = OldFences(control, ring, sharding.handover, link_to=cluster_port.link_to, clock=reactor, wall=wall)
+        self._old_fences = OldFences(control, ring, sharding.waiting_slots, link_to=cluster_port.link_to, clock=reactor, wall=wall)
         self.view_monitor = ViewMonitor(
             control,
             ring,
@@ -111,7 +111,7 @@ class RoutingWiring:
             client_address=self._topology.client_address,
             timeout=cluster.forward_timeout,
             tracer=tracer,
-            handover=sharding.handover,
+            waiting_slots=sharding.waiting_slots,
             flush=FlushOptions(replication.replicator.is_backlogged, replication.changes.dispatch_if_changed),
             may_be_outdated=self._monitor.may_be_outdated,
             grace_period=self._grace_period,
@@ -195,9 +195,9 @@ class RoutingWiring:
 
     def _follow_ownership(self) -> None:
         """Keep the stores, the router and the blocked clients up to date on the slots that this node serves."""
-        ring, handover = self._sharding.ring, self._sharding.handover
+        ring, waiting_slots = self._sharding.ring, self._sharding.waiting_slots
         ring.changed.subscribe(self._ring_changed)
-        handover.changed.subscribe(self._own_slots, self.router.wake, self._recheck_blocked)
+        waiting_slots.changed.subscribe(self._own_slots, self.router.wake, self._recheck_blocked)
         self._keyspace.before_advance.subscribe(self.view_monitor.check)
         self._sharding.serving.changed.subscribe(self._follow_contact)
         self._ring_changed(ring.view, ring.view)
@@ -255,7 +255,7 @@ class RoutingWiring:
             self._server.trackers.invalidate_all()
             self._near.invalidate_all()
         if event in (Event.CUT_OFF, Event.RECONNECTED):
-            self._sharding.handover.publish()
+            self._sharding.waiting_slots.publish()
 
     def _own_slots(self) -> None:
         keyspace = self._keyspace

@@ -98,14 +98,14 @@ class ShardingWiring(DataPlane):
             commit_timeout=settings.cluster.forward_timeout,
             sync=log.sync if log is not None and acks_from_disk else None,
         )
-        self.handover = self.replication.slots  # slots still to be taken over from their previous primary
+        self.waiting_slots = self.replication.slots  # those that this node has yet to take over
         self.applier = Applier(keyspace, replay=Replayer(report_failure, keyspace.packing).replay)
         skew_max_ms = int(settings.replication.clock_skew_max * 1000)
         self.clock_skew = ClockSkewMonitor(keyspace, self.ring, wall=wall, skew_max_ms=skew_max_ms, steady=reactor.seconds)
         keyspace.adjust_time = self.clock_skew.adjusted
         self.ring.changing.subscribe(self.clock_skew.ring_changed, self.replication.old_members.expire_due_keys)
         self.replication.lost_writes.running_again.subscribe(lambda node_id: self.clock_skew.overtake())
-        gate_slots(self.serving, self.handover)
+        gate_slots(self.serving, self.waiting_slots)
         self.losses = LossMonitor(
             keyspace,
             self.ring,
@@ -155,7 +155,7 @@ class ShardingWiring(DataPlane):
             self._reactor.callLater(0, self.candidacy.report_due)
         self.losses.applied(after)
         if affects_sharding(before, after):
-            self.handover.publish()
+            self.waiting_slots.publish()
 
     def is_alone(self, view: View) -> bool:
         """Return whether no other node has a replica. A node that was moved out of the ring may still have some."""
@@ -172,10 +172,10 @@ class ShardingWiring(DataPlane):
 
         def stored_until(store: Store) -> int:
             # The backfill of a slot begins only when it is served.
-            return 0 if self.handover.waiting_of(store.name) else tier.stored_until(store)
+            return 0 if self.waiting_slots.waiting_of(store.name) else tier.stored_until(store)
 
         self.ring.changed.subscribe(moved)
-        self.handover.changed.subscribe(tier.owned_changed)
+        self.waiting_slots.changed.subscribe(tier.owned_changed)
         self.replication.retention.stored_until = stored_until
         moved(self.ring.view, self.ring.view)
 
