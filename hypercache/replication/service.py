@@ -191,18 +191,26 @@ class Replication:
         self._joining = Joining(keyspace, replicator, self.committer, self.epochs, clock=clock, is_source=self.is_source)
         self.old_members = OldMembers(self, self._state)
         self._gate = Gate(keyspace, self.changes, self.epochs, self.catch_up, self.dropped_stores, self.old_members)
-        self.retention = TombstoneRetention(self.anti_entropy, self._state, self.is_current)
+        self.retention = TombstoneRetention(
+            keyspace,
+            replicator,
+            wall=self._wall,
+            state=self._state,
+            is_current=self.is_current,
+            is_pulling=lambda: bool(self.anti_entropy.jobs),
+        )
         self.former_slots = FormerSlots(self.anti_entropy, self._state, self.is_current)
         self.repair = Repair(
             self.anti_entropy, self.retention, self.committer.drop, interval=settings.repair_interval, may_run=self._may_repair
         )
 
     def _add_memory_control(self) -> None:
-        self._full_caches = FullCaches(self.anti_entropy)
-        self._full_replicas = FullReplicas(self.anti_entropy)
+        keyspace, replicator, clock = self._keyspace, self.replicator, self._clock
+        self._full_caches = FullCaches(keyspace, clock)
+        self._full_replicas = FullReplicas(keyspace, replicator, clock)
         self._full_replicas.evicting.subscribe(self._full_caches.on_evicting)
         self._memory_reporter = MemoryReporter(
-            self.anti_entropy, self.inbound, self._full_replicas, self._wall, self.catch_up.has_swept
+            keyspace, replicator, self.inbound, self._full_replicas, clock=clock, wall=self._wall, has_swept=self.catch_up.has_swept
         )
 
     def handlers(self, applier: Applier, outside: OutsideHandler) -> list[object]:

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Final
 from hypercache.limits import TOMBSTONE_SETTLE_SECONDS
 
 if TYPE_CHECKING:
-    from hypercache.replication.sync.anti_entropy import AntiEntropy
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.store import Keyspace, Store
 
 _FREE_SHARE: Final = 16
@@ -19,9 +20,9 @@ _FREE_SHARE: Final = 16
 class FullCaches:
     """A store needs no tombstones if its old copies are replaced."""
 
-    def __init__(self, anti_entropy: AntiEntropy) -> None:
-        self._keyspace = anti_entropy.keyspace
-        self._clock = anti_entropy.clock
+    def __init__(self, keyspace: Keyspace, clock: IReactorTime) -> None:
+        self._keyspace = keyspace
+        self._clock = clock
         self._full_until: dict[str, float] = {}  # by `MemoryReport.store`
 
     def on_evicting(self, name: str) -> None:

@@ -13,8 +13,10 @@ from hypercache.store.table import TICK_MS
 from hypercache.wire.messages import MemoryReportResponse
 
 if TYPE_CHECKING:
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.net.peers.factory import PeerContext
-    from hypercache.replication.sync.anti_entropy import AntiEntropy
+    from hypercache.replication.stream.replicator import RingReplicator
     from hypercache.store import Keyspace, Store
     from hypercache.wire.messages import MemoryReport
 
@@ -52,11 +54,11 @@ class FullReplicas:
         evicting: called with `MemoryReport.store` before keys are evicted for that limit.
     """
 
-    def __init__(self, anti_entropy: AntiEntropy) -> None:
+    def __init__(self, keyspace: Keyspace, replicator: RingReplicator, clock: IReactorTime) -> None:
         self.evicting: Listeners[[str]] = Listeners()
-        self._anti_entropy = anti_entropy
-        self._keyspace = anti_entropy.keyspace
-        self._replicator = anti_entropy.replicator
+        self._keyspace = keyspace
+        self._replicator = replicator
+        self._clock = clock
         self._received: dict[tuple[int, str], _Received] = {}  # by member and limit
         self._evicted_at: dict[str, dict[int, int]] = {}  # by limit and member, the position of the last evictions
 
@@ -68,7 +70,7 @@ class FullReplicas:
         free = owner.maxmemory - owner.used_bytes() if owner.maxmemory else inf
         is_capped = report.limit > 0 and not report.keys and report.room < free
         cap = max(1, self._keyspace.used_bytes() + report.room - 1) if is_capped else 0
-        self._received[node_id, report.store] = _Received(report, self._anti_entropy.clock.seconds(), cap)
+        self._received[node_id, report.store] = _Received(report, self._clock.seconds(), cap)
         self.maintain()
 
         response = self.evict_share(node_id, report, context.now_ms)
@@ -79,7 +81,7 @@ class FullReplicas:
         """Apply the reports that are still valid to this node's limits. Call it several times per second."""
         if not self._received:
             return
-        oldest = self._anti_entropy.clock.seconds() - 3 * MEMORY_REPORT_SECONDS
+        oldest = self._clock.seconds() - 3 * MEMORY_REPORT_SECONDS
         self._received = {key: each for key, each in self._received.items() if each.time > oldest and each.report.limit}
         caps: dict[str, int] = {}
         held: dict[str, dict[int, int]] = {}

@@ -18,11 +18,13 @@ from hypercache.wire.messages import MemoryReport, MemoryReportResponse
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from twisted.internet.interfaces import IReactorTime
+
     from hypercache.errors import RequestError
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.replication._memory.primary import FullReplicas
     from hypercache.replication.stream.inbound import InboundStreams
-    from hypercache.replication.sync.anti_entropy import AntiEntropy
+    from hypercache.replication.stream.replicator import RingReplicator
     from hypercache.store import Keyspace, Store
     from hypercache.wire import Message
 
@@ -48,16 +50,19 @@ class MemoryReporter:
 
     def __init__(
         self,
-        anti_entropy: AntiEntropy,
+        keyspace: Keyspace,
+        replicator: RingReplicator,
         inbound: InboundStreams,
         primary: FullReplicas,
+        *,
+        clock: IReactorTime,
         wall: Callable[[], float],
         has_swept: Callable[[], bool],
     ) -> None:
         self._has_swept = has_swept
-        self._keyspace = anti_entropy.keyspace
-        self._replicator = anti_entropy.replicator
-        self._clock = anti_entropy.clock
+        self._keyspace = keyspace
+        self._replicator = replicator
+        self._clock = clock
         self._inbound = inbound
         self._primary = primary
         self._wall = wall

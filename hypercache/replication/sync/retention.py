@@ -20,23 +20,38 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from hypercache.cluster_state.state import ControlState
-    from hypercache.replication.sync.anti_entropy import AntiEntropy
-    from hypercache.store import Store
+    from hypercache.replication.stream.replicator import RingReplicator
+    from hypercache.store import Keyspace, Store
 
 
 class TombstoneRetention:
-    """Sets `Store.forgets_until`. ``is_current`` returns whether the ring has this boot of the node.
+    """Sets `Store.forgets_until`.
+
+    Args:
+        is_current: returns whether the ring has this boot of the node.
+        is_pulling: returns whether this node is comparing its copies with a member's.
 
     Attributes:
         stored_until: returns the stamp up to which the storage tier has this node's deletions in a store.
     """
 
-    def __init__(self, anti_entropy: AntiEntropy, state: Callable[[], ControlState], is_current: Callable[[], bool]) -> None:
+    def __init__(
+        self,
+        keyspace: Keyspace,
+        replicator: RingReplicator,
+        *,
+        wall: Callable[[], float],
+        state: Callable[[], ControlState],
+        is_current: Callable[[], bool],
+        is_pulling: Callable[[], bool],
+    ) -> None:
         self.stored_until: Callable[[Store], int] = lambda store: 0
-        self._anti_entropy = anti_entropy
-        self._replicator = anti_entropy.replicator
+        self._keyspace = keyspace
+        self._replicator = replicator
+        self._wall = wall
         self._state = state
         self._is_current = is_current
+        self._is_pulling = is_pulling
         self._stored: dict[tuple[int, str], int] = {}  # `report` of each primary in this ring version, by member and store
         self._replicator.ring.changed.subscribe(lambda old, new: self._stored.clear())
 
@@ -46,13 +61,13 @@ class TombstoneRetention:
 
     def note_stored(self, node_id: int, name: str, stamp: int, version: int | None) -> None:
         """Take a member's `report` for a ring version. A replica needs the tombstones if it takes over before the tier has them."""
-        if stamp and version == self._replicator.ring.view.version and name in self._anti_entropy.keyspace.stores:
+        if stamp and version == self._replicator.ring.view.version and name in self._keyspace.stores:
             self._stored[node_id, name] = stamp
 
     def maintain(self) -> None:
         """Let the stores drop the tombstones that are no longer needed. Call it several times per second."""
-        keyspace, ring = self._anti_entropy.keyspace, self._replicator.ring.view
-        is_in_sync = self._is_current() and ring.own_id in ring.live and not self._anti_entropy.jobs
+        keyspace, ring = self._keyspace, self._replicator.ring.view
+        is_in_sync = self._is_current() and ring.own_id in ring.live and not self._is_pulling()
         may_forget = keyspace.alone or (is_in_sync and self._state().feature_level >= WAITING_SLOTS_LEVEL)
         for name, store in keyspace.stores.items():
             store.forgets_until = self._limit_of(store) if store.tombstones and may_forget and name not in ring.waits else 0
@@ -68,4 +83,4 @@ class TombstoneRetention:
         return max(expired, min([self.report(store), *(self._stored.get((node_id, store.name), 0) for node_id in others)]))
 
     def _aged(self, seconds: float) -> int:
-        return make_stamp(max(0, int((self._anti_entropy.wall() - seconds) * 1000)), 0)
+        return make_stamp(max(0, int((self._wall() - seconds) * 1000)), 0)
