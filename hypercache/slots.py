@@ -61,11 +61,6 @@ def slots_in(flags: int) -> Iterator[int]:
     return compress(SLOT_NUMBERS, flags.to_bytes(SLOTS)) if flags else iter(())
 
 
-def first_of(flags: int, count: int) -> int:
-    """Return the slot set of the lowest ``count`` slots of a slot set."""
-    return flags and flags ^ int.from_bytes(flags.to_bytes(SLOTS).replace(b"\1", b"\0", count))
-
-
 def without(flags: int, others: int) -> int:
     """Return the difference of two slot sets, in a third of the time of ``flags & ~others``."""
     common = flags & others

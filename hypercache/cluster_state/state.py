@@ -466,10 +466,6 @@ class ControlState(msgspec.Struct, frozen=True):
         index = bisect_left(self.ring, node_id, key=_NODE_ID)
         return index < len(self.ring) and self.ring[index].node_id == node_id
 
-    def has_capability(self, capability: int) -> bool:
-        """Return True if all members except base peers have a capability."""
-        return all(each.capabilities & capability for each in self.members.values() if each.extended)
-
     @property
     def default_level(self) -> Level:
         """The level of the stores that have chosen none."""

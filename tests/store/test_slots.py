@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from xxhash import xxh64_intdigest
 
-from hypercache.slots import SLOTS, first_of, flags_of, from_numbered, numbered, slot_of, slots_in, to_numbered, without
+from hypercache.slots import SLOTS, flags_of, from_numbered, numbered, slot_of, slots_in, to_numbered, without
 from hypercache.store import STAMP_STEP, Store
 from tests.store.stores import NOW, after, make, never, stamp_at, stamp_of
 
@@ -418,11 +418,6 @@ def test_slot_set_is_numbered_and_only_a_partial_one_slot_by_slot(some: range) -
 
 
 SOME_SLOTS = st.sets(st.integers(0, 20) | st.integers(SLOTS - 20, SLOTS - 1))
-
-
-@given(SOME_SLOTS, st.integers(0, 45))
-def test_first_of_keeps_the_lowest_slots(slots: set[int], count: int) -> None:
-    assert list(slots_in(first_of(flags_of(slots), count))) == sorted(slots)[:count]
 
 
 @given(SOME_SLOTS, SOME_SLOTS)

@@ -2,7 +2,7 @@
 
 from functools import cached_property
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from hypercache.changes.message_builder import deletion_of
 from hypercache.changes.outbox import COPIED
@@ -20,10 +20,6 @@ if TYPE_CHECKING:
 
     from hypercache.changes.message_builder import RecordLike
     from hypercache.wire.messages import BatchedRecord
-
-
-_KIND_OFFSET: Final = 8
-"""A record's kind follows the lengths of its key and its value."""
 
 
 class PackedStore(Protocol):
@@ -109,12 +105,6 @@ class PackedRecords(Message, frozen=True, dict=True):
     def records(self) -> tuple[BatchedRecord, ...]:
         """The records. Raises MalformedMessageError."""
         return SlotRecords.decode_payload(self.encode_payload()).records
-
-    def has_only_tombstones(self) -> bool:
-        """Return whether all records are tombstones. It decodes them only if the first one is."""
-        return self.data[_KIND_OFFSET : _KIND_OFFSET + 1] == bytes([TOMBSTONE]) and all(
-            each.kind == TOMBSTONE for each in self.records
-        )
 
 
 def pack_in_core(store: Any, keys: deque[bytes], max_count: int, longest: int) -> tuple[PackedRecords, list[bytes], list[bytes]]:

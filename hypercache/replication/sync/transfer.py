@@ -8,11 +8,10 @@ from typing import TYPE_CHECKING, Final
 from hypercache.errors import HyperCacheError
 from hypercache.replication._requests import in_version
 from hypercache.replication.stream.backfill import Backfill
-from hypercache.replication.stream.feed import is_full
+from hypercache.replication.stream.feed import is_full, is_success
 from hypercache.replication.sync._limits import ANTI_ENTROPY_MESSAGE_BYTES, ANTI_ENTROPY_SLICE_COUNT, COMPILED_RECORDS_PER_COST
 from hypercache.replication.sync.record_packer import pack, pack_in_core
-from hypercache.wire import Status
-from hypercache.wire.messages import ReplicateResponse, SlotRecords
+from hypercache.wire.messages import SlotRecords
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -111,7 +110,7 @@ class RecordTransfer:
 
     def _on_response(self, number: int, response: Message | RequestError) -> None:
         sent, self._sent = self._sent, ()
-        if isinstance(response, ReplicateResponse) and response.status == Status.SUCCESS:
+        if is_success(response):
             self._accepted += len(sent)
             self._advance()
         else:

@@ -24,11 +24,6 @@ def test_packed_records_are_the_same_on_the_wire():
     assert message.encode_frame() == SlotRecords("books", records).encode_frame()
 
 
-@pytest.mark.parametrize("kinds", [(TOMBSTONE, TOMBSTONE), (TOMBSTONE, RECORD), (RECORD, TOMBSTONE)])
-def test_has_only_tombstones(kinds):
-    assert packed(*kinds)[1].has_only_tombstones() == (RECORD not in kinds)
-
-
 def test_a_node_that_catches_up_decodes_no_record(monkeypatch):
     cluster = Holders("replication.outbox=1")
     cluster.fill()
