@@ -39,7 +39,7 @@ FIRST_COMMITTED_LEVEL: Final = 4
 """The first level that a Raft log or a data directory can record."""
 
 COPY_HISTORIES_LEVEL: Final = 6
-"""From this level on, the history of each copy of a slot decides which one wins."""
+"""From this level on, release 0.7.0 keeps a history of each copy, and no failover records (`hypercache.cluster_state.old_logs`)."""
 
 USER_SOURCES_LEVEL: Final = 8
 """From this level on, the cluster records each member's users file and passwords (docs/guide/users.md)."""

@@ -121,7 +121,7 @@ class MemberLevel(_Command, frozen=True):
 
 
 class ConfirmFailover(_Command, frozen=True):
-    """Report that a replica has the history of a failed member on which the replicas agreed (consistency.md, rule 21)."""
+    """Only in old logs: a replica has the history of a failed member (`hypercache.cluster_state.old_logs.failovers`)."""
 
     node_id: int  # the failed member
     version: int  # `hypercache.cluster_state.state.FailoverRecord.version`

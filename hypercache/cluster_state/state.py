@@ -238,7 +238,7 @@ class FailoverRecord(msgspec.Struct, frozen=True):
 
 
 class PastFailover(msgspec.Struct, frozen=True):
-    """A failed node that has caught up or was removed, while other members may still have its stale writes."""
+    """Only in old logs: a failed node that has caught up or was removed, while other members may still have its stale writes."""
 
     node_id: int
     holders: tuple[int, ...]  # the cache members that have been out of sync since then, sorted

@@ -1,1 +1,1 @@
-"""Replication between nodes: the live change stream, commits and anti-entropy."""
+"""Replication between nodes: the change stream, commits, takeover, catch-up and repair."""

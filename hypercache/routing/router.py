@@ -1,7 +1,6 @@
 """Command router: runs a command locally, forwards it, or splits it across nodes and merges the replies.
 
-A read at a replica requires that the replica is torn for no member that is up. The node checks all those members, because its copy
-can have the writes of a former or a new primary.
+A read at a replica requires that the replica is in sync, because only then does it have whole transactions.
 """
 
 from binascii import crc32

@@ -217,7 +217,7 @@ def _is_primary(store: Store, key: bytes) -> bool:
 
 
 def _record_expiry(store: Store, key: bytes, stamp: int) -> None:
-    """Leave a tombstone for a removed record, so that an older copy cannot resurrect the key. A primary also replicates it.
+    """Leave a tombstone for a removed record, so that an older record cannot resurrect the key. A primary also replicates it.
 
     That deletion is a revision of the record (`hypercache.store.replica.REVISIONS_COUNT`), so that it never wins over a write in a
     merge. A version vector cannot express that, and gets a new version instead.

@@ -4,7 +4,7 @@ A missing key has no stamp, so WATCH gets a token instead. A write of the key re
 key has been deleted again. Clients of all nodes share the tokens and do not release them. At the limit the oldest token is revoked,
 which aborts the transactions that depend on it.
 
-A token has the store's latest stamp. After a handover, the new primary accepts it for 30 s if the key has no later tombstone.
+A token has the store's latest stamp. After a takeover, the new primary accepts it for 30 s if the key has no later tombstone.
 """
 
 import re

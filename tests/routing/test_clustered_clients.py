@@ -179,12 +179,12 @@ def test_a_flush_skips_no_slot_that_is_held_while_it_runs(released: bool) -> Non
         if primaries[slot_of(key := b"%d" % number)] == 1:
             store.put(key, b"x")
     client.send(request("FLUSHDB"))
-    handover: Any = SimpleNamespace(waiting=bytearray(b"\1" * SLOTS), waiting_of=lambda _: handover.waiting)
-    net.nodes[1].router._waiting_slots = handover
+    slots: Any = SimpleNamespace(waiting=bytearray(b"\1" * SLOTS), waiting_of=lambda _: slots.waiting)
+    net.nodes[1].router._waiting_slots = slots
     net.clock.pump([0.01] * 10)
     assert client.replies() == b""
     if released:
-        handover.waiting = None
+        slots.waiting = None
         assert (client.raw(b""), len(store)) == (OK, 0)
     else:
         assert client.raw(b"").startswith(b"-TRYAGAIN")

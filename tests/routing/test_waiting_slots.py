@@ -12,7 +12,7 @@ from tests.routing.routes import RouterNet
 
 
 class Waiting:
-    """Fake handover that the test ends explicitly."""
+    """A stub of `WaitingSlots`, whose takeover the test ends."""
 
     def __init__(self, *keys: bytes) -> None:
         self.waiting: bytearray | None = bytearray(SLOTS)
@@ -25,7 +25,7 @@ class Waiting:
 
 @pytest.fixture
 def routed() -> tuple[RouterNet, bytes, bytes, Any]:
-    """Return a two-node network, a key of node 2 that is in handover, one that is served, and the handover."""
+    """Return a two-node network, a key of node 2 that waits, one that is served, and the waiting slots."""
     net = RouterNet(2)
     late, there = net.key_of(2), net.key_of(2, 1)
     waiting: Any = Waiting(late)
@@ -34,7 +34,7 @@ def routed() -> tuple[RouterNet, bytes, bytes, Any]:
 
 
 @pytest.mark.parametrize("asked", [1, 2])
-def test_only_commands_on_slots_in_handover_wait(routed: Any, asked: int) -> None:
+def test_only_commands_on_waiting_slots_wait(routed: Any, asked: int) -> None:
     net, late, there, waiting = routed
     clients = [net.nodes[asked].client() for _ in range(3)]
     clients[0].send(request("SET", late, "v"))
@@ -69,7 +69,7 @@ def test_commands_also_wait_in_a_store_with_a_disk_barrier(routed: Any, asked: i
     assert client.replies() == OK
 
 
-def test_store_wide_commands_wait_for_slots_in_handover(routed: Any) -> None:
+def test_store_wide_commands_wait_for_a_takeover(routed: Any) -> None:
     net, late, _, waiting = routed
     net.nodes[2].store.put(late, b"v")
     clients = [net.nodes[asked].client() for asked in (1, 2)]
@@ -82,7 +82,7 @@ def test_store_wide_commands_wait_for_slots_in_handover(routed: Any) -> None:
     assert [client.replies() for client in clients] == [integer(1)] * 2
 
 
-def test_readonly_reads_do_not_wait_for_a_handover(routed: Any) -> None:
+def test_readonly_reads_do_not_wait_for_a_takeover(routed: Any) -> None:
     net, late, _, waiting = routed
     net.nodes[2].store.put(late, b"v")
     client = net.nodes[2].client()

@@ -126,8 +126,8 @@ def test_nothing_overtakes_a_blocked_command_whose_slot_moved_away_and_back() ->
     assert client.run("GET", key) == bulk(b"2")
 
 
-class Handover:
-    """Handover stub that marks slots as not yet received."""
+class FakeWaitingSlots:
+    """A stub of `WaitingSlots`."""
 
     def __init__(self, *keys: bytes) -> None:
         self.waiting: bytearray | None = bytearray(SLOTS)
@@ -142,13 +142,13 @@ class Handover:
 def test_nothing_overtakes_a_command_that_waits_for_the_slot_of_another_key(asked: int) -> None:
     net = RouterNet(2)
     late, key = net.key_of(2), net.key_of(2, 1)
-    handover: Any = Handover(late)
-    net.nodes[2].router._waiting_slots = handover
+    slots: Any = FakeWaitingSlots(late)
+    net.nodes[2].router._waiting_slots = slots
     client = net.nodes[asked].client()
     client.send(request("MSET", late, "1", key, "1") + request("SET", key, "2"))
     net.clock.pump([0.01] * 10)
     assert client.replies() == b""
-    handover.waiting = None
+    slots.waiting = None
     assert client.raw(b"") == OK * 2
     assert client.run("GET", key) == bulk(b"2")
 
@@ -156,15 +156,15 @@ def test_nothing_overtakes_a_command_that_waits_for_the_slot_of_another_key(aske
 def test_a_command_that_has_waited_checks_for_a_stall_before_it_runs() -> None:
     net = RouterNet(2)
     key, node = net.key_of(2), net.nodes[2]
-    handover: Any = Handover(key)
-    node.router._waiting_slots = handover
+    slots: Any = FakeWaitingSlots(key)
+    node.router._waiting_slots = slots
     client = node.client()
     client.send(request("SET", key, "1"))
-    held, handover.waiting = handover.waiting, None
+    held, slots.waiting = slots.waiting, None
     # A slow command that waited ahead of it has stalled the node again.
-    client.session.keyspace.before_advance = lambda: setattr(handover, "waiting", held)
+    client.session.keyspace.before_advance = lambda: setattr(slots, "waiting", held)
     net.clock.pump([0.01] * 10)
     assert len(node.store) == 0
     client.session.keyspace.before_advance = lambda: None
-    handover.waiting = None
+    slots.waiting = None
     assert client.raw(b"") == OK

@@ -44,7 +44,7 @@ _BLOCKED_SECONDS: Final = 3.0
 _RESIGN_RETRY_SECONDS: Final = 5.0
 _BEHIND_SECONDS: Final = 1.0
 """A node with a sick disk holds its slots if it has not reached the end of the log for this long. Its successor waits longer
-for a handover (`HANDOVER_MAX_SECONDS`)."""
+for it to resign (`TAKEOVER_SILENCE_SECONDS`)."""
 
 
 class _Known(NamedTuple):

@@ -1,4 +1,4 @@
-"""State transitions for the record of each failover, which lets any node recognize stale writes (consistency.md, rule 21).
+"""State transitions for the record of each failover, by which earlier releases recognized stale writes.
 
 A node may discard a write of the failed member only if its own copy includes the history that the replicas agreed on. A copy does
 if it took part in the failover, was filled from one that does, or was recovered from the log of one that did. The record does not

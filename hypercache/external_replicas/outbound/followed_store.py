@@ -1,6 +1,6 @@
 """One store of an outbound feed: its changed keys, and the slots that the feed answers for.
 
-In a handover, the new primary also sends the keys that it has expired or evicted while it waited.
+After a takeover, the new primary also sends the keys that it has expired or evicted while it waited.
 """
 
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -115,7 +115,7 @@ class FollowedStore:
         return [Move(self.name, True, 0, to_numbered(self._claimed))] if self._claimed else []
 
     def claim(self) -> list[Move]:
-        """Claim the slots whose handover has ended."""
+        """Claim the slots whose takeover has ended."""
         moves, waiting = [], []
         for gain in self._gains:
             if gain.given_up != self._placement.waiting_slots.given_up:
@@ -173,7 +173,7 @@ class FollowedStore:
     def _follow_slots(self) -> None:
         slots, keyspace = self.assigned | self._claimed, self._placement.keyspace
         self._recorder.limit_to(slots.to_bytes(SLOTS))
-        # A node that returns may learn of an old flush only during the handover. Its first claim then has the right floor.
+        # A node that returns may learn of an old flush only during the takeover. Its first claim then has the right floor.
         self._recorder.ignores_floors = not self._claimed
         store = keyspace.named(self.name) if self._is_whole else keyspace.stores.get(self.name)
         if not slots:

@@ -18,7 +18,7 @@ _FREE_SHARE: Final = 16
 
 
 class FullCaches:
-    """A store needs no tombstones if its old copies are replaced."""
+    """A store with a storage tier, a conflict resolver or refused writes is never a full cache."""
 
     def __init__(self, keyspace: Keyspace, clock: IReactorTime) -> None:
         self._keyspace = keyspace

@@ -19,12 +19,11 @@ FORGET_KEYS_COUNT: Final = 1024
 # After a replica has refused a unit this often, the keys of large transactions count in full towards the limit of its outbox.
 UNIT_REFUSALS_MAX_COUNT: Final = 4
 UNIT_BACKLOG_MAX_BYTES: Final = 8 * MIB
-"""Units that a node keeps because another replica may lack them, for all senders together. Beyond it, the oldest are dropped."""
-
+"""Units that a replica keeps until they are committed, for all senders together. Beyond it, the oldest are dropped."""
 
 # Moves and swaps that wait for one member. Further ones are sent as the changed keys.
 UNIT_RELOCATIONS_MAX_COUNT: Final = 1024
-# After a swap of more keys, a member that is not in sync gets them from anti-entropy, in slices.
+# After a swap of more keys, a member that is not in sync gets them in its catch-up, in slices.
 SWAP_HINTS_MAX_COUNT: Final = 4096
 # The base of a smaller value is not guessed, because the compiled core may have sent it in full without recording that.
 ASSUMED_BASE_MIN_BYTES: Final = 512 << 10

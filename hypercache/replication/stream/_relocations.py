@@ -2,11 +2,9 @@
 
 Changes to a moved key that the member was not sent yet precede the move as a delta. In a swap they are named as *outdated* keys:
 the member removes them, and gets them in full afterwards. The checksum of a swap leaves out the outdated keys, and those that
-expire within 60 s. The backlog for a failover does not cover a swap.
+expire within 60 s. A replica's backlog does not cover a swap.
 
-A swap can be a stale write in any store, so the origin of its floor has all bits set. A replaced copy drops such a floor. If
-another member passes it on, the primary first writes its own records again, above that floor. A replica passes the floor on only
-to the primary, or with the missing units of a failover. A comparison begins only after the peer has acknowledged it.
+The origin of a swap's floor has all bits set. That tells it from the floor of a flush, which replicas of a sharded store pass on.
 """
 
 from typing import TYPE_CHECKING, NamedTuple

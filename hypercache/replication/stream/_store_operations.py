@@ -51,7 +51,7 @@ class StoreOperations:
         return is_flush and not self._ring.view.of(store.name).unsharded
 
     def queue_floor(self, store: Store) -> None:
-        """Queue a store's floor for all members. The queued keys stay, because the floor of a cluster may be older than they."""
+        """Queue a store's floor for all members. The queued keys stay, because they may be newer than the floor."""
         for node_id in self._ring.view.other_nodes():
             self._peer_of(node_id)
         for peer in self._peers.values():

@@ -1,1 +1,1 @@
-"""Replica synchronization: anti-entropy, repair and slot handover."""
+"""Brings replicas in sync and keeps them equal: catch-up, joining and background repair."""

@@ -565,7 +565,7 @@ class ConfirmLease(Message, frozen=True, gc=False):
 
 
 class HandoverLagRequest(Message, frozen=True, gc=False):
-    """Asks a former primary whether it has sent all its accepted writes to the sender, the new primary.
+    """Asks a former primary to resign: to commit its last writes, or to give them up. The sender is its successor.
 
     It is answered by HandoverLagResponse once the receiver has applied the ring version in the request (MORE tag 4).
     """
@@ -575,10 +575,10 @@ class HandoverLagRequest(Message, frozen=True, gc=False):
 
 
 class HandoverLagResponse(Message, frozen=True, gc=False):
-    """Response to HandoverLagRequest, with earlier primaries to wait for, and each lagging member's id and position; u64 each."""
+    """Response to HandoverLagRequest. Only 0.7.0 fills the lists: of node ids, and of node ids with positions; u64 each."""
 
     TYPE = 0x56
     PARTS = (flag("has_sent_all"), length("unfinished", 2), blob("unfinished"), rest("lagging"))
-    has_sent_all: bool  # all of the responder's accepted changes were sent before this; if false, the slots must be compared
+    has_sent_all: bool  # the responder has committed all its writes; if false, the replicas' tails may differ
     unfinished: bytes  # the members that the sender was still waiting for when it lost the slots
     lagging: bytes  # the other members in sync that may lack changes; an acknowledged position is 0 if it is unknown

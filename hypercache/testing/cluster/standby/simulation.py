@@ -33,7 +33,7 @@ _START_SECONDS: Final = 1.0
 def simulate_standby(
     seed: int, seconds: float = STANDBY_SECONDS, scenario: StandbyScenario | None = None, *, traced: bool = False
 ) -> Outcome:
-    """Run one simulation, as `hypercache.testing.cluster.simulation.simulate_cluster` does."""
+    """Run one simulation. Without a ``scenario``, the seed chooses one."""
     return run_preset(partial(_Run, seed, scenario or standby_scenario_of(seed)), seed, seconds, traced=traced)
 
 
