@@ -36,17 +36,6 @@ def test_rolling_restart_logs_no_errors(errors: Errors, seconds: float) -> None:
     assert errors() == []
 
 
-def test_sync_groups_that_catch_up_together_log_that_once() -> None:
-    cluster = SimulatedCluster(3, "cluster.sharding=off")
-    cluster.set_sharding("on", "db1")
-    groups = cluster.node(3).sharding.replication.groups
-    assert groups.of("default") is not groups.of("db1")
-    with capturedLogs() as events:
-        for store in ("default", "db1"):
-            groups.of(store).catch_up.on_in_sync()
-    assert [formatEvent(event) for event in events] == ["this node has caught up on all its slots"]
-
-
 def test_stop_and_start_node_by_node_log_no_errors(errors: Errors) -> None:
     cluster = SimulatedCluster(3)
     for step in (cluster.stop, cluster.start):

@@ -128,8 +128,8 @@ def test_original_reply_waits_for_the_replicas_of_the_next_primary(entry: str) -
     cluster = scene.cluster
     number, (client,) = connect(scene, entry)
     lose_response(scene, [number], {client: [("INCR", scene.key)]})
-    failed = cluster.node(scene.successor).sharding.replication.failover.failed
-    cluster.wait(lambda: scene.primary in failed and failed[scene.primary].responses, step=0.0002)
+    epochs = cluster.node(scene.third).sharding.replication.epochs
+    cluster.wait(lambda: scene.primary in epochs.tails, step=0.0002)
     cluster.pause(scene.third)
     cluster.run(0.5)
     assert not client.replies

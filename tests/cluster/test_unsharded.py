@@ -161,15 +161,15 @@ def test_another_anchor_moves_the_primary_without_loss() -> None:
 
 
 @pytest.mark.medium
-def test_a_primary_that_steps_down_hands_over_without_a_comparison() -> None:
+def test_a_primary_that_steps_down_commits_its_last_writes_first() -> None:
     cluster = SimulatedCluster(3, "cluster.sharding=off")
     old = cluster.primary()
     counters = Counters(cluster, [1, 2, 3])
     cluster.run(0.2)
     cluster.node(old).control.step_back()
     cluster.wait(lambda: cluster.serving() not in ([], [old]))
-    handover = cluster.node(cluster.primary()).sharding.handover.of("default").handover
-    assert (handover.compared, handover.given_up) == (0, 0)
+    replication = cluster.node(cluster.primary()).sharding.replication
+    assert (replication.successor.overwritten_keys, replication.slots.given_up) == (0, 0)
     counters.check()
 
 

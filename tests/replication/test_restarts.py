@@ -126,7 +126,7 @@ def test_a_plan_outlasts_the_failure_of_a_ring_member(fault: str) -> None:
 def test_a_plan_moves_the_writes_that_only_the_disk_of_a_restarted_source_has(is_marked_down: bool) -> None:
     cluster = SimulatedCluster(3, "replication.replicas=1", "replication.repair_interval=600", vnodes=16)
     cluster.wait_ready(1, 2, 3)
-    with patch.object(cluster.node(1).sharding.replication.groups, "progress", return_value=(0, 1, 0, 0)):
+    with patch.object(cluster.node(1).sharding.replication, "join", return_value=False):
         assert cluster.ask(1, "HYPERCACHE.NODE", "WEIGHT", 3, 512) == b"OK"
         cluster.run(2.0)
         view = cluster.node(3).sharding.ring.view
