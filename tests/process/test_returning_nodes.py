@@ -148,7 +148,7 @@ def test_a_partition_during_a_handover_loses_no_confirmed_write(cluster: Process
     cluster.kill(2)
     wait_in_sync(cluster, 1, 3)
     cluster.start(2)
-    wait_until(lambda: "has caught up on all its slots" in cluster.node(2).log.read_text(), what="the end of the catch-up")
+    wait_until(lambda: any("(2) is in sync (boot 2)" in cluster.node(each).log.read_text() for each in NODES), what="the mark")
     cut_off(cluster, cut)
     wait_cut_off(cluster, cut)
     assert set(confirm(cluster, 2, for_keys("RPUSH", "confirmed", keys=tagged), replicas=1)) == {2}
