@@ -626,6 +626,9 @@ def _add(batch: Batch, pending: _Pending, name: bytes, key: bytes, change: Chang
         stamp = change.stamp
     if stamp:
         batch.delete(name, key, stamp, store.vector_of(key, stamp))
+    elif not change.stamp:
+        # A received deletion whose tombstone is gone already. A new stamp could hide the primary's next write of the key.
+        batch.forget(name, key, store.stamp)
 
 
 def _add_large(batch: Batch, pending: _Pending, name: bytes, key: bytes, record: Record, logged_stamp: int) -> bool:

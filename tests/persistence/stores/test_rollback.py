@@ -50,3 +50,20 @@ def test_random_writes_are_rolled_back_on_disk_too(seed):
         live = [{key: each for key, each in records.items() if not 0 < each[1] <= now_ms} for records, _ in of_primary]
         assert contents(again.keyspace) == contents(node.keyspace) == live
         assert floors(again) == floors(node)
+
+
+def test_a_received_deletion_is_logged_although_its_tombstone_is_gone():
+    node, _ = started()
+    node.keyspace.alone = False
+    store = node.keyspace.by_index(0)
+    store._tombstones.limit = 1
+    keys = [b"a", b"b", b"c"]
+    for key in keys:
+        store.apply_put(key, b"v", 0, store.next_stamp())
+    node.changes.schedule_dispatch()
+    node.turn()
+    for key in keys:
+        store.apply_delete(key, store.next_stamp())
+    node.changes.schedule_dispatch()
+    node.turn()
+    assert not list(restarted(node).keyspace.by_index(0).keys())
