@@ -700,6 +700,9 @@ class RingReplicator(Sink):
             if node_id in new.live and node_id not in old.live and node_id not in self.joining:
                 # It has compared its copies with other sources. If this node is one, the overflow is later than the comparison.
                 peer.feed.overflowed = False
+            if node_id not in new.live and new.version != old.version and isinstance(peer.feed, UnitFeed):
+                # It must know that it is not in sync before it gets a part of a transaction, or its copy would count as whole.
+                peer.feed.begin_epoch()
             # It may have refused changes because of the old ring.
             peer.feed.retry_now(self._now_ms())
             if new.own_id in new.live - old.live:

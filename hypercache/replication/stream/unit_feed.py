@@ -92,7 +92,12 @@ class UnitFeed(Feed):
     @property
     def is_steady(self) -> bool:
         """Whether nothing is queued, so that the compiled core may send the next unit. Its units must build on another."""
-        return bool(self.window.last_sent) and self.is_idle and not self.retry_at_ms
+        return bool(self.window.last_sent) and self.is_idle and not (self.retry_at_ms or self._is_suspended)
+
+    @property
+    def _is_suspended(self) -> bool:
+        """Whether the member has missed changes, but may still take over. Its tail could not name a gap before later units."""
+        return self.overflowed and self.recipient.needs_whole_units()
 
     @property
     def is_confirmed(self) -> bool:
@@ -251,6 +256,10 @@ class UnitFeed(Feed):
         self.retry_at_ms, self.overflowed = 0, False
         self.token = next(self._tokens)
 
+    def begin_epoch(self) -> None:
+        """Make the next unit stand alone, so that the member takes it only in the ring version that it names."""
+        self._requeue()
+
     def want_unit(self) -> None:
         """Send a unit even if nothing changes."""
         self._wants_unit = self.was_linked
@@ -344,7 +353,7 @@ class UnitFeed(Feed):
     def _may_begin(self, now_ms: int) -> bool:
         if self.retry_at_ms <= now_ms:
             self.retry_at_ms = 0
-        return self._is_unit_due and not self.retry_at_ms and self.window.is_open
+        return self._is_unit_due and not (self.retry_at_ms or self._is_suspended) and self.window.is_open
 
     def _begin(self, now_ms: int, position: int, settled: int, reserve: Callable[[int], int]) -> None:
         """Turn what is queued into a unit."""

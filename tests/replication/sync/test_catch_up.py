@@ -250,3 +250,24 @@ def test_a_plan_ends_when_the_pending_holder_has_its_copy(source_fails: bool, sh
     assert pending in cluster.holders
     assert cluster.values() == {b"old"}
     assert cluster.is_filled(pending)
+
+
+def test_a_replica_gets_no_part_of_a_transaction_while_its_copy_counts_as_whole(monkeypatch) -> None:
+    monkeypatch.setattr("hypercache.replication.stream.unit_feed.PARTIAL_UNIT_KEYS_COUNT", 2)
+    cluster = Holders("replication.window=1", "cluster.failover_after=8")
+    log, third = cluster.world.log, cluster.third
+    log.transfer(log.members[log.leader], cluster.second)
+    cluster.run(0.1)
+    log.lagging.add(third)
+    with cluster.stalling(third):
+        cluster.send(cluster.first, "MSET", *[word for each in range(20) for word in (each, 1)])
+        cluster.run(0.01)
+        cluster.take_out_of_sync(third)
+        cluster.run(0.1)
+    for _ in range(100):
+        cluster.run(0.0005)
+        ((rank, _),) = cluster.replication(third).standings.of("default", 1)
+        assert len(cluster.copy(third)) in (1, 21) or not rank.is_whole
+    log.lagging.clear()
+    cluster.await_marks()
+    assert cluster.copy(third) == cluster.copy(cluster.first)

@@ -153,3 +153,21 @@ def test_a_node_with_a_part_of_a_unit_catches_up_from_the_other(torn: str) -> No
     assert (cluster.in_sync(), cluster.replication(number).slots.taken) == ({other}, 0)
     cluster.await_marks()
     assert cluster.copy(number) == cluster.copy(other) == expected
+
+
+@pytest.mark.parametrize("overflowed", ["second", "third"])
+def test_a_replica_in_sync_gets_no_write_after_those_that_an_overflow_has_dropped(overflowed: str) -> None:
+    cluster = Holders("replication.outbox=10", "cluster.failover_after=8")
+    number = getattr(cluster, overflowed)
+    # The primary dies before it has taken the replica out of sync.
+    cluster.replication(cluster.first).committer.drop = lambda node_id, reason: None
+    with cluster.stalling(number):
+        for each in range(15):
+            cluster.send(cluster.first, "SET", each, 1)
+            cluster.run(0.005)
+    assert cluster.replication(cluster.first).replicator.feeds[number].overflowed
+    cluster.run(0.02)
+    cluster.crash(cluster.first)
+    cluster.await_takeover(cluster.second)
+    cluster.ask(cluster.second, "GET", "{k}")
+    assert cluster.copy(cluster.second) == cluster.copy(cluster.third)
