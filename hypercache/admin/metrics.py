@@ -247,7 +247,7 @@ REPLICATION: Final = Section(
             "hypercache_levelling_members",
             "hypercache_replication_levelling_members",
             _GAUGE,
-            "Anti-entropy: members that are being brought up to date.",
+            "Members with which this node compares its copies to catch up.",
         ),
         MetricSpec(
             "hypercache_levelled_records",
@@ -284,7 +284,7 @@ REPLICATION: Final = Section(
             "hypercache_slots_taken_over",
             "hypercache_replication_slots_taken_over",
             _COUNTER,
-            "Slots taken over from live primaries.",
+            "Slots taken over from other primaries.",
         ),
         MetricSpec(
             "hypercache_slots_taken_unheard",

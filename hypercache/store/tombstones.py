@@ -9,7 +9,7 @@ not listed, saved or counted as used memory.
 """
 
 from itertools import count
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.core import _compiled
 from hypercache.limits import RECENT_REMOVALS_MAX_BYTES, TOMBSTONE_SETTLE_SECONDS
@@ -59,8 +59,6 @@ class Tombstones:
         "removals",
         "used_bytes",
     )
-
-    floors: ClassVar[dict[int, int]] = {}  # always empty; the compiled log reader looks slots up in it
 
     def __init__(self, limit: int) -> None:
         self.limit = limit  # maximum number of tombstones

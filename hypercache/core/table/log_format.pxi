@@ -483,12 +483,10 @@ cdef class RecordApplier:
 
     cdef Table table
     cdef object store
-    cdef dict slot_floors
     cdef uint64_t floor_clock, floor_origin
 
     def __cinit__(self, store):
         self.store, self.table = store, store.table
-        self.slot_floors = self.table.deleted.floors
         self.floor_clock, self.floor_origin = store.floor >> 64, store.floor & 0xFFFFFFFFFFFFFFFF
 
     cdef bint accepts_delta(self, IncomingDelta* delta) noexcept:
@@ -543,8 +541,6 @@ cdef class RecordApplier:
         if record != NULL:
             if clock < record.clock or (clock == record.clock and origin <= origin_of(record, table.own)):
                 return NOT_NEWER
-        elif self.slot_floors and stamp_from(clock, origin) <= self.slot_floors.get(slot, 0):
-            return NOT_NEWER
         elif find_tombstone(table, slot, key, size, &deleted):
             if not is_later_stamp(Stamp(clock, origin), deleted):
                 return NOT_NEWER

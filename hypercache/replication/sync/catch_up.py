@@ -337,6 +337,12 @@ class CatchUp:
         for node_id in due | self._inbound.by_node.keys():
             self._inbound.of_member(node_id).screened = node_id in due and view.own_id not in view.live
 
+    @property
+    def takes_units(self) -> bool:
+        """Whether changes may be applied. A stopping node that is not in sync keeps its copies as they are, and so whole."""
+        view = self._replicator.ring.view
+        return self.is_running or view.own_id in view.live
+
     def takes_records(self, link: PeerLink, name: str, version: int | None) -> bool:
         """Return whether a member's records outside a unit belong to a running comparison, which began in a ring version."""
         source = self._sources.get(link.node_id)

@@ -46,6 +46,8 @@ class Gate:
             return RETRY_LATER
         if self._changes.script_suspended() and any(part.message.operation == FORGET for part in parts):
             return RETRY_LATER
+        if parts and not self._catch_up.takes_units:
+            return RETRY_LATER
         if parts:
             self._catch_up.spoil(link.node_id)
         return None
