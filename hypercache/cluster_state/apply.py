@@ -70,7 +70,7 @@ from hypercache.cluster_state.effects import Effect, refused
 from hypercache.cluster_state.old_logs import auto_sharding, failovers, fences, former_rings, old_quorum
 from hypercache.cluster_state.state import ControlState
 from hypercache.errors import MalformedMessageError
-from hypercache.releases import COPY_HISTORIES_LEVEL
+from hypercache.releases import COMMITS_LEVEL, COPY_HISTORIES_LEVEL
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -130,7 +130,9 @@ def _ring(state: ControlState, level: int) -> tuple[object, ...]:
     # A restart ends a primary's epoch, even if the node becomes the primary again.
     has_epochs = quorum or level >= COPY_HISTORIES_LEVEL
     boots = {node_id: member.boot for node_id, member in state.members.items()} if has_epochs else {}
-    return state.ring, state.layout, state.plan, state.longest_list(), members, quorum, boots
+    # The primaries of a new store do not wait for a replica that is joining, so its mark must become void.
+    stores = {name for name in state.stores if sharding.is_ring_store(state, name)} if level >= COMMITS_LEVEL else set()
+    return state.ring, state.layout, state.plan, state.longest_list(), members, quorum, boots, stores
 
 
 _RULES: Final[Mapping[type, Callable[[ControlState, Any, int, int], Effect]]] = {

@@ -10,6 +10,7 @@ from hypercache.cluster_state.commands import (
     CreateStore,
     DropStore,
     EndPlan,
+    MemberLevel,
     RemoveMember,
     ReportCopies,
     ReportDatabases,
@@ -19,7 +20,7 @@ from hypercache.cluster_state.elections import awaited_holders
 from hypercache.cluster_state.recovery import recovered_state
 from hypercache.cluster_state.ring_actions import RingView, next_ring_action
 from hypercache.cluster_state.sharding import numbered_stores
-from hypercache.cluster_state.state import Claim, Loss, LossKind, MemberState, Rank, decode_state, encode_state
+from hypercache.cluster_state.state import Claim, Loss, LossKind, MemberState, Rank, Sharding, decode_state, encode_state
 from hypercache.slots import ALL_SLOTS, to_bitmap
 from tests.cluster_state.plane import node
 from tests.cluster_state.test_losses import Ring
@@ -255,3 +256,12 @@ def test_a_plan_that_drops_a_holder_that_is_down_ends_the_wait_and_records_a_los
     ring.begin_plan(1, 2)
     ring.end_plan(1, 2)
     assert (awaited(ring), kinds(ring), in_sync(ring.state)) == (set(), [LossKind.PARTIAL], {2})
+
+
+@pytest.mark.parametrize(("level", "code"), [(7, Code.OK), (8, Code.STALE)])
+def test_a_new_sharded_store_voids_the_mark_of_a_joining_replica(level, code):
+    ring = Ring(3, level=level)
+    ring.restart(3)
+    mark = MemberLevel(3, ring.boot(3), version=ring.state.ring_version)
+    ring.do(CreateStore("sharded", "async", sharding=Sharding.ON))
+    assert ring.code(mark) is code
