@@ -80,6 +80,10 @@ class Epochs:
         live, streams = self._ring.view.live, self._inbound.by_node.items()
         return {node_id: stream.min_epoch for node_id, stream in streams if stream.min_epoch and node_id not in live}
 
+    def is_torn(self) -> bool:
+        """Return whether this node has only a part of a unit, in an open or a closed epoch."""
+        return any(each.is_torn for each in (*self._inbound.by_node.values(), *self.tails.values()))
+
     def has_restarted(self, node_id: int) -> bool:
         """Return True if the cluster has recorded a restart of a member since its last unit."""
         stream, member = self._inbound.by_node.get(node_id), self._state().members.get(node_id)

@@ -7,6 +7,7 @@ from hypercache.changes._relocation_codec import SWAP
 from hypercache.changes.units import FORGET, UNIT_GAP_COUNT, Part
 from hypercache.core._compiled import RecentReplies
 from hypercache.limits import WAIT_INTERRUPTED_MAX_COUNT
+from hypercache.listeners import Listeners
 from hypercache.replication.stream._limits import UNIT_BACKLOG_MAX_BYTES
 from hypercache.wire import Operation
 from hypercache.wire.messages import SlotRecords
@@ -133,7 +134,8 @@ class InboundStream:
 
     def applied_parts(self, head: UnitHead, boot: int, parts: Sequence[Part]) -> None:
         """Record that a unit was applied."""
-        self.boot, self.is_torn = boot, False
+        self.boot = boot
+        self._set_torn(is_torn=False)
         self._first = self._first or head.position
         for message, _ in parts:
             is_batch = message.operation in _BATCHES
@@ -158,7 +160,13 @@ class InboundStream:
 
     def abandon_unit(self) -> None:
         """Record that only some of a unit was applied. The next unit must stand alone."""
-        self.is_torn, self.expected = True, 0
+        self.expected = 0
+        self._set_torn(is_torn=True)
+
+    def _set_torn(self, *, is_torn: bool) -> None:
+        if is_torn != self.is_torn:
+            self.is_torn = is_torn
+            self._streams.torn_changed()
 
     def settle(self, position: int) -> None:
         """Record that the member has committed a position."""
@@ -200,11 +208,13 @@ class InboundStreams:
     Attributes:
         by_node: the streams by node id.
         backlog_bytes: each stream's share of `UNIT_BACKLOG_MAX_BYTES`.
+        torn_changed: called when only a part of a unit could be applied, and when the member has repeated that unit.
     """
 
     def __init__(self) -> None:
         self.by_node: dict[int, InboundStream] = {}
         self.backlog_bytes = UNIT_BACKLOG_MAX_BYTES
+        self.torn_changed: Listeners[[]] = Listeners()
 
     def of(self, link: PeerLink) -> InboundStream | None:
         """Return the stream from a link's peer, or None if that sends no units."""

@@ -95,6 +95,7 @@ class CatchUp:
         self._records_before = self._bytes_before = 0
         self._requests = Requests(self._replicator, anti_entropy.clock)
         self._replicator.ring.changed.subscribe(lambda old, new: self.refresh())
+        inbound.torn_changed.subscribe(self._follow_tear)
 
     def start(self) -> None:
         """Start catching up. The ring may still be unknown."""
@@ -161,7 +162,7 @@ class CatchUp:
             return
         self._abort()
         self._view = view
-        self._standings.follow_ring(view)
+        self._standings.follow_ring(view, is_torn=self._epochs.is_torn())
         earlier = self._sources if before is not None and view.version <= before.version + 1 else {}
         if not earlier:
             self._records_before, self._bytes_before = self._anti_entropy.records, self._anti_entropy.pace.spent_bytes
@@ -329,6 +330,16 @@ class CatchUp:
                 self._standings.spoil(name, slots, save=False)
             self._standings.save()
             self._screen()
+
+    def _follow_tear(self) -> None:
+        """Keep the copies from counting as whole while they have only a part of a unit."""
+        view, is_torn = self._replicator.ring.view, self._epochs.is_torn()
+        if view.own_id in view.live and self._is_current():
+            self._standings.follow_ring(view, is_torn=is_torn)
+        elif is_torn:
+            for name in self._anti_entropy.keyspace.stores:
+                self._standings.spoil(name, ALL_SLOTS, save=False)
+            self._standings.save()
 
     def _screen(self) -> None:
         """Keep the compiled core from applying the units that need `spoil`."""

@@ -66,8 +66,11 @@ class Standings:
         if slots:
             yield replace(self._default, position=self._position), slots
 
-    def follow_ring(self, view: View) -> None:
-        """Follow a ring that has this boot of the node. If the node is in sync, all its copies are, unless their slots wait."""
+    def follow_ring(self, view: View, *, is_torn: bool) -> None:
+        """Follow a ring that has this boot of the node. If the node is in sync, all its copies are, unless their slots wait.
+
+        ``is_torn`` is whether it has only a part of a unit.
+        """
         self._adopt_loaded(view.version)
         if view.own_id in view.live:
             for name in view.waits:
@@ -78,7 +81,7 @@ class Standings:
                 for name, slots in waiting.items()
                 if slots
             }
-            self._default, self._position = Rank(Claim.DATED, view.version, is_whole=True), _IN_MEMORY
+            self._default, self._position = Rank(Claim.DATED, view.version, is_whole=not is_torn), _IN_MEMORY
         self.save()
 
     def follow_raise(self, view: View) -> None:

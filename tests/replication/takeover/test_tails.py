@@ -9,7 +9,7 @@ from hypercache.changes.unit_applier import apply_unit
 from hypercache.changes.units import Part
 from hypercache.plugin_loader import Plugins
 from hypercache.replication.stream.unit_feed import UnitFeed
-from hypercache.slots import slot_of
+from hypercache.slots import ALL_SLOTS, slot_of
 from tests.changes.test_conflicts import Union
 from tests.replication.holders import Holders
 
@@ -153,6 +153,27 @@ def test_a_node_with_a_part_of_a_unit_catches_up_from_the_other(torn: str) -> No
     assert (cluster.in_sync(), cluster.replication(number).slots.taken) == ({other}, 0)
     cluster.await_marks()
     assert cluster.copy(number) == cluster.copy(other) == expected
+
+
+@pytest.mark.parametrize("is_repeated", [False, True])
+def test_a_copy_is_not_whole_until_the_primary_has_repeated_a_unit_that_failed(is_repeated: bool) -> None:
+    cluster = Holders()
+
+    def is_whole() -> bool:
+        return all(rank.is_whole for rank, _ in cluster.replication(cluster.second).standings.of("default", ALL_SLOTS))
+
+    with patch("hypercache.replication.stream.handler.apply_unit", return_value=REFUSED):
+        replies = cluster.write_only_to([cluster.second], ("MULTI",), ("SET", "a", 1), ("SELECT", 1), ("SET", "b", 1), ("EXEC",))
+        assert not is_whole()
+    if is_repeated:
+        cluster.heal()
+        cluster.wait(lambda: len(replies) == 5)
+    else:
+        cluster.crash(cluster.first)
+        cluster.crash(cluster.third)
+        cluster.start(cluster.third)
+        cluster.wait(lambda: cluster.first not in cluster.replication(cluster.second).replicator.ring.view.live)
+    assert is_whole() == is_repeated
 
 
 @pytest.mark.parametrize("overflowed", ["second", "third"])
