@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 from hypercache.changes.journal import drain_journal
 from hypercache.changes.outbox import Change
 from hypercache.changes.stamps import ORIGIN_MASK
+from hypercache.listeners import Listeners
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping
@@ -106,6 +107,7 @@ class Changes:
         active: whether journaling is on.
         script_suspended: returns True while a script is paused mid-run. Its writes are held back, so that sinks get all
             of them or none. The owner of this callback calls `schedule_dispatch` when the script ends.
+        on_suspension_changed: called when the result of `script_suspended` has changed, before any further output.
         floors: the floors that the sinks have seen, by store name. The dict is never replaced.
         plans: cache for sinks that read journals directly. `schedule_dispatch` and `drain` clear it.
         on_changes: called with each store whose changes `drain` reports.
@@ -129,6 +131,7 @@ class Changes:
         self.invalidated_by: tuple[Any, frozenset[bytes]] = (None, frozenset())
         self._awaited: Callable[[], object] = _never
         self.script_suspended: Callable[[], bool] = _never
+        self.on_suspension_changed: Listeners[[]] = Listeners()
         self.plans: dict[Any, Any] = {}
         self.on_changes: Callable[[Store], object] = _ignore
 

@@ -292,6 +292,22 @@ def test_after_a_crash_of_all_nodes_two_logs_suffice_unless_the_machines_have_re
 
 
 @pytest.mark.medium
+def test_replicas_that_were_killed_during_a_script_wait_for_the_log_of_the_primary(net):
+    nodes, keys = loaded.start(net, 3, *LOG, levels=("quorum",))
+    for node in nodes[1:]:
+        node.parts.server.clients.server.scheduler._set_suspended(suspended=True)
+    assert loaded.ask(nodes[0], "quorum", "INCR", keys[0]) == 1
+    for node in nodes:
+        node.kill()
+    nodes = [net.node(number, overrides=LOG) for number in (2, 3)]
+    net.until(lambda: all(node.parts.data.sharding.ring.view.live == {each.identity.node_id for each in nodes} for node in nodes))
+    assert "waits for n1" in str(loaded.ask(nodes[0], "quorum", "GET", keys[0]))
+    nodes.append(net.node(1, overrides=LOG))
+    loaded.wait_ready(nodes)
+    assert loaded.ask(nodes[0], "quorum", "GET", keys[0]) == b"1"
+
+
+@pytest.mark.medium
 @pytest.mark.parametrize("is_late", [False, True])
 def test_no_step_of_an_election_waits_for_a_heartbeat(net, is_late, monkeypatch):
     nodes, _ = loaded.start(net, 3, *LOG, levels=())

@@ -1,6 +1,6 @@
 """Records which boots' changes the files of the stores hold, so that a node knows whether it has restarted with its data."""
 
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -61,14 +61,19 @@ class SavedBoots:
         """Record whether the files have this boot's changes, and whether they would after a power loss.
 
         The record can be withdrawn on a full disk too.
+        A record of unsynced files is void after a power loss, so it is never synced.
         """
         if (is_saved, is_synced) == self._recorded:
             return
         with suppress(OSError):
-            if is_saved:
-                stored = _Stored(self.first, self._boot, not self._manifest.is_empty, "" if is_synced else self._machine_boot)
+            stored = _Stored(self.first, self._boot, not self._manifest.is_empty, "" if is_synced else self._machine_boot)
+            if is_saved and is_synced:
                 replace_durably(self._disk, FILE_NAME, msgspec.json.encode(stored))
+            elif is_saved:
+                with closing(self._disk.create(FILE_NAME)) as file:
+                    file.append(msgspec.json.encode(stored))
             elif FILE_NAME in self._disk.names():
                 self._disk.remove(FILE_NAME)
-                self._disk.sync()
+                if is_synced:
+                    self._disk.sync()
             self._recorded = is_saved, is_synced

@@ -271,6 +271,7 @@ class LocalPersistence:
             )
             self._record_boot()
             self._log.on_full_changed.subscribe(self._withdraw_boot)
+            self._changes.on_suspension_changed.subscribe(self._withdraw_boot)
             keyspace.guard_stores(partial(self._guard, self._log, DiskFullPressure(self._log, self._reactor)))
             if fsync != ALWAYS:
                 self._log.on_full_changed.subscribe(keyspace.refresh_guards)
@@ -357,7 +358,7 @@ class LocalPersistence:
         """Close the files. ``has_snapshot`` is whether no change has followed the last snapshot."""
 
         def ended() -> None:
-            if self._log is not None and not self._log.fault:
+            if self._log is not None and not (self._log.fault or self._may_lack_acknowledged):
                 self._boots.update(is_saved=True)
             self._gate.attach(None, {}, {})
             # A journal cannot be stopped from its own callback.
@@ -404,14 +405,19 @@ class LocalPersistence:
         """Return the first boot whose data this node has kept through all restarts, with each write that it has acknowledged."""
         return self._boots.first if self.mode in _PERSISTENT_MODES else self._identity.boot
 
+    @property
+    def _may_lack_acknowledged(self) -> bool:
+        """Whether the log is stalled, while acks and responses to other members may leave without it."""
+        assert self._log is not None, "only a log can be stalled"
+        return self._log.full or (self._log.is_stalled() and self._identity.clustered and not self._must_wait)
+
     def _withdraw_boot(self) -> None:
         """Record at once that the log lacks data. The next check notices when that has ended, and the backlog is written."""
-        if self._log is not None and self._log.full:
+        if self._may_lack_acknowledged:
             self._record_boot()
 
     def _record_boot(self) -> None:
-        assert self._log is not None, "only a log has the changes of a running node"
-        self._boots.update(is_saved=not self._log.full, is_synced=self._must_wait)
+        self._boots.update(is_saved=not self._may_lack_acknowledged, is_synced=self._must_wait)
 
     def saved_standings(self) -> bytes:
         """Return the standings that were loaded with the stores; empty for none."""
@@ -515,6 +521,7 @@ class LocalPersistence:
         saver, settings = self._saver, self._settings
         assert saver is not None, "it is checked only then"
         if self._log is not None:
+            self._log.write_changes()
             self._record_boot()
             self._high_water.record_on(self._journals[-1], self._position())
         if self._changes.script_suspended():

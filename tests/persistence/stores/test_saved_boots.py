@@ -4,7 +4,7 @@ import pytest
 
 from hypercache.persistence.stores.saved_boots import FILE_NAME
 from hypercache.testing.sim.disk import SimulatedDisk
-from tests.persistence.stores.nodes import StoreNode, copied
+from tests.persistence.stores.nodes import Identity, StoreNode, copied
 
 LOG = ("mode=log", "fsync=everysec", "segment=4096")
 SNAPSHOT = ("mode=snapshot", "snapshot_after=3600 1")
@@ -119,6 +119,40 @@ def test_a_log_ceases_to_count_as_soon_as_its_disk_is_full():
     node.settle()
     node.disk.full = False
     assert node.again(*LOG).kept.data_since() == 2
+
+
+def set_suspended(node, is_suspended):
+    node.changes.script_suspended = lambda: is_suspended
+    node.changes.on_suspension_changed()
+
+
+@pytest.mark.parametrize("end", ["crash", "crash after a check", "stop"])
+@pytest.mark.parametrize(("is_clustered", "fsync", "since"), [(True, "everysec", 2), (False, "everysec", 1), (True, "always", 1)])
+def test_a_log_does_not_count_while_a_script_lets_responses_overtake_it(is_clustered, fsync, since, end, monkeypatch):
+    monkeypatch.setattr(Identity, "clustered", is_clustered)
+    settings = ("mode=log", f"fsync={fsync}", "segment=4096")
+    node = written(*settings)
+    node.store.put(b"forwarded", b"value")
+    set_suspended(node, True)
+    if end == "stop":
+        node.stop()
+    elif end == "crash after a check":
+        node.pass_time(2)
+    again = node.again(*settings)
+    assert (again.kept.data_since(), list(again.held())) == (since, [b"key"])
+
+
+def test_a_log_counts_again_once_it_has_the_changes_that_a_script_has_held_back(monkeypatch):
+    monkeypatch.setattr(Identity, "clustered", True)
+    node = written(*LOG)
+    syncs = node.disk.syncs
+    node.store.put(b"forwarded", b"value")
+    set_suspended(node, True)
+    set_suspended(node, False)
+    node.kept._save_if_due()
+    assert node.disk.syncs == syncs
+    again = node.again(*LOG)
+    assert (again.kept.data_since(), set(again.held())) == (1, {b"key", b"forwarded"})
 
 
 def test_a_node_without_persistence_starts_without_its_data():
