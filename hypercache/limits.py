@@ -123,7 +123,7 @@ WAIT_INTERRUPTED_MAX_COUNT: Final = 16
 PIPELINE_SPLIT_MIN_BYTES: Final = 4 * KIB
 # The approximate size of a batch of records.
 REPLICATION_RUN_BYTES: Final = 64 * KIB
-# Beyond this size of a replication unit, a replica that is catching up gets the changes singly.
+# 25 % of this limits a batch of the compiled core, and a unit for a replica that is catching up.
 UNIT_MAX_BYTES: Final = 16 * MIB
 # From this size of a value on, a unit has a new deadline without the value.
 UNIT_DEADLINE_ONLY_MIN_BYTES: Final = KIB
@@ -195,7 +195,6 @@ DEFRAG_CPU_MAX_PERCENT: Final = 25
 
 STORAGE_RETRY_SECONDS: Final = 1.0
 STORAGE_COLLECT_SECONDS: Final = 30.0
-STORAGE_SCANS_COUNT: Final = 64
 
 # Proxy
 
@@ -287,7 +286,6 @@ TRANSFER_BATCH_BYTES: Final = 256 * KIB
 
 # Outbound feeds and external replicas (docs/internals/external-replicas.md)
 
-FEEDS_MAX_COUNT: Final = 16
 # A feed waits this long after a change, so that one unit has many. Half of it costs about 25 % more CPU time per change.
 FEED_INTERVAL_SECONDS: Final = 0.02
 # A unit that repeats large values in full delays the next one, to keep them at this rate.

@@ -7,9 +7,8 @@ from twisted.logger import Logger
 
 from hypercache.cluster_state._imports import Applicant
 from hypercache.errors import CommandError
-from hypercache.external_replicas._limits import REPLICA_TIMEOUT_SECONDS
+from hypercache.external_replicas._limits import FEEDS_MAX_COUNT, REPLICA_TIMEOUT_SECONDS
 from hypercache.external_replicas.replica import Phase, Replica, address_of
-from hypercache.limits import FEEDS_MAX_COUNT
 from hypercache.net.log_limiter import LogLimiter
 from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.resp.external_replicas import REPLICATION_ID_PREFIX, ExternalReplicaReport

@@ -8,10 +8,10 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger, LogLevel
 
 from hypercache.errors import BackendError, RequestError
-from hypercache.limits import STORAGE_RETRY_SECONDS, STORAGE_SCANS_COUNT
+from hypercache.limits import STORAGE_RETRY_SECONDS
 from hypercache.net.outage_log import Outage
 from hypercache.replication.sync.pulls import Pulls
-from hypercache.storage_tier._limits import STORAGE_WARM_UP_COUNT
+from hypercache.storage_tier._limits import STORAGE_SCANS_COUNT, STORAGE_WARM_UP_COUNT
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping

@@ -8,10 +8,11 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from hypercache.errors import FeedError, HyperCacheError
+from hypercache.external_replicas._limits import FEEDS_MAX_COUNT
 from hypercache.external_replicas.outbound._limits import FEED_LEASE_SECONDS, FEED_SILENCE_SECONDS
 from hypercache.external_replicas.outbound.feed import OutboundFeed
 from hypercache.external_replicas.outbound.messages import GONE, Page, Poll
-from hypercache.limits import DRAIN_POLL_SECONDS, FEEDS_MAX_COUNT, STEP_DOWN_SECONDS
+from hypercache.limits import DRAIN_POLL_SECONDS, STEP_DOWN_SECONDS
 from hypercache.replication.sync.handlers import SyncHandler
 from hypercache.wire import ErrorCode
 from hypercache.wire.messages import FeedRequest, FeedResponse, GenericError

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from hypercache.limits import MIB
+from hypercache.limits import MIB, UNIT_MAX_BYTES
 
 # A batched acknowledgement waits at most this long for other traffic to carry it.
 JOINT_ANSWERS_SECONDS: Final = 0.02
@@ -13,7 +13,7 @@ REPLICATION_SLICE_COUNT: Final = 512
 REPLICATION_PUT_OFF_MAX_COUNT: Final = 4096
 # The most keys, and about the most bytes, in a unit for a replica that no commit waits for.
 PARTIAL_UNIT_KEYS_COUNT: Final = 4096
-PARTIAL_UNIT_BYTES: Final = 4 * MIB
+PARTIAL_UNIT_BYTES: Final = UNIT_MAX_BYTES // 4
 # The keys that one part of a unit tells a replica to forget.
 FORGET_KEYS_COUNT: Final = 1024
 # After a replica has refused a unit this often, the keys of large transactions count in full towards the limit of its outbox.

@@ -20,12 +20,12 @@ from zope.interface import implementer
 
 from hypercache.errors import BackendError
 from hypercache.interfaces import IMessageHandler
-from hypercache.limits import STORAGE_SCANS_COUNT, TRANSFER_MAX_BYTES
+from hypercache.limits import TRANSFER_MAX_BYTES
 from hypercache.net.outage_log import Outage
 from hypercache.resp.parser import RequestParser
 from hypercache.resp.replies import OK, array, bulk, error, nil
 from hypercache.slots import SLOTS
-from hypercache.storage_tier._limits import STORAGE_FETCH_MAX_COUNT
+from hypercache.storage_tier._limits import STORAGE_FETCH_MAX_COUNT, STORAGE_SCANS_COUNT
 from hypercache.storage_tier.backends._read_budget import ReadTooLargeError
 from hypercache.storage_tier.records import HEAD_BYTES, MS_SHIFT, StoredRecord, head_of, stamp_bytes
 from hypercache.storage_tier.server.batch_bisect import METADATA_STORE

@@ -25,12 +25,12 @@ from twisted.logger import Logger, LogLevel
 from twisted.python.failure import Failure
 
 from hypercache.errors import BackendError, RequestError
-from hypercache.limits import STORAGE_COLLECT_SECONDS, STORAGE_RETRY_SECONDS, STORAGE_SCANS_COUNT
+from hypercache.limits import STORAGE_COLLECT_SECONDS, STORAGE_RETRY_SECONDS
 from hypercache.net.outage_log import Outage
 from hypercache.replication.sync.pulls import batch, later
 from hypercache.replication.sync.rate_limit import RateLimit
 from hypercache.slots import SLOTS, slot_of, slots_in, without
-from hypercache.storage_tier._limits import STORAGE_WARM_UP_COUNT
+from hypercache.storage_tier._limits import STORAGE_SCANS_COUNT, STORAGE_WARM_UP_COUNT
 from hypercache.storage_tier.records import HEAD_BYTES, StoredRecord
 from hypercache.storage_tier.write_behind._limits import STORAGE_COMPARED_COUNT, STORAGE_COMPARED_SLOTS_COUNT, STORAGE_FILLING_SHARE
 from hypercache.storage_tier.write_behind._release import is_served
