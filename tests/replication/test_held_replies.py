@@ -217,7 +217,7 @@ def test_a_timeout_does_not_wait_for_later_writes() -> None:
 
 
 @pytest.mark.parametrize("is_early", [True, False], ids=["before the timeout", "after the timeout"])
-def test_a_timeout_fails_if_the_write_that_has_emptied_its_key_is_given_up(is_early: bool) -> None:
+def test_a_timeout_reads_again_if_the_write_that_has_emptied_its_key_is_given_up(is_early: bool) -> None:
     trio = Trio()
     cluster = trio.cluster
     cluster.ask(trio.primary, "RPUSH", "k", "job")
@@ -226,9 +226,7 @@ def test_a_timeout_fails_if_the_write_that_has_emptied_its_key_is_given_up(is_ea
     replies = cluster.client(trio.primary).send_all(("BLPOP", "k", 0.1), ("PING",))
     cluster.run(0.05 if is_early else 0.15)
     cluster.node(trio.primary).sharding.replication.committer.discard()
-    cluster.resume(trio.slow)
-    cluster.run(SHORT_SECONDS)
-    assert str(replies[0]).startswith("CLUSTERDOWN " if is_early else "UNKNOWN ")
+    assert trio.held_until_acks(replies, 2) == [None, b"PONG"]
 
 
 def test_a_plugin_sees_the_reply_to_its_call_only_after_the_commit() -> None:

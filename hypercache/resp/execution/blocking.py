@@ -666,6 +666,17 @@ class WaitQueues:
             if watcher.kind == ANY_CHANGE:
                 self._deferred.resume_from(store_key, watcher.origin_link)
 
+    def try_again(self, client: BlockedClient) -> None:
+        """Make an attempt whose empty reply replaces that of the client's first attempt."""
+
+        def on_reply(reply: bytes) -> None:
+            if reply in client.empty_replies:
+                client.found_nothing(reply)
+            self._tried(client, reply)
+
+        client.trying = True
+        submit_watched(client.session, client.entry, client.request, on_reply)
+
     def _tried(self, client: BlockedClient, reply: bytes) -> None:
         if reply in client.empty_replies:
             self._end_attempt(client, is_served=False)

@@ -97,7 +97,9 @@ class BlockedClient(Waiter):
     """A client's blocking command, from before its first attempt."""
 
     __slots__ = (
+        "_awaits_commit",
         "_discards",
+        "_is_overdue",
         "_on_end",
         "_uncommitted_store",
         "blocks",
@@ -147,6 +149,8 @@ class BlockedClient(Waiter):
         # Its store, while the first attempt's empty reply may reflect a write that is not committed, or lacks the lease.
         self._uncommitted_store: StoreLike | None = None
         self._discards = _discards_of(store)  # before the first attempt
+        self._awaits_commit = False  # whether that commit may still arrive
+        self._is_overdue = False
 
     def choose_lane(self) -> None:
         """Set `group` and `lane`. The request must be valid."""
@@ -184,18 +188,33 @@ class BlockedClient(Waiter):
         if commits.discards != self._discards:
             self._uncommitted_store = store
         elif any(map(self.waiting.is_local, self.store_keys)) and (position := commits.position_for(store.table)):
-            self._uncommitted_store = store
+            self._uncommitted_store, self._awaits_commit = store, True
             commits.hold(position, self._on_commit)
 
     def _on_commit(self, is_committed: bool) -> None:
+        self._awaits_commit = False
         if is_committed:
             self._uncommitted_store = None
+        if self._is_overdue:
+            self.waiting.call_soon(partial(self._time_out, b""))
+
+    def _time_out(self, reply: bytes) -> None:
+        """End the wait after the commit of what the first attempt has read. If that was given up, make one more attempt."""
+        self._is_overdue = True
+        if self.over or self._awaits_commit:
+            return
+        if self._uncommitted_store is None or self.trying or self.session.is_disconnected():
+            self.end(reply)
+            return
+        self._uncommitted_store, self._discards = None, _discards_of(self.session.store)
+        self.pending_reply = reply
+        self.waiting.try_again(self)
 
     def block(self) -> None:
         """Make this the session's blocked command, and start its timeout. Its first attempt has got nothing."""
         self.session.blocked, self.is_counted = self, True
         if seconds := self.blocks.seconds(self.request):
-            self.timer = self.waiting.call_at_timeout(seconds, self.end, b"")
+            self.timer = self.waiting.call_at_timeout(seconds, self._time_out, b"")
         self.waiting.blocked += 1
         self.waiting.timed += self.timer is not None
 
