@@ -48,6 +48,7 @@ class EntryApplier:
         self.sessions = Sessions()
         self.is_in_batch = False  # whether `apply` is running with several entries
         self.batch_applied: Listeners[[]] = Listeners()  # called at the end of such a call
+        self.advanced: Listeners[[]] = Listeners()  # called at the end of each call of `apply`
         self._machine = machine
         self._node_id = node_id
         self._answered = answered  # called with the sequence number and result of a local proposal
@@ -65,6 +66,7 @@ class EntryApplier:
         if self.is_in_batch:
             self.is_in_batch = False
             self.batch_applied()
+        self.advanced()
 
     def _apply_proposal(self, index: int, data: bytes) -> None:
         proposal = proposal_of(data)

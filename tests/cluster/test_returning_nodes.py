@@ -66,6 +66,7 @@ def test_a_node_with_older_files_returns_without_them(net: Network, restored: st
         reads = [send(nodes[0], level, "GET", keys[2]) for level in LEVELS]
         net.until(lambda: node.failures, 20)
         assert "Start the node again" in str(node.failures[0])
+        assert not node.parts.data.sharding.replication.is_current()
         assert [b"0"] not in reads
         restart_last(nodes)
     assert_has_returned(nodes, keys)

@@ -139,6 +139,7 @@ class ControlPlane:
         self._founding: Any = None
         # The end of the log with which this member has restarted; None for a node that joins or founds its cluster in this run.
         self._recovered_index: int | None = None
+        self._is_boot_refused = False
         self._replacing: Any = None  # the timer of `_remove_former_selves`
         check_bootstrap(settings.cluster)
         self._joins = bool(founding_wait(settings, identity))  # whether this boot waits to join a cluster, or has done so
@@ -269,7 +270,8 @@ class ControlPlane:
         )
         membership.port_closed.subscribe(reconciler.report_closed_port)
         consensus.changed.subscribe(self._changed)
-        consensus.applying.batch_applied.subscribe(self.batch_applied, self._refuse_reused_boot)
+        consensus.applying.batch_applied.subscribe(self.batch_applied)
+        consensus.applying.advanced.subscribe(self._refuse_reused_boot)
         membership.authority = self.admission
         self._recovery = LiveRecovery(
             consensus,
@@ -334,11 +336,12 @@ class ControlPlane:
 
     @property
     def may_replay_former_self(self) -> bool:
-        """Whether this node has joined without a log, and the applied state counts it as in sync although it has not claimed that.
+        """Whether this node has joined or restarted, and the applied state counts it as in sync although it has not claimed that.
 
-        A node that has kept its id and lost its directory repeats boot numbers, so the log's earlier entries seem to describe it.
+        A node whose directory was emptied or restored repeats boot numbers, so the log's earlier entries seem to describe it.
         """
-        return self._joins and self._has_unclaimed_mark
+        may_repeat_boot = self._joins or self._recovered_index is not None
+        return self._is_boot_refused or (may_repeat_boot and self._has_unclaimed_mark)
 
     @property
     def _has_unclaimed_mark(self) -> bool:
@@ -542,11 +545,13 @@ class ControlPlane:
         # The earlier part of the log may describe a former member with this id.
         if own is None or self._reconciler is None or self._recovered_index is None or self.applied < self._recovered_index:
             return
+        if self._is_boot_refused:
+            return
         assert self.consensus is not None, "it has applied the state"
         proposer = self.consensus.foreign_boot()
         if own.boot > identity.boot or proposer >= identity.boot or self._has_unclaimed_mark:
             used = max(own.boot, proposer)
-            self._recovered_index = None
+            self._is_boot_refused = True
             identity.skip_boots(used)
             self._failed(StorageError(_OLDER_FILES.format(boot=used)))
 

@@ -66,6 +66,7 @@ class GroupMember:
         self.changed: Listeners[[]] = Listeners()  # called after entries were applied
         self.is_in_batch = False  # whether it is applying several entries
         self.batch_applied: Listeners[[]] = Listeners()
+        self.advanced: Listeners[[]] = Listeners()
         self.results: dict[int, tuple[Deferred[bytes], bytes]] = {}  # of its committed proposals that it has yet to apply, by index
         self.reads: list[tuple[int, Deferred[None]]] = []  # each waits until an entry is applied
         self._log = log
@@ -395,6 +396,7 @@ class SimulatedLog:
             member.apply(self._states[member.applied])
         member.is_in_batch = False
         member.batch_applied()
+        member.advanced()
         member.changed()
         for index in [each for each in member.results if each <= member.applied]:
             _resolve(member, self, *member.results.pop(index))
