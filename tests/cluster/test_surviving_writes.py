@@ -137,7 +137,7 @@ def test_original_reply_waits_for_the_replicas_of_the_next_primary(entry: str) -
     assert scene.replies(client) == [2]
 
 
-def test_reply_does_not_count_if_only_a_member_without_the_slot_has_it() -> None:
+def test_write_runs_again_if_only_a_member_without_the_slot_has_its_reply() -> None:
     scene = Scene(size=5)
     cluster, view = scene.cluster, scene.cluster.node(1).sharding.ring.view.of("default")
     number, (client, other_client) = connect(scene, "proxy", 2)
@@ -151,9 +151,11 @@ def test_reply_does_not_count_if_only_a_member_without_the_slot_has_it() -> None
     client.send("INCR", scene.key)
     cluster.run(0.02)
     lose_response(scene, [], {other_client: [("INCR", other_key)]})
-    scene.assert_unknown(client)
+    store = cluster.node(scene.successor).keyspace.stores["default"]
+    assert store.get(scene.key) == b"1"
+    assert (scene.replies(client), store.get(scene.key)) == ([2], b"2")
     assert scene.replies(other_client) == [1]
-    assert scene.final_values() == {b"1"}
+    assert scene.final_values() == {b"2"}
 
 
 def test_command_that_the_failover_splits_does_not_get_the_whole_reply_for_each_part() -> None:
@@ -170,7 +172,7 @@ def test_command_that_the_failover_splits_does_not_get_the_whole_reply_for_each_
 @pytest.mark.parametrize(("size", "is_known"), [(UNIT_REPLY_MAX_BYTES - 100, True), (UNIT_REPLY_MAX_BYTES, False)])
 def test_large_reply_stays_unknown(size: int, is_known: bool) -> None:
     scene = Scene()
-    number, (client,) = connect(scene, "successor")
+    number, (client,) = connect(scene, "third")
     assert client.ask("SET", scene.key, b"x" * size) == b"OK"
     lose_response(scene, [number], {client: [("GETSET", scene.key, 2)]})
     if is_known:

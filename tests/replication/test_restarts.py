@@ -69,14 +69,15 @@ def test_a_catch_up_ignores_the_rate_only_while_clients_wait_for_it() -> None:
     cluster.set_sharding("off")
 
     def catch_up_seconds(*numbers: int) -> float:
+        """Return the time for 50 % of the keys. The last message is large, and is charged only after it has been sent."""
         cluster.restart(*numbers)
         cluster.wait(lambda: cluster.node(3).sharding.ring.view.syncing == set(numbers), step=0.005)
-        return cluster.seconds_until(lambda: any(cluster.held(number) == len(KEYS) for number in numbers))
+        return cluster.seconds_until(lambda: any(cluster.held(number) >= len(KEYS) // 2 for number in numbers))
 
-    assert catch_up_seconds(1, 2) < 0.7
+    assert catch_up_seconds(1, 2) < 0.3
     cluster.wait_ready(1, 2)
     # The bytes of the first catch-up do not delay the second.
-    assert 1.5 < catch_up_seconds(1) < 3
+    assert 0.6 < catch_up_seconds(1) < 1
 
 
 @pytest.mark.medium

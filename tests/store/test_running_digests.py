@@ -81,8 +81,7 @@ def test_the_comparison_of_slots_equals_that_of_their_summaries():
         assert sorted((each.key_hash, each.hlc << 64 | each.origin) for each in told) == sorted(theirs.items())
         owed = {key_hash for key_hash, stamp in ours.items() if stamp > max(one.floor, theirs.get(key_hash, 0))}
         wanted = {key_hash for key_hash, stamp in theirs.items() if stamp > max(one.floor, ours.get(key_hash, 0))}
-        keys, hashes, older = compare_slots(one, SLOTS, told)
+        keys, hashes = compare_slots(one, SLOTS, told)
         assert (sorted(keys), sorted(hashes)) == (sorted(keys_of(one, SLOTS, owed)), sorted(wanted))
-        assert sorted(older) == sorted(keys_of(one, SLOTS, wanted))
         if keys and rng.random() < 0.2 and (record := one.record(keys[0])):
             other.apply_put(keys[0], record.value, record.deadline, record.stamp)

@@ -8,6 +8,7 @@ import pytest_twisted
 from twisted.internet import reactor
 from twisted.internet.task import LoopingCall
 
+from hypercache.changes.record_batches import PROMPT
 from hypercache.errors import RequestError
 from hypercache.wire import Operation
 from hypercache.wire.messages import AuthResult, Heartbeat, HeartbeatResponse, ReplicateData
@@ -94,8 +95,9 @@ class Talk:
             for each in node.handled:
                 message = each.message
                 if isinstance(message, ReplicateData):
-                    # Members announce their stream's position with empty units.
-                    assert (message.operation, message.value) == (Operation.UNIT, b""), "nobody has written anything"
+                    # Members announce their stream's position with empty units, and request their acks.
+                    is_empty = (message.operation, message.value) in ((Operation.UNIT, b""), (Operation.RECORDS, PROMPT))
+                    assert is_empty, "nobody has written anything"
                 if isinstance(message, Probe):
                     came.setdefault(each.link, []).append(message)
                 elif isinstance(message, Heartbeat):

@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import pytest_twisted
 
+from hypercache.changes.apply import RETRY_LATER
 from hypercache.wire import Extension, Operation
-from hypercache.wire.messages import Heartbeat, HeartbeatResponse, ReplicateData, ReplicateResponse
+from hypercache.wire.messages import Heartbeat, HeartbeatResponse, ReplicateData
 from hypercache.wire.tracing import root
 from tests.certificates import TestAuthority
 from tests.net.peers.secured.messages import Probe, reply
@@ -23,7 +24,6 @@ MESSAGES = 5_000
 IN_FLIGHT = 300
 KINDS = 3
 LONG_DATA = b"a line that occurs again and again, " * 60
-DONE = ReplicateResponse(0, 0)
 
 
 class Exchange:
@@ -69,7 +69,8 @@ class Exchange:
         if number % KINDS == 0:
             message, answer = Heartbeat(self._node_id, number, 1), HeartbeatResponse(number, 0)
         elif number % KINDS == 1:
-            message, answer = ReplicateData(1, 0, "", b"%d:%d" % (self._node_id, number % 1000), b"v%d" % number), DONE
+            # A replica refuses a change outside a unit.
+            message, answer = ReplicateData(1, 0, "", b"%d:%d" % (self._node_id, number % 1000), b"v%d" % number), RETRY_LATER
             extension = Extension(stamp=(self._hlc + number) << 64 | self._node_id, trace=trace)
         else:
             message = Probe(self._node_id, number, LONG_DATA if number % 10 == 0 else b"d%d" % number)
