@@ -168,6 +168,9 @@ class ShardingWiring(DataPlane):
 
         def moved(old: View, new: View) -> None:
             tier.queue.solo = self.is_alone(new)
+            if self.replication.is_current():
+                # This node may serve slots now, and cannot fill a miss before it knows the storage nodes.
+                tier.refresh_members()
             tier.owned_changed()
 
         def stored_until(store: Store) -> int:

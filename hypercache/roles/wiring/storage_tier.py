@@ -128,6 +128,12 @@ class StorageTier:
             queue.flush_large_values()
             await deferLater(clock, DRAIN_POLL_SECONDS)
 
+    def refresh_members(self) -> None:
+        """Take the set of storage nodes from the cluster state."""
+        wanted = self._members()
+        if self._started and wanted.keys() != self.queue.senders.keys():
+            self.queue.members(wanted)
+
     def owned_changed(self) -> None:
         """Handle a change in the slots that this node serves."""
         if self._started:
@@ -166,9 +172,7 @@ class StorageTier:
 
     def _watch(self) -> None:
         """Refresh the set of storage nodes, and resume sending to the reachable ones."""
-        wanted = self._members()
-        if wanted.keys() != self.queue.senders.keys():
-            self.queue.members(wanted)
+        self.refresh_members()
         self.queue.maintain()
         self.owned_changed()
         self.backfill.maintain()
