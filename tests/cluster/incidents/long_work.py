@@ -30,6 +30,8 @@ _SECONDS: Final = (6.0, 9.0)
 """How long the work takes: longer than a failover and ``cluster.forward_timeout``, shorter than ``cluster.busy_timeout``."""
 
 _SLOW_JITTER_SECONDS: Final = 0.4
+_KILL_MAX_SECONDS: Final = 4.0
+"""Longer than the slow network takes for the first part of a large transaction."""
 
 
 class LongWork(Episodes):
@@ -95,7 +97,7 @@ class LongWork(Episodes):
         if fault == "stop":
             primary.call_soon(lambda: primary.stop(durable=False))
         else:
-            world.clock.schedule(world.random.uniform(0.0, 1.0), lambda: primary.die(durable=True))
+            world.clock.schedule(world.random.uniform(0.0, _KILL_MAX_SECONDS), lambda: primary.die(durable=True))
 
     def _fail_over(self, primary: Host, *, restarts: bool) -> set[int]:
         """Return the generation that the successors of a dead primary agree on."""
