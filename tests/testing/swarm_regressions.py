@@ -38,6 +38,10 @@ SCENARIOS = {
         stores=(store("default", "Register", "Counter", "Appends", replicas=2), store("named", "Sessions", "Expiring", "Counter")),
         steps=(Step(3, "LostDirectory", 14.5, 5.83, 48),),
     ),
+    1032: SwarmScenario(
+        stores=(store("named", "Appends", "Counter", is_switched=True),),
+        steps=tuple(Step(number, "SwitchLevel", 1.0 + 0.31 * number, 0.1) for number in range(60)),
+    ),
     77070: SwarmScenario(
         replicas=2,
         persistence="log",

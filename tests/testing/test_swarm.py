@@ -106,6 +106,11 @@ def test_an_emptied_node_takes_no_history_from_the_log_that_it_replays() -> None
 
 
 @pytest.mark.deterministic
+def test_a_reply_right_after_a_change_to_async_is_not_checked_as_a_quorum_reply() -> None:
+    assert "LEVEL async: b'OK'" in events_of(1032)
+
+
+@pytest.mark.deterministic
 def test_a_node_catches_up_although_it_has_more_stale_deletions_than_the_replicas_have_tombstones() -> None:
     events = events_of(131888)
     assert "node n5 (5) is in sync (boot 3)" in events

@@ -47,20 +47,25 @@ class TailWatch:
         self._deposed: list[_Deposed] = []
         world.committed.subscribe(self._committed)
         world.ended.subscribe(self._ended)
+        # A reply may follow a change of the level before the next poll.
+        stage.load.succeeded.subscribe(lambda group, request: self._note_levels())
 
     def poll(self) -> None:
         """Look at all groups, now and periodically."""
-        stage = self._stage
-        for store in stage.load.stores:
-            copies = (each.node.keyspace.stores.get(store.name) for each in stage.hosts if each.node is not None)
-            if store.is_switched and any(each is not None and each.level == ASYNC for each in copies):
-                stage.losses.async_at[store] = stage.now + _POLL_SECONDS
+        self._note_levels()
         for deposed in self._deposed:
             self._record(deposed.group)
         self._deposed = list(filter(self._may_serve, self._deposed))
         for group in self._groups():
             self._observe(group)
         self._world.clock.schedule(_POLL_SECONDS, self.poll)
+
+    def _note_levels(self) -> None:
+        stage = self._stage
+        for store in stage.load.stores:
+            copies = (each.node.keyspace.stores.get(store.name) for each in stage.hosts if each.node is not None)
+            if store.is_switched and any(each is not None and each.level == ASYNC for each in copies):
+                stage.losses.async_at[store] = stage.now + _POLL_SECONDS
 
     def _groups(self) -> list[Workload]:
         load = self._stage.load
