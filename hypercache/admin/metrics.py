@@ -172,7 +172,7 @@ STORES: Final = Section(
             "hypercache_store_tombstones_lost",
             _COUNTER,
             "Tombstones dropped early, at replication.tombstones_max or for lack of memory. "
-            "The storage tier or a versioned write may bring such a key back.",
+            "A versioned write may bring such a key back.",
         ),
     ),
     "store",

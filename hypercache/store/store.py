@@ -622,6 +622,10 @@ class Store:
         """Define `is_queued`. No limit drops such a key's tombstone, without which a new primary could not discard the deletion."""
         self._tombstones.is_needed = is_queued
 
+    def follow_tier(self, stored_until: Callable[[int], int] | None) -> None:
+        """Define the stamp up to which the storage tier has a slot's deletions. No limit drops the tombstone of a later one."""
+        self._tombstones.stored_until = stored_until
+
     def is_queued(self, key: bytes) -> bool:
         """Return whether this node has yet to send the storage tier a change of a key."""
         return self._tombstones.is_needed is not None and self._tombstones.is_needed(key)

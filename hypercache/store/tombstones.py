@@ -1,7 +1,7 @@
 """Tombstones: the stamps of deletions, which stop an older record from bringing a key back (consistency.md, rules 7 and 11).
 
 `hypercache.replication.sync.retention` decides when they are no longer needed. At their limit, and in a full memory, the oldest are
-dropped earlier and counted as lost.
+dropped earlier and counted as lost, unless the storage tier may lack the deletion.
 
 A full cache removes a key for each one that it adds, so its evictable keys leave no tombstones. It keeps only its *recent
 removals*, which give a deletion its stamp in the log and in a unit, and stop an older record that is still in transit. They are
@@ -57,6 +57,7 @@ class Tombstones:
         "limit",
         "lost",
         "removals",
+        "stored_until",
         "used_bytes",
     )
 
@@ -72,6 +73,7 @@ class Tombstones:
         self._generation_ms = 0  # when `age_removals` last began one, in Unix milliseconds
         self.is_pinned = False  # whether only a flush removes tombstones, and neither their age nor a limit
         self.is_needed: Callable[[bytes], bool] | None = None  # returns whether a tombstone stays even beyond the limits
+        self.stored_until: Callable[[int], int] | None = None  # as in `Store.follow_tier`
         self.evicted: set[bytes] = set()  # keys that were evicted rather than deleted; the storage tier has them
         self.by_slot: dict[int, dict[bytes, int]] = {}  # never rebound: the compiled table checks whether it is empty
         # (key, stamp) in insertion order: all of `_aged`, then `_recent`. An entry is stale if its stamp is no longer the key's. A
@@ -241,7 +243,7 @@ class Tombstones:
             key, stamp = order.popleft()
             slot = slot_of(key)
             is_current = self.by_slot.get(slot, _EMPTY).get(key) == stamp
-            if is_current and stamp > until and self.is_needed is not None and self.is_needed(key):
+            if is_current and stamp > until and self._must_stay(slot, key, stamp):
                 self._recent.append((key, stamp))
                 return
             self.used_bytes -= len(key) + _ORDER_BYTES
@@ -251,6 +253,11 @@ class Tombstones:
                     self.lost += 1
                     self.latest_lost = max(self.latest_lost, stamp)
                 self._forget(slot, key)
+
+    def _must_stay(self, slot: int, key: bytes, stamp: int) -> bool:
+        if self.stored_until is not None and key not in self.evicted and stamp > self.stored_until(slot):
+            return True
+        return self.is_needed is not None and self.is_needed(key)
 
     def _sweep_one(self) -> None:
         if not self._recent:

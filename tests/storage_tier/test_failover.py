@@ -510,6 +510,33 @@ def test_replicas_drop_a_tombstone_that_the_tier_has(monkeypatch: pytest.MonkeyP
 
 
 @pytest.mark.medium
+@both_levels
+def test_deletions_beyond_the_tombstone_limit_survive_a_failover_before_the_tier_has_them(level: str) -> None:
+    keys = [b"{t}%d" % number for number in range(10)]
+    cluster, old = with_confirmed(keys[0], "replication.tombstones_max=2", level=level)
+    assert cluster.ask(old, "MSET", *[word for key in keys for word in (key, "old")]) == b"OK"
+    cluster.drain()
+    cluster.partition([old], [cluster.storage.number])
+    assert cluster.ask(old, "DEL", *keys) == 10
+    cluster.run(1.0)
+    cluster.kill(old)
+    wait_until_down(cluster, old)
+    assert cluster.ask(cluster.running()[0], "MGET", *keys) == [None] * 10
+    cluster.drain()
+    assert [cluster.stored(key) for key in keys] == [None] * 10
+
+
+@pytest.mark.medium
+def test_the_tombstone_limit_applies_soon_after_the_tier_has_the_deletions() -> None:
+    cluster = TierCluster(3, "replication.tombstones_max=2")
+    for keys in ([b"%d" % number for number in range(20)], [b"last"]):
+        for key in keys:
+            assert (cluster.ask(1, "SET", key, "v"), cluster.ask(1, "DEL", key)) == (b"OK", 1)
+        cluster.run(1.0)
+    assert [cluster.node(each).keyspace.stores["default"].tombstones for each in (1, 2, 3)] == [2, 2, 2]
+
+
+@pytest.mark.medium
 def test_a_successor_keeps_the_tombstones_of_slots_that_it_does_not_serve_yet(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("hypercache.replication.sync.retention.TOMBSTONE_SETTLE_SECONDS", 1)
     monkeypatch.setattr("hypercache.replication.takeover.successor.LEASE_MARGIN", 20)

@@ -93,7 +93,9 @@ class QueueIndex:
     def refused(self, queued: QueuedChange) -> None:
         """Move a change to the rejected set, unless a later change has replaced it."""
         if self.names.pop(queued.number, None) is not None:
-            self._rejected.add(queued.number, queued.record.stamp)
+            # A value may be rejected forever. Unless it can expire, no tombstone has to wait for it.
+            record = queued.record
+            self._rejected.add(queued.number, record.stamp if record.value is None or record.deadline else NO_STAMP)
 
     def park(self, queued: QueuedChange) -> None:
         """Move a change to `parked`, unless a later change has replaced it."""
@@ -124,7 +126,7 @@ class QueueIndex:
         return names
 
     def oldest_stamp(self) -> int:
-        """Return a lower limit for the stamps of queued changes, not counting those that are held back."""
+        """Return a lower limit for the stamps of queued changes, except held-back ones and rejected values without a deadline."""
         return min([self._rejected.oldest_stamp(), *self.parked.values(), *(stamp for _, stamp in self._commits)])
 
     def _keep(self, number: int) -> None:

@@ -8,6 +8,7 @@ from twisted.logger import capturedLogs, formatEvent
 
 from hypercache.errors import BackendRefusedError, BackendUnavailableError
 from hypercache.storage_tier.write_behind._limits import STORAGE_REFUSED_SECONDS
+from hypercache.storage_tier.write_behind.rejected import NO_STAMP
 from hypercache.storage_tier.write_behind.service import NOT_DURABLE
 from tests.storage_tier.nodes import NOW_MS, Node, StorageNode, ThreadlessReactor
 
@@ -254,7 +255,8 @@ def test_rejected_record_is_isolated_and_delivered_once_accepted(
     # A rejected record must not be evicted from memory.
     assert node.queue.is_pending("default", b"7")
     assert not node.queue.is_pending("default", b"8")
-    assert node.queue.oldest_stamp() == min(node.store.record(key).stamp for key in (b"7", b"31"))
+    # No tombstone waits for it, because it cannot expire.
+    assert node.queue.oldest_stamp() == NO_STAMP
     # A newer version is sent immediately; the other record is retried later.
     storage.backend.fault_of = {b"7": fault}
     node.put(b"7", b"later")
