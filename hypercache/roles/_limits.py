@@ -24,6 +24,8 @@ STORAGE_COLLECT_COUNT: Final = 1000
 # An idle storage node checks its memory at this interval.
 STORAGE_MEMORY_POLL_SECONDS: Final = 1.0
 STORAGE_MEMBERS_SECONDS: Final = 0.5
+# After a node has learned of a storage node, a miss waits up to this long for the link to it. Later it fails at once.
+STORAGE_LINK_SECONDS: Final = 2.0
 # Timeout for background requests to a storage node. Retrying sooner would only add load to a busy one.
 STORAGE_SLOW_REQUEST_SECONDS: Final = 60.0
 

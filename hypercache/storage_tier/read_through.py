@@ -12,7 +12,12 @@ from hypercache.net.outage_log import Outage
 from hypercache.resp.execution.local_run import MUST_WAIT
 from hypercache.resp.table import Command, Needs
 from hypercache.slots import slot_of
-from hypercache.storage_tier._limits import STORAGE_FETCH_MAX_COUNT, STORAGE_FETCHES_MAX_COUNT, STORAGE_WARM_UP_COUNT
+from hypercache.storage_tier._limits import (
+    STORAGE_FETCH_MAX_COUNT,
+    STORAGE_FETCHES_MAX_COUNT,
+    STORAGE_LINK_POLL_SECONDS,
+    STORAGE_WARM_UP_COUNT,
+)
 from hypercache.storage_tier.client import StorageClient, first_failure
 from hypercache.storage_tier.loading.missing import missing_keys
 from hypercache.storage_tier.records import StoredRecord, latest
@@ -79,6 +84,7 @@ class ReadThrough:
         is_complete: returns whether a storage node has a complete copy of a slot.
         is_settled: returns whether the storage nodes have all local records of a store, apart from queued changes.
         has_nodes: returns whether any storage node is a member of the cluster.
+        is_linking: returns whether the first link to a storage node is due. A fetch that needs the link waits for it.
     """
 
     needs: Final = Needs.KEY
@@ -95,9 +101,11 @@ class ReadThrough:
         is_complete: Callable[[int, int], bool] = lambda node_id, slot: True,
         is_settled: Callable[[Store], bool] = lambda store: True,
         has_nodes: Callable[[], bool] = lambda: True,
+        is_linking: Callable[[], bool] = lambda: False,
     ) -> None:
         self._links = links
         self._has_nodes = has_nodes
+        self._is_linking = is_linking
         self._queue = queue
         self._keyspace = keyspace
         self._client = asking
@@ -268,6 +276,9 @@ class ReadThrough:
 
     def _send(self, fetch: _Fetch) -> None:
         links = self._links()
+        if self._is_linking() and not self._can_answer({link.node_id for link in links}, fetch):
+            self._clock.callLater(STORAGE_LINK_POLL_SECONDS, self._send, fetch)
+            return
         if not links:
             self._outage.failed("no storage node can be reached")
             self._end(fetch, UNREADABLE)
@@ -320,7 +331,7 @@ class ReadThrough:
             self._send(fetch)
             return
         responders = {node_id for node_id, (success, _) in zip(node_ids, responses, strict=True) if success}
-        if not results or not all(self._is_authoritative(responders, slot) for slot in {slot_of(key) for key in fetch.keys}):
+        if not self._can_answer(responders, fetch):
             reason = next(
                 (response.getErrorMessage() for success, response in responses if not success),
                 "the reachable storage nodes are being backfilled",
@@ -353,6 +364,9 @@ class ReadThrough:
                     self.found += 1
                     self._put(store, record)
         return unserved
+
+    def _can_answer(self, node_ids: set[int], fetch: _Fetch) -> bool:
+        return bool(node_ids) and all(self._is_authoritative(node_ids, slot) for slot in {slot_of(key) for key in fetch.keys})
 
     def _is_authoritative(self, responders: set[int], slot: int) -> bool:
         """Return whether the responses are authoritative: one node has the complete slot, or all nodes responded."""

@@ -7,6 +7,7 @@ import pytest
 
 from hypercache.cluster_state.commands import MemberLevel
 from hypercache.slots import slot_of
+from hypercache.storage_tier.read_through import UNREADABLE
 from tests.harness.simulated import STEP_SECONDS
 from tests.storage_tier.simulated import TierCluster
 
@@ -534,6 +535,24 @@ def test_the_tombstone_limit_applies_soon_after_the_tier_has_the_deletions() -> 
             assert (cluster.ask(1, "SET", key, "v"), cluster.ask(1, "DEL", key)) == (b"OK", 1)
         cluster.run(1.0)
     assert [cluster.node(each).keyspace.stores["default"].tombstones for each in (1, 2, 3)] == [2, 2, 2]
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("is_reachable", [True, False])
+def test_a_miss_waits_briefly_for_the_first_link_to_a_storage_node(is_reachable: bool) -> None:
+    cluster = TierCluster(3)
+    cluster.set_sharding("on")
+    new = cluster.world.add(0.0).number
+    cluster.partition([new], [cluster.storage.number])
+    cluster.wait(lambda: new in cluster.serving())
+    key = next(key for key in (b"%d" % number for number in range(1000)) if primary_of(cluster, key, new) == new)
+    replies = cluster.client(new).send_all(["EXISTS", key])
+    cluster.run(0.1)
+    assert replies == []
+    if is_reachable:
+        cluster.heal()
+    cluster.wait(lambda: replies, 2.5)
+    assert str(replies[0]) == ("0" if is_reachable else UNREADABLE)
 
 
 @pytest.mark.medium

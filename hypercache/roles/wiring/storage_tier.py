@@ -8,7 +8,12 @@ from twisted.internet.task import deferLater
 from hypercache.limits import DRAIN_POLL_SECONDS, DRAIN_SECONDS, DRAIN_STALL_SECONDS
 from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.persistence._disk_watch import WatchedDisk
-from hypercache.roles._limits import STORAGE_MEMBERS_SECONDS, STORAGE_SLOW_REQUEST_SECONDS, STORAGE_SYNC_BYTES_PER_SECOND
+from hypercache.roles._limits import (
+    STORAGE_LINK_SECONDS,
+    STORAGE_MEMBERS_SECONDS,
+    STORAGE_SLOW_REQUEST_SECONDS,
+    STORAGE_SYNC_BYTES_PER_SECOND,
+)
 from hypercache.storage_tier.client import StorageClient
 from hypercache.storage_tier.read_through import ReadThrough
 from hypercache.storage_tier.warm_up import WarmUp
@@ -73,6 +78,7 @@ class StorageTier:
             is_complete=progress.is_complete,
             is_settled=progress.is_settled,
             has_nodes=lambda: bool(self._members()),
+            is_linking=self._is_linking,
         )
         rate = settings.replication.rebalance_rate or STORAGE_SYNC_BYTES_PER_SECOND
         # Ensures that every storage node has all records.
@@ -90,6 +96,7 @@ class StorageTier:
         )
         self.warm_up = WarmUp(self.read_through, keyspace, rate=rate, clock=reactor)  # preloads empty slots
         self._started = False
+        self._links_due_at = 0.0  # when the newest storage node should have a link to this node
         self._watch_task = PeriodicTask(self._watch, reactor)
 
     def start(self) -> None:
@@ -132,6 +139,8 @@ class StorageTier:
         """Take the set of storage nodes from the cluster state."""
         wanted = self._members()
         if self._started and wanted.keys() != self.queue.senders.keys():
+            if wanted.keys() - self.queue.senders.keys():
+                self._links_due_at = self._reactor.seconds() + STORAGE_LINK_SECONDS
             self.queue.members(wanted)
 
     def owned_changed(self) -> None:
@@ -181,6 +190,9 @@ class StorageTier:
         """Return the storage nodes, each with the index of the log entry that added it."""
         members = self._state().members.values()
         return {member.node_id: member.since_index for member in members if member.node_type == NodeType.STORAGE}
+
+    def _is_linking(self) -> bool:
+        return self._reactor.seconds() < self._links_due_at and len(self._links()) < len(self.queue.senders)
 
     def _links(self) -> list[PeerLink]:
         links = [self._link_to(node_id) for node_id in self.queue.senders]
