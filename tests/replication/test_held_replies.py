@@ -42,11 +42,14 @@ class Trio:
         assert self.cluster.ask(self.primary, "SET", "earlier", 1) == b"OK"
 
     def client_without_replicas(self, number: int) -> Any:
-        """Return a client of a new store, ``b``, which only the primary holds."""
-        assert self.cluster.ask(1, "HYPERCACHE.STORE", "CREATE", "b", "REPLICAS", 1) == b"OK"
-        self.cluster.run(1.0)
-        assert self.cluster.primary("b") == self.primary
-        return self.cluster.client(number, "b")
+        """Return a client of a new store that only the primary holds. Its name decides where it is placed."""
+        for name in "bcdefghijklmnop":
+            assert self.cluster.ask(1, "HYPERCACHE.STORE", "CREATE", name, "REPLICAS", 1) == b"OK"
+            self.cluster.run(1.0)
+            if self.cluster.primary(name) == self.primary:
+                break
+        assert self.cluster.primary(name) == self.primary
+        return self.cluster.client(number, name)
 
     def withhold_acks(self) -> None:
         self.cluster.pause(self.slow)
