@@ -42,6 +42,11 @@ SCENARIOS = {
         stores=(store("named", "Appends", "Counter", is_switched=True),),
         steps=tuple(Step(number, "SwitchLevel", 1.0 + 0.31 * number, 0.1) for number in range(60)),
     ),
+    1265: SwarmScenario(
+        stores=(store("default", "Appends", replicas=2), store("named", "Appends", "Counter", level=Level.ASYNC)),
+        replicas=2,
+        steps=(Step(2, "AcceptLoss", 5.93, 6.8, 1), Step(3, "LastCopy", 5.93, 5.2, 0, "caught up")),
+    ),
     77070: SwarmScenario(
         replicas=2,
         persistence="log",

@@ -111,6 +111,11 @@ def test_a_reply_right_after_a_change_to_async_is_not_checked_as_a_quorum_reply(
 
 
 @pytest.mark.deterministic
+def test_a_node_that_is_in_sync_without_a_waiting_slot_has_no_copy_of_it() -> None:
+    assert "the last complete copy is destroyed" in events_of(1265).partition("begins: LastCopy")[2]
+
+
+@pytest.mark.deterministic
 def test_a_node_catches_up_although_it_has_more_stale_deletions_than_the_replicas_have_tombstones() -> None:
     events = events_of(131888)
     assert "node n5 (5) is in sync (boot 3)" in events

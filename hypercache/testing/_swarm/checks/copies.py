@@ -7,7 +7,8 @@ sync. That accuses a node, and permits no loss.
 from math import inf
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from hypercache.slots import slot_of
+from hypercache.cluster_state.elections import awaited
+from hypercache.slots import slot_of, slots_in
 from hypercache.store.replica import Record
 from hypercache.values.registry import decoded
 
@@ -151,7 +152,7 @@ class CopyWatch:
             destroyed = self._files[number].pop(group)
             if not self._is_watched(group):
                 continue
-            if self._stage.losses.may_be_async(group.store) and any(map(self._is_marked_boot, self._holders(group))):
+            if self._stage.losses.may_be_async(group.store) and self._has_copy_in_sync(group):
                 # That copy lacks only the tail.
                 continue
             copies = self._copies(group)
@@ -159,6 +160,11 @@ class CopyWatch:
                 continue
             if group.exact_until() < inf or group.complete_among({**copies, number: destroyed}, now) == [number]:
                 self._note_loss(group, copies, now)
+
+    def _has_copy_in_sync(self, group: Workload) -> bool:
+        """Return whether a holder is up and in sync. While the slot waits for an election, a node gets in sync without it."""
+        slot, waits = slot_of(group.key.encode()), awaited(self._world.log.state).get(group.store.name, {})
+        return any(map(self._is_marked_boot, self._holders(group))) and not any(slot in slots_in(each) for each in waits.values())
 
     def _note_loss(self, group: Workload, copies: dict[int, Any], time: float) -> None:
         """Record the loss of the writes that none of the remaining copies has."""
