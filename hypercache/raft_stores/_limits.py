@@ -28,6 +28,8 @@ RAFT_RESERVATION_TTL_SECONDS: Final = 2.0
 RAFT_RESERVATION_MAX_SECONDS: Final = 30.0
 # A reservation of more keys than this covers the whole store.
 RAFT_RESERVATION_KEYS_MAX_BYTES: Final = 16 * KIB
+# A leader remembers this many of its proposals until it applies them. It publishes no keyspace events for an older one.
+RAFT_PREPARED_MAX_COUNT: Final = 16_384
 
 # How long a change of metadata waits for members to report the plug-in, before it is refused.
 METADATA_REPORT_SECONDS: Final = 2.0

@@ -1,5 +1,6 @@
 """The Raft state machine, which combines the control plane and the stores of level raft."""
 
+from collections import OrderedDict
 from itertools import chain
 from typing import TYPE_CHECKING
 
@@ -11,6 +12,7 @@ from hypercache.cluster_state.machine import ControlMachine
 from hypercache.cluster_state.state import ControlState
 from hypercache.errors import MalformedMessageError
 from hypercache.listeners import Listeners
+from hypercache.raft_stores._limits import RAFT_PREPARED_MAX_COUNT
 from hypercache.raft_stores.read_sets import ReadSetCheck
 from hypercache.raft_stores.snapshot_chunks import frame, frames
 from hypercache.raft_stores.stores import LoadedStores, RaftStores
@@ -50,6 +52,8 @@ class ClusterMachine:
         # Called with the old and the new cluster state after each change.
         self.on_control: Listeners[[ControlState, ControlState]] = Listeners()
         self.read_sets = read_sets or ReadSetCheck(lambda *_: None)  # the default has no access to the log
+        self.is_own_entry = False  # whether this process has prepared the entry being applied. That is true at one member at most
+        self._prepared: OrderedDict[tuple[int, int], bool] = OrderedDict()  # the time and seed of those that are not applied yet
         self._wall = wall
         self._rng = rng
         self._is_importing = is_importing
@@ -59,7 +63,11 @@ class ClusterMachine:
 
     def prepare(self, data: bytes) -> bytes:
         """Fill in a proposal's timestamp, random seed and import mode, and resolve its log marks. Only the leader calls this."""
-        data = with_time_and_seed(data, max(int(self._wall() * 1000), self.stores.now_ms), self._rng.getrandbits(64))
+        when_ms, seed = max(int(self._wall() * 1000), self.stores.now_ms), self._rng.getrandbits(64)
+        self._prepared[when_ms, seed] = True
+        if len(self._prepared) > RAFT_PREPARED_MAX_COUNT:
+            self._prepared.popitem(last=False)
+        data = with_time_and_seed(data, when_ms, seed)
         return self.read_sets.resolved(with_import_mode(data) if self._is_importing() else data)
 
     def apply(self, index: int, client_id: int, data: bytes) -> bytes:
@@ -70,6 +78,7 @@ class ClusterMachine:
         except MalformedMessageError as exc:
             _log.error("entry {index}: {fault}", index=index, fault=exc)
             return b""
+        self.is_own_entry = self._prepared.pop((when_ms, seed), False)
         self.stores.set_importing(importing=has_import_mode(data))
         if kind == EntryKind.STORES:
             return self.stores.apply(when_ms, seed, payload, client_id)

@@ -42,6 +42,27 @@ SCENARIOS = {
         stores=(store("named", "Appends", "Counter", is_switched=True),),
         steps=tuple(Step(number, "SwitchLevel", 1.0 + 0.31 * number, 0.1) for number in range(60)),
     ),
+    1225: SwarmScenario(
+        nodes=2,
+        persistence="log",
+        memory=Memory.EVICTING,
+        has_small_node=True,
+        has_small_outbox=True,
+        has_subscribers=True,
+        out_after=3,
+        skew=0.5,
+        stores=(
+            store("default", "Sessions", "Counter"),
+            store("named", "Queue", sharding="off"),
+            store("raft", "Transfers", level=Level.RAFT),
+        ),
+        steps=(
+            Step(0, "CutOff", 2.5, 0.15, 40),
+            Step(1, "Kill", 14.5, 3.36, 58),
+            Step(2, "SickDisk", 14.5, 0.18, 8, "snapshot half written"),
+            Step(3, "ClockStep", 14.24, 2.2, 4),
+        ),
+    ),
     1265: SwarmScenario(
         stores=(store("default", "Appends", replicas=2), store("named", "Appends", "Counter", level=Level.ASYNC)),
         replicas=2,

@@ -111,6 +111,11 @@ def test_a_reply_right_after_a_change_to_async_is_not_checked_as_a_quorum_reply(
 
 
 @pytest.mark.deterministic
+def test_a_new_leader_does_not_repeat_the_keyspace_events_of_a_raft_store() -> None:
+    assert "leads in term 2" in events_of(1225)
+
+
+@pytest.mark.deterministic
 def test_a_node_that_is_in_sync_without_a_waiting_slot_has_no_copy_of_it() -> None:
     assert "the last complete copy is destroyed" in events_of(1265).partition("begins: LastCopy")[2]
 

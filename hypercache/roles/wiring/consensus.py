@@ -82,11 +82,13 @@ class RaftWiring:
             policies,
             report_failure,
             touched=sharding.replication.changes.check_logged,
-            events=lambda: keyspace.events if control.leads else None,
+            events=lambda: keyspace.events if machine.is_own_entry else None,
         )
         read_sets = ReadSetCheck(lambda index, max_count: control.proposals_after(index, max_count))
         log_clock = LogClock(wall, reactor.seconds, lambda: raft_stores.now_ms)
-        machine = ClusterMachine(sharding.control_machine, raft_stores, log_clock, rng, lambda: keyspace.importing, read_sets)
+        machine: ClusterMachine = ClusterMachine(
+            sharding.control_machine, raft_stores, log_clock, rng, lambda: keyspace.importing, read_sets
+        )
         control: ControlPlane = make_control(machine)
         self.control = control
         self._identity = identity = control.identity
