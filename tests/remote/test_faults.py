@@ -197,6 +197,9 @@ def test_restart_of_the_only_copy_at_the_standby_makes_the_slots_sync_again() ->
     standby.world.hosts[1002].disk.images = {}
     standby.start(1002)
     source.wait(lambda: status(source)["default"]["syncing-slots"])
+    # The absent holder has the only copy that a promotion could use.
+    standby.wait(lambda: standby.world.hosts[1001].node.sharding.ring.view.stalled_slots("default"))
+    assert ask(standby, "HYPERCACHE.STORE", "RECOVER", "default", "ACCEPT-LOSS") == b"OK"
     catch_up(source)
     assert standby.is_filled(1001)
 
