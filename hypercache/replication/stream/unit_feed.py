@@ -361,10 +361,14 @@ class UnitFeed(Feed):
         if any(stores.get(each.name) is not each for each in self._relocations.stores):
             self.drop_relocations()
         floors = {name: stores[name].floor for name in self._floors if name in stores and stores[name].floor}
+        if self._overwritten and (self.recipient.is_old() or not self.recipient.needs_whole_units()):
+            # A partial unit might lack their records. A member that gets such units compares its copies anyway.
+            self._overwritten = {}
+        for name, keys in self._overwritten.items():
+            # An overflow may have removed them.
+            self.outbox.add_copies(name, keys)
         unit, self._floors = OutgoingUnit(position, 0, self._pop_keys(), floors, deque()), {}
         unit.relocations, self._relocations = self._relocations, Relocations()
-        if self._overwritten and self.recipient.is_old():
-            self._overwritten = {}
         unit.overwritten, self._overwritten = {name: keys for name, keys in self._overwritten.items() if name in stores}, {}
         unit.begun = self._begun.encode(self.window.replies_sent, self.frame_bytes)
         unit.first = reserve(unit.max_requests + UNIT_GAP_COUNT)

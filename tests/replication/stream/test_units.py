@@ -212,6 +212,22 @@ def test_many_missed_keys_are_one_unit_only_for_a_replica_in_sync(
     assert (pair.state_of(pair.reader), bool(pair.halves)) == (pair.states[-1], not is_in_sync)
 
 
+@pytest.mark.parametrize("is_awaited", [True, False])
+def test_a_replica_forgets_no_key_whose_record_an_overflow_has_dropped(
+    net: Network, monkeypatch: pytest.MonkeyPatch, is_awaited: bool
+) -> None:
+    pair = Pair(net)
+    pair.store().put(b"key", b"value")
+    pair.commit()
+    pair.quiet()
+    monkeypatch.setattr(pair.feed.recipient, "needs_whole_units", lambda: is_awaited)
+    pair.feed.overwrite("default", [b"key"])
+    pair.feed.outbox.clear()
+    pair.store().put(b"other", b"value")
+    pair.commit()
+    pair.assert_atomic()
+
+
 def test_the_outbox_of_a_replica_that_is_in_sync_is_still_limited(net: Network) -> None:
     pair = Pair(net, outbox=32, replication={"window_bytes": 100})
     pair.writer.membership.links()[0].transport.stuck = True
