@@ -223,8 +223,8 @@ def test_a_replica_forgets_no_key_whose_record_an_overflow_has_dropped(
     monkeypatch.setattr(pair.feed.recipient, "needs_whole_units", lambda: is_awaited)
     pair.feed.overwrite("default", [b"key"])
     pair.feed.outbox.clear()
-    pair.store().put(b"other", b"value")
-    pair.commit()
+    pair.feed.want_unit()
+    pair.writer.replicator.poke()
     pair.assert_atomic()
 
 
