@@ -67,7 +67,11 @@ def test_lease_of_a_request_that_has_timed_out_is_ended(
             call = pool.submit(function, "lost")
             time.sleep(1.5 * TIMEOUT_SECONDS)
         assert call.result(20) == "lost"
-    wait_until(lambda: function("connect") and "pexpire" in commands(client) and not active_leases(client), 20)
+    if retries:
+        # The node does not run the request that was given up, so the retry gets the lease and fills the key.
+        assert (client.exists(function.key("lost")), active_leases(client)) == (1, 0)
+    else:
+        wait_until(lambda: function("connect") and "pexpire" in commands(client) and not active_leases(client), 20)
 
 
 def test_waiters_join_the_holder_of_the_lease_when_the_node_freezes(
