@@ -53,6 +53,7 @@ from hypercache.cluster_state.commands import (
     ReportDatabases,
     ReportKeys,
     ReportPlugins,
+    ReportStored,
     ReportTimeouts,
     ReportUnsaved,
     SetAnchor,
@@ -180,5 +181,6 @@ _RULES: Final[Mapping[type, Callable[[ControlState, Any, int, int], Effect]]] = 
     ReportAnySlot: lambda state, command, index, when_ms: former_rings.report_any_slot(state, command),
     ReportKeys: lambda state, command, index, when_ms: losses.report_keys(state, command),
     ReportCopies: lambda state, command, index, when_ms: elections.report(state, command),
+    ReportStored: lambda state, command, index, when_ms: elections.report_stored(state, command),
     RecordImport: _imports.record,
 }

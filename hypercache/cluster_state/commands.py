@@ -241,6 +241,13 @@ class ReportCopies(_Command, frozen=True):
     is_emptied: bool = False  # whether they are caches that the holder has emptied, so that they need no other copy
 
 
+class ReportStored(_Command, frozen=True):
+    """Report that the storage tier has a primary's slots as they were when a ring version began. From feature level 8 on."""
+
+    node_id: int
+    version: int  # the command is refused in any other ring version
+
+
 class EmptyStore(_Command, frozen=True):
     """Empty a quorum store below feature level 8: discard all writes before this entry."""
 
@@ -412,6 +419,7 @@ Command = (
     | SetStoreLimits
     | ReportCopies
     | SetLevel
+    | ReportStored
 )
 
 _decoder: msgspec.msgpack.Decoder[Command] = msgspec.msgpack.Decoder(Command)

@@ -22,12 +22,13 @@ from hypercache.cluster_state.commands import Code
 from hypercache.cluster_state.effects import Effect, refused
 from hypercache.cluster_state.sharding import anchor_slot, is_ring_store, stores_in_use
 from hypercache.cluster_state.state import Claim, Loss, LossKind
+from hypercache.releases import WAITING_SLOTS_LEVEL
 from hypercache.slots import from_bitmap, to_bitmap, without
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Mapping
 
-    from hypercache.cluster_state.commands import ReportCopies
+    from hypercache.cluster_state.commands import ReportCopies, ReportStored
     from hypercache.cluster_state.state import Absence, ControlState, Rank
 
 _LOSSES: Final = {Claim.EMPTY: LossKind.TOTAL, Claim.DATED: LossKind.PARTIAL}
@@ -64,6 +65,14 @@ def due_reports(state: ControlState, node_id: int) -> list[tuple[str, int, int]]
         return []
     unreported = ((names, *each) for names, records in _groups(state).items() for each in _unreported(records).items())
     return [(name, slots, key.intact_boot) for names, key, slots in unreported if key.holder == node_id for name in names]
+
+
+def is_stored_report_due(state: ControlState, node_id: int) -> bool:
+    """Return whether an absence waits for a member's ReportStored. While a slot waits, no report would cover it."""
+    if state.feature_level < WAITING_SLOTS_LEVEL or state.awaited_copies:
+        return False
+    is_lacking = any(not each.is_superseded and node_id not in each.stored_by for each in state.absences.values())
+    return is_lacking and node_id in in_sync(state)
 
 
 def awaited_holders(state: ControlState, may_start_empty: Callable[[str], bool]) -> set[int]:
@@ -116,6 +125,20 @@ def report(state: ControlState, command: ReportCopies) -> Effect:
                 is_intact = each.rank is not None and each.rank.claim is Claim.INTACT
                 _move(records, key, replace(key, rank=each.rank, intact_boot=key.intact_boot if is_intact else 0), slots)
     return Effect(replace(_with_records(state, groups), ring_version=state.ring_version + 1))
+
+
+def report_stored(state: ControlState, command: ReportStored) -> Effect:
+    """Record a primary's report. With those of all members in sync, the storage tier supersedes the copies of the absent ones."""
+    if command.version != state.ring_version:
+        return refused(state, Code.STALE, f"ring version {command.version} is outdated")
+    if not is_stored_report_due(state, command.node_id):
+        return Effect(state)
+    absences = {}
+    for node_id, each in state.absences.items():
+        stored_by = {*each.stored_by, command.node_id}
+        is_superseded = each.is_superseded or stored_by >= in_sync(state)
+        absences[node_id] = replace(each, stored_by=tuple(sorted(stored_by)), is_superseded=is_superseded)
+    return Effect(replace(state, absences=absences))
 
 
 def end_wait(state: ControlState, store: str) -> Effect | None:

@@ -129,7 +129,7 @@ def _absences(before: ControlState, after: ControlState, index: int) -> dict[int
         if old is None or new is None or new.since_index != old.since_index:
             # A node that is admitted again may reuse boot numbers.
             absence = replace(absence, boot=0)
-        absences[node_id] = absence
+        absences[node_id] = replace(absence, stored_by=())
     return absences
 
 

@@ -15,6 +15,7 @@ from hypercache.cluster_state.commands import (
     ReportCopies,
     ReportDatabases,
     ReportKeys,
+    ReportStored,
 )
 from hypercache.cluster_state.elections import awaited_holders
 from hypercache.cluster_state.recovery import recovered_state
@@ -216,6 +217,27 @@ def test_a_report_of_an_earlier_ring_is_refused():
     command = ReportCopies(1, (), ring.state.ring_version)
     report(ring, 2)
     assert ring.code(command) is Code.STALE
+
+
+def test_the_tier_supersedes_a_copy_once_all_members_in_sync_have_reported_in_one_ring_version():
+    ring = ring_of(4)
+    ring.mark(MemberState.DOWN, 4)
+    early = ring.state.ring_version
+    ring.do(ReportStored(1, early))
+    ring.mark(MemberState.DOWN, 3)
+    assert ring.code(ReportStored(2, early)) is Code.STALE
+    ring.do(ReportStored(2, ring.state.ring_version))
+    assert not any(each.is_superseded for each in ring.state.absences.values())
+    ring.do(ReportStored(1, ring.state.ring_version))
+    ring.restart(1, 4)
+    absences = decode_state(encode_state(ring.state)).absences
+    assert {node_id for node_id, each in absences.items() if each.is_superseded} == {3, 4}
+
+
+def test_the_tier_supersedes_no_copy_while_a_slot_waits():
+    ring = wait_for_third(outage(1, 2, 3))
+    ring.do(*(ReportStored(each, ring.state.ring_version) for each in (1, 2)))
+    assert not ring.state.absences[3].is_superseded
 
 
 def test_a_copy_that_was_given_up_is_not_intact_in_the_next_outage():

@@ -607,6 +607,44 @@ def test_queued_writes_survive_an_election_against_an_outdated_copy() -> None:
 
 
 @pytest.mark.medium
+@pytest.mark.parametrize(("sharding", "flushes"), [("on", False), ("off", False), ("off", True)])
+@pytest.mark.parametrize("restarts", [False, True])
+def test_an_election_does_not_merge_a_discarded_transaction(sharding: str, flushes: bool, restarts: bool) -> None:
+    cluster = TierCluster(3)
+    cluster.set_sharding(sharding)
+    cluster.run(2.0)
+    a, b, c = ACCOUNTS
+    assert cluster.ask(1, "MSET", a, 100, b, 100, c, 100) == b"OK"
+    cluster.drain()
+    old = primary_of(cluster, a)
+    others = write_alone(cluster, old, [["FLUSHDB"]] if flushes else transfer(a, b, 30), replies=[])
+    wait_until_down(cluster, old)
+    assert last_reply(cluster, others[0], transfer(a, c, 5)) == [95, 105]
+    restarted = [*others, old] if restarts else others
+    cluster.kill(*restarted, durable=True)
+    cluster.heal()
+    cluster.start(*restarted)
+    recover(cluster)
+    assert [cluster.stored(key) for key in ACCOUNTS] == cluster.ask(old, "MGET", *ACCOUNTS) == [b"95", b"100", b"105"]
+
+
+@pytest.mark.medium
+def test_an_election_merges_the_queue_of_an_earlier_primary_if_the_tier_lacks_it() -> None:
+    cluster, old = with_confirmed(b"k")
+    cluster.kill(cluster.storage.number)
+    assert cluster.ask(old, "SET", "k", "new") == b"OK"
+    cluster.kill(old, durable=True)
+    wait_until_down(cluster, old)
+    others = {1, 2, 3} - {old}
+    cluster.kill(*others, durable=True)
+    cluster.start(old, *others)
+    cluster.run(8.0)
+    cluster.start(cluster.storage.number)
+    recover(cluster)
+    assert cluster.stored(b"k") == cluster.ask(old, "GET", "k") == b"new"
+
+
+@pytest.mark.medium
 def test_a_queued_write_waits_for_the_election_of_its_slot() -> None:
     cluster, old = with_confirmed(b"k")
     restarted, intact = write_alone(cluster, old, [["SET", "k", "stale"]], replies=[b"OK"])
@@ -636,13 +674,18 @@ def test_a_write_that_is_given_up_by_a_node_that_stays_up_does_not_reach_the_tie
     assert (cluster.ever_stored(key), cluster.ask(3, "GET", key)) == ([], None)
 
 
-def test_a_dropped_key_whose_change_is_released_does_not_count_as_deleted() -> None:
+@pytest.mark.parametrize("drops_all", [False, True])
+def test_a_dropped_key_whose_change_is_released_does_not_count_as_deleted(drops_all: bool) -> None:
     cluster, primary = with_confirmed(b"k")
     cluster.partition([primary], [cluster.storage.number])
     assert cluster.ask(primary, "SET", "k", "new") == b"OK"
     node, queue = cluster.node(primary), cluster.tier(primary).queue
     cluster.wait(lambda: not queue.held)
-    node.sharding.replication.changes.forget_keys(node.keyspace.stores["default"], [b"k"])
+    changes, store = node.sharding.replication.changes, node.keyspace.stores["default"]
+    if drops_all:
+        changes.reset(store, 0)
+    else:
+        changes.forget_keys(store, [b"k"])
     assert (queue.is_pending("default", b"k"), queue.has_newer("default", b"k")) == (True, False)
 
 

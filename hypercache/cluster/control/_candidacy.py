@@ -2,6 +2,9 @@
 
 The primary of a cache does not wait for holders that are down. The copies that are present may be older than committed writes, so
 it empties its own, which then wins. A missing key is always a correct answer of a cache.
+
+Copies of a store with a storage tier are merged. A holder whose copy the tier has superseded empties it before it reports, because
+that copy can add only writes that a takeover has discarded (docs/internals/write-behind.md, "Elections").
 """
 
 from itertools import chain, islice
@@ -10,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from hypercache.cluster_state import elections
-from hypercache.cluster_state.commands import ReportCopies
+from hypercache.cluster_state.commands import ReportCopies, ReportStored
 from hypercache.cluster_state.state import Claim, Loss, LossKind, Rank
 from hypercache.listeners import Listeners
 from hypercache.slots import ALL_SLOTS, slots_in, to_bitmap, without
@@ -30,7 +33,7 @@ class Candidacy:
     """Builds this node's reports. ``data_since`` returns the first boot whose data it has kept through all restarts.
 
     Attributes:
-        report_due: called when `report` has a new command.
+        report_due: called when `report` or `stored_report` has a new command.
     """
 
     def __init__(
@@ -42,6 +45,8 @@ class Candidacy:
         self._ring = replication.replicator.ring
         self._state = state
         self._data_since = data_since
+        self._stamps: dict[str, int] = {}  # by store, a stamp that covers its writes before this ring version
+        self._ring.changed.subscribe(lambda old, new: self._stamps.clear())
 
     def awaited_holders(self) -> set[int]:
         """Return the members that must keep their slots. A plan may give those of a cache to others, which then start empty."""
@@ -52,13 +57,49 @@ class Candidacy:
         state, view = self._state(), self._ring.view
         if not (state.awaited_copies and self._replication.catch_up.is_current) or view.version != state.ring_version:
             return None
-        if ranked := list(self._ranked(state)):
+        superseded = self._superseded_copies()
+        ranked = [
+            (name, rank, slots) for name, rank, slots in self._ranked(state) if rank.claim is Claim.INTACT or name not in superseded
+        ]
+        if ranked:
             return ReportCopies(view.own_id, _as_copies(ranked), view.version)
         stalled = self._stalled_caches()
         if not stalled or any(_first_keys(store, slots, 1) for store, slots in stalled.items()):
             return None
         emptied = ((store.name, Rank(Claim.DATED), slots) for store, slots in stalled.items())
         return ReportCopies(view.own_id, _as_copies(emptied), view.version, is_emptied=True)
+
+    def stored_report(self) -> ReportStored | None:
+        """Return the report that the storage tier has this node's slots, if it does and an absence waits for that."""
+        state, view = self._state(), self._ring.view
+        if not (elections.is_stored_report_due(state, view.own_id) and self._replication.catch_up.is_current):
+            return None
+        stores = [store for store in self._keyspace.stores.values() if store.backing is not None and store.log is None]
+        if not stores or view.version != state.ring_version or self._replication.slots.pending:
+            return None
+        for store in stores:
+            self._stamps.setdefault(store.name, store.stamp)
+        if any(self._replication.retention.report(store) < self._stamps[store.name] for store in stores):
+            return None
+        return ReportStored(view.own_id, view.version)
+
+    def _superseded_copies(self) -> dict[str, int]:
+        """Return, by store, the slots that this node has yet to empty before it reports them."""
+        state, due = self._state(), dict[str, int]()
+        absence = state.absences.get(self._ring.view.own_id)
+        if absence is None or not (absence.is_superseded and self._replication.catch_up.is_current):
+            return {}
+        for name, rank, slots in self._ranked(state):
+            if rank.claim is not Claim.INTACT and self._has_storage_tier(name):
+                due[name] = due.get(name, 0) | slots
+        return {name: slots for name, slots in due.items() if not self._is_empty(self._keyspace.stores[name], slots)}
+
+    def _is_empty(self, store: Store, slots: int) -> bool:
+        return store.floor == self._floor_to_keep(store) and not _first_keys(store, slots, 1)
+
+    def _floor_to_keep(self, store: Store) -> int:
+        """Return the floor of a superseded copy. A takeover may have discarded the flush of an unsharded store."""
+        return 0 if self._ring.view.of(store.name).unsharded else store.floor
 
     def _ranked(self, state: ControlState) -> Iterable[tuple[str, Rank, int]]:
         for name, slots, intact_boot in elections.due_reports(state, self._ring.view.own_id):
@@ -76,16 +117,23 @@ class Candidacy:
         return store is not None and store.backing is not None
 
     def maintain(self) -> None:
-        """Continue to empty the caches that wait for holders that are down. Call it several times per second."""
-        changes = self._replication.changes
-        stalled = self._stalled_caches() if not changes.script_suspended() else {}
+        """Continue to empty superseded copies, and caches whose holders are down. Call it several times per second."""
+        if self._replication.changes.script_suspended():
+            return
+        stalled, superseded = self._stalled_caches(), self._superseded_copies()
         for store, slots in stalled.items():
-            if slots == ALL_SLOTS and store.count:
-                self._replication.replicator.take_floor(store, store.floor)
-            elif keys := _first_keys(store, slots, _DROPS_COUNT):
-                changes.forget_keys(store, keys)
-        if stalled:
+            self._empty(store, slots, store.floor)
+        for name, slots in superseded.items():
+            store = self._keyspace.stores[name]
+            self._empty(store, slots, self._floor_to_keep(store))
+        if stalled or superseded or self.stored_report() is not None:
             self.report_due()
+
+    def _empty(self, store: Store, slots: int, floor: int) -> None:
+        if floor != store.floor or (slots == ALL_SLOTS and store.count):
+            self._replication.replicator.take_floor(store, floor)
+        elif keys := _first_keys(store, slots, _DROPS_COUNT):
+            self._replication.changes.forget_keys(store, keys)
 
     def _cache(self, name: str) -> Store | None:
         store = self._keyspace.by_name(name, create=True)

@@ -18,6 +18,7 @@ from hypercache.cluster_state.commands import (
     ReportDatabases,
     ReportKeys,
     ReportPlugins,
+    ReportStored,
     ReportTimeouts,
     SetDefaultSharding,
     SetMemberState,
@@ -113,11 +114,11 @@ class Proposer:
 
 def was_overtaken(command: Command, outcome: Outcome) -> bool:
     """Return True if a node's report for one ring version has failed because another member was faster."""
-    return isinstance(command, MemberLevel | ReportCopies) and bool(command.version) and outcome.code is Code.STALE
+    return isinstance(command, MemberLevel | ReportCopies | ReportStored) and bool(command.version) and outcome.code is Code.STALE
 
 
 def _is_routine(command: Command) -> bool:
-    return isinstance(command, ReportPlugins | ReportKeys | ReportTimeouts)
+    return isinstance(command, ReportPlugins | ReportKeys | ReportStored | ReportTimeouts)
 
 
 def _describe(command: Command, state: ControlState) -> str:
@@ -155,6 +156,8 @@ def _describe(command: Command, state: ControlState) -> str:
         return f"rebalancing {'finished' if command.done else 'abandoned'} (plan {command.index})"
     if isinstance(command, ReportKeys):
         return f"these stores have keys: {', '.join(command.stores)}"
+    if isinstance(command, ReportStored):
+        return f"the storage tier has the slots of node {state.format_nodes(command.node_id)}"
     if isinstance(command, ReportCopies):
         stores = ", ".join(sorted({name for each in command.copies for name in each.stores}))
         if command.is_emptied:

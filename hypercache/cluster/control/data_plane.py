@@ -6,7 +6,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
     from hypercache.cluster.control.plan_reports import PlanStats
-    from hypercache.cluster_state.commands import MemberLevel, ReportCopies, ReportKeys
+    from hypercache.cluster_state.commands import MemberLevel, ReportCopies, ReportKeys, ReportStored
     from hypercache.cluster_state.state import Loss
 
 
@@ -35,6 +35,10 @@ class DataPlane:
 
     def copies_report(self) -> ReportCopies | None:
         """Return the report on this node's copies that an election waits for, if there is one."""
+        return None
+
+    def stored_report(self) -> ReportStored | None:
+        """Return the report that the storage tier has this node's slots, if it does and an absence waits for that."""
         return None
 
     def late_replicas(self) -> Collection[int]:

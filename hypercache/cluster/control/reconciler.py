@@ -336,7 +336,7 @@ class Reconciler:
 
         In order: a late replica; its timeouts; its address for Redis Cluster clients and its zone,
         which must precede its slots; its configured weight, sharding and databases; its store plug-ins; that it has closed its
-        clients, if it is leaving; its copies; whether it is in sync; the stores with keys; and the age of its snapshot.
+        clients, if it is leaving; its copies; whether it is in sync; the stores with keys; and what the storage tier has.
         """
         own = self._own().founder
         known = state.members.get(own.node_id)
@@ -374,7 +374,7 @@ class Reconciler:
             return MemberLevel(own.node_id, own.boot, data_since=data_since, findings=findings, version=state.ring_version)
         if not known.may_be_primary:
             return None
-        return self._data.keys_report()
+        return self._data.keys_report() or self._data.stored_report()
 
     def _has_successors(self, state: ControlState) -> bool:
         """Return True if a reachable member is in sync. The leader first gets time to record the failures of an outage.

@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
     from hypercache.changes.dispatcher import Changes
     from hypercache.cluster.control.control_plane import ControlPlane
-    from hypercache.cluster_state.commands import MemberLevel, ReportCopies, ReportKeys
+    from hypercache.cluster_state.commands import MemberLevel, ReportCopies, ReportKeys, ReportStored
     from hypercache.config import Settings
     from hypercache.net.tracing import Tracer
     from hypercache.replication._local_log import LocalLog
@@ -179,6 +179,7 @@ class ShardingWiring(DataPlane):
 
         self.ring.changed.subscribe(moved)
         self.waiting_slots.changed.subscribe(tier.owned_changed)
+        self.waiting_slots.served.subscribe(lambda: self._reactor.callLater(0, tier.backfill.maintain))
         self.replication.retention.stored_until = stored_until
         moved(self.ring.view, self.ring.view)
 
@@ -238,6 +239,10 @@ class ShardingWiring(DataPlane):
     def copies_report(self) -> ReportCopies | None:
         """Return the report on this node's copies that an election waits for, if there is one."""
         return self.candidacy.report()
+
+    def stored_report(self) -> ReportStored | None:
+        """Return the report that the storage tier has this node's slots, if it does and an absence waits for that."""
+        return self.candidacy.stored_report()
 
     def late_replicas(self) -> Collection[int]:
         """Return the members that must cease to be in sync, because they delay the commit of this node's writes."""

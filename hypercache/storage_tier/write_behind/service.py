@@ -336,7 +336,10 @@ class WriteBehind(Sink):
         """Remove the held changes of dropped keys, or all of a store whose flush is discarded. The primary queues what counts."""
         if self._release is None:
             return
-        names = {(store.name, key, False) for key in keys or ()}
+        if keys is None:
+            names = {name for name in self.pending if name[0] == store.name and not name[2]}
+        else:
+            names = {(store.name, key, False) for key in keys}
         for buffer in (self._buffered, self._deltas):
             found = {name for name in buffer if name[0] == store.name} if keys is None else names & buffer.keys()
             for name in found - self._in_transit:
