@@ -16,6 +16,7 @@ from hypercache.cluster_state.sharding import anchor_slot, is_ring_store
 from hypercache.cluster_state.state import Layout, Loss, LossKind
 from hypercache.limits import VNODES_COUNT
 from hypercache.listeners import Listeners
+from hypercache.releases import WAITING_SLOTS_LEVEL
 from hypercache.ring import RingMember, SlotTable, View, Wait, changed_slots
 from hypercache.slots import SLOTS, slots_in
 
@@ -56,6 +57,7 @@ class RingView:
         self._is_outdated = False  # whether the views come from a state that lacks this boot of the node
         self._replicas: Mapping[str, int] = {}  # the replica count of each store that has a view of its own
         self._synced_until: Mapping[int, int] = {}
+        self._needs_half = True
         self._waits: list[Loss] = []  # the records that `View.waits` shows
         self._stores_moved = 0  # the last ring version in which such a store's primaries changed
 
@@ -96,9 +98,12 @@ class RingView:
         is_confirmed = self._is_outdated and not is_outdated
         # The drop of a store ends its waits without a new ring version.
         waits = [each for each in state.awaited_copies if each.kind is LossKind.WAITING]
-        known = before.version, self._replicas, self._is_outdated, self._waits
-        if (state.ring_version, replicas, is_outdated, waits) == known:
+        # Only elections rely on that half.
+        needs_half = not 0 < state.feature_level < WAITING_SLOTS_LEVEL
+        known = before.version, self._replicas, self._is_outdated, self._waits, self._needs_half
+        if (state.ring_version, replicas, is_outdated, waits, needs_half) == known:
             return
+        self._needs_half = needs_half
         self._layout, self._replicas, self._is_outdated, self._waits = state.layout, replicas, is_outdated, waits
         length, placement = state.longest_list(), state.placement
         tables: _Tables = {}
@@ -136,6 +141,7 @@ class RingView:
             synced_until=self._synced_until,
             waits=_waits_by_store(state, self.own_id) if waits else None,
             winners=elections.winners(state) if waits else None,
+            needs_half=needs_half,
         )
         if (stores or before.stores) and (after.version != before.version + 1 or not after.has_same_primaries(before)):
             self._stores_moved = after.version
@@ -233,6 +239,7 @@ class RingView:
                     version=version,
                     before=before.of(name),
                     synced_until=self._synced_until,
+                    needs_half=self._needs_half,
                 )
         return {name: views[placement] for name, placement in placements.items()}
 

@@ -50,6 +50,7 @@ class View:
         "_primaries",
         "_targets",
         "live",
+        "needs_half",
         "own_id",
         "owned",
         "pending",
@@ -79,7 +80,9 @@ class View:
         synced_until: Mapping[int, int] | None = None,
         waits: Mapping[str, Sequence[Wait]] | None = None,
         winners: Mapping[str, Mapping[int, int]] | None = None,
+        needs_half: bool = True,
     ) -> None:
+        self.needs_half = needs_half  # whether a slot needs half of its holders in sync, or only one as in 0.7.0
         self.waits = waits or {}  # by store; only in the view of the sharded stores, which has those of all
         self.winners = winners or {}  # likewise: by store and holder, the waiting slots whose election that holder has won
         self.stores = stores or {}  # the views of the stores that have their own, by name
@@ -281,12 +284,14 @@ class View:
         return list(slots_in(self.served_by((NO_NODE,), count))) if NO_NODE in self.acting(count) else []
 
     def short_of_replicas(self, count: int, without_nodes: Collection[int] = ()) -> int:
-        """Return the slots of which fewer than half of the replicas are in sync (`slots_in`). They are not served.
+        """Return the slots that have too few replicas in sync (`slots_in`, `needs_half`). They are not served.
 
         A slot's only replica needs no mark. ``without_nodes`` do not count as in sync.
         """
         live = self.live.difference(without_nodes)
         lists = (order[:count] for order in self.table.orders)
+        if not self.needs_half:
+            return self.table.slots_where([len(each) > 1 and live.isdisjoint(each) for each in lists])
         return self.table.slots_where([len(each) > 1 and 2 * len(live.intersection(each)) < len(each) for each in lists])
 
     def _first(self, order: Replicas) -> int:

@@ -96,6 +96,19 @@ def test_an_outage_records_a_loss_if_all_copies_are_gone(net: Network, settings:
     assert ({each.kind for each in state.losses}, state.data_losses) == (kinds, len(kinds))
 
 
+def test_one_holder_in_sync_serves_a_slot(net: Network, monkeypatch: pytest.MonkeyPatch) -> None:
+    nodes = old_cluster(net)
+    nodes[2].kill()
+    net.run(3)
+    returning = net.node(3, overrides=ALWAYS, announces=PREVIOUS)
+    monkeypatch.setattr(returning.replication, "join", lambda: False)
+    net.run(3)
+    nodes[1].kill()
+    net.run(5)
+    assert nodes[0].replication.replicator.ring.view.live == {nodes[0].identity.node_id}
+    assert ask(nodes[0], "default", "SET", "key", 1) == b"OK"
+
+
 def test_the_files_have_a_history_for_a_rollback(net: Network) -> None:
     node, *_ = old_cluster(net)
     version, lineage = node.cluster_state.ring_version, node.cluster_state.lineage_id.to_bytes(8)
