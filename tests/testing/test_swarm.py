@@ -121,6 +121,27 @@ def test_a_node_that_is_in_sync_without_a_waiting_slot_has_no_copy_of_it() -> No
 
 
 @pytest.mark.deterministic
+def test_a_deletion_that_is_refused_later_does_not_explain_an_empty_copy() -> None:
+    events = events_of(2479)
+    assert "[g9] the last complete copy is destroyed; 0 writes remain" in events
+
+
+@pytest.mark.deterministic
+def test_a_write_may_lose_its_last_copy_while_its_reply_is_in_transit() -> None:
+    assert "[g34] the last complete copy is destroyed" in events_of(2610)
+
+
+@pytest.mark.deterministic
+def test_the_removal_of_an_awaited_holder_destroys_its_copies() -> None:
+    assert "the last complete copy is destroyed" in events_of(2732).partition("begins: Remove")[2]
+
+
+@pytest.mark.deterministic
+def test_a_late_reply_of_an_awaited_holder_needs_no_other_copy() -> None:
+    assert "waits for n2" in events_of(2736)
+
+
+@pytest.mark.deterministic
 def test_a_node_catches_up_although_it_has_more_stale_deletions_than_the_replicas_have_tombstones() -> None:
     events = events_of(131888)
     assert "node n5 (5) is in sync (boot 3)" in events

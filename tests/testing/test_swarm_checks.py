@@ -140,7 +140,7 @@ def test_a_copy_is_complete_if_it_has_all_that_clients_have_seen() -> None:
     group = group_of("Appends", [PUSH, unknown("push", 2, 8), unknown("push", 2, 9), read([b"7", b"8"], 3)], no_losses(), QUORUM)
     copies = {1: [b"7"], 2: [b"7", b"8"], 3: [b"7", b"8", b"9"], 4: [b"8", b"9"], 5: [b"7", b"9"]}
     assert group.complete_among(copies, 4.0) == [2, 3]
-    assert [group.writes_in(copies[each], 4.0) for each in (1, 4)] == [[PUSH], []]
+    assert [group.writes_in(copies[each], [PUSH], 4.0) for each in (1, 4)] == [[PUSH], []]
 
 
 def test_eviction_excuses_a_miss_but_no_old_value() -> None:

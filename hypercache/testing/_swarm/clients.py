@@ -3,6 +3,7 @@
 from collections import defaultdict
 from typing import TYPE_CHECKING, Any, Final
 
+from hypercache.listeners import Listeners
 from hypercache.testing.checker.histories import Outcome
 from hypercache.testing.cluster.client import PersistentClient
 from hypercache.testing.cluster.standby.pair import is_error
@@ -33,6 +34,7 @@ class Clients:
     def __init__(self, world: World) -> None:
         self.answered = 0
         self.pending: dict[Request, str] = {}  # the requests without a reply, and the names of their keys
+        self.refused: Listeners[[Request]] = Listeners()  # called when a request is known to have had no effect
         self._world = world
         self._idle: defaultdict[tuple[int, StoreSpec], list[PersistentClient]] = defaultdict(list)
 
@@ -91,6 +93,8 @@ class Clients:
             request.ended_at = self._world.clock.seconds()
         self.answered += request.is_acknowledged
         self._world.trace(f"[{self.pending.pop(request)}] {request}: {reply!r:.150}")
+        if outcome is Outcome.FAILED:
+            self.refused(request)
 
 
 def outcome_of(request: Request, reply: Any, *, is_closed: bool) -> Outcome:

@@ -13,7 +13,7 @@ from hypercache.store.replica import Record
 from hypercache.values.registry import decoded
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator
+    from collections.abc import Callable, Collection, Iterator
 
     from hypercache.cluster_state.state import ControlState
     from hypercache.roles.wiring.persistence import LocalPersistence
@@ -38,25 +38,37 @@ class CopyWatch:
         self._world = world = stage.world
         self._files: dict[int, dict[Workload, Any]] = {}  # by node, what a read of its intact files would return
         self._destroyed_at: dict[int, float] = {}  # by node, when it last lost data
+        self._unrestored: dict[int, set[Workload]] = {}  # by node, the copies that it has lost, until it has them again
+        self._rechecks: dict[Request, list[Callable[[], None]]] = {}  # by write in flight, what to repeat if it is refused
         self._in_sync_since: dict[int, float] = {}  # by node in sync, since when it has been so with the same slots
         self._ring_changed_at = -inf
         world.committed.subscribe(self._committed)
         world.ended.subscribe(self._ended)
         stage.load.succeeded.subscribe(self._succeeded)
+        stage.load.clients.refused.subscribe(self._refused)
 
     # Copies in sync
 
     def _succeeded(self, group: Workload, request: Request) -> None:
-        if not self._is_watched(group) or group.exact_until() < inf:
+        if not self._is_watched(group):
             return
-        holders, copies = self._holders(group), self._copies(group)
-        complete = set(group.complete_among(copies, self._stage.now))
+        holders = self._holders(group)
         destroyed = [each for each in holders if self._destroyed_at.get(each, -inf) >= request.sent_at]
-        if not complete and 2 * len(destroyed) >= len(holders):
+        if 2 * len(destroyed) >= len(holders):
             # The reply was on its way when that happened.
-            self._note_loss(group, copies, min(self._destroyed_at[each] for each in destroyed))
+            left = self._remaining(group)
+            is_lost = not group.complete_among(left, self._stage.now)
+            self._note_loss(group, left, min(self._destroyed_at[each] for each in destroyed), is_lost=is_lost)
+            if is_lost:
+                return
+        if group.exact_until() < inf:
             return
+        copies = self._copies(group)
+        complete = set(group.complete_among(copies, self._stage.now))
         in_sync = {each for each in holders if self._in_sync_since.get(each, inf) < request.sent_at}
+        if self._waits(group):
+            # Its last primary may reply late. The nodes that have got in sync since then have done so without the slot.
+            in_sync.clear()
         if self._stage.losses.may_be_async(group.store, request.sent_at):
             self._check_wait(group, request, copies, is_disturbed=bool(destroyed))
             return
@@ -85,6 +97,11 @@ class CopyWatch:
         self._in_sync_since = {number: kept.get(number, now) for number, each in state.members.items() if each.may_be_primary}
         for number in sorted(filter(self._is_marked_boot, self._in_sync_since.keys() - earlier.keys())):
             self.violations += self._check_joined(number)
+        for number in sorted(self._world.leaving):
+            if before.in_ring(number) and not state.in_ring(number) and not before.members[number].is_alive:
+                self._give_up(number)
+        for number in filter(self._is_marked_boot, list(self._unrestored)):
+            self._unrestored[number] = set(filter(self._waits, self._unrestored[number]))
 
     def _check_joined(self, number: int) -> Iterator[Violation]:
         """Yield the groups that are complete only at other nodes in sync. While a slot waits for a holder, none of them may be."""
@@ -136,6 +153,18 @@ class CopyWatch:
         if was_sick or not (has_files and is_saved):
             self._destroy(number, list(self._files.get(number, ())))
 
+    def _give_up(self, number: int) -> None:
+        """Destroy the copies of a node that an operator has taken out of the ring while it was down."""
+        node = self._world.hosts[number].node
+        if node is not None and not _is_loading(node):
+            view, groups = node.sharding.ring.view, filter(self._is_watched, self._stage.load.groups)
+            self._files[number] = {
+                group: self.read(group, node)
+                for group in groups
+                if number in view.of(group.store.name).holders(slot_of(group.key.encode()), group.store.replicas)
+            }
+        self._destroy(number, list(self._files.get(number, ())))
+
     def lose_power(self, number: int) -> None:
         """Destroy the copies that a node which has just died may not have synced."""
         if self._stage.scenario.fsync == "always":
@@ -148,6 +177,7 @@ class CopyWatch:
 
     def _destroy(self, number: int, groups: list[Workload]) -> None:
         now = self._destroyed_at[number] = self._stage.now
+        self._unrestored.setdefault(number, set()).update(groups)
         for group in groups:
             destroyed = self._files[number].pop(group)
             if not self._is_watched(group):
@@ -155,24 +185,52 @@ class CopyWatch:
             if self._stage.losses.may_be_async(group.store) and self._has_copy_in_sync(group):
                 # That copy lacks only the tail.
                 continue
-            copies = self._copies(group)
+            copies = self._remaining(group)
             if destroyed in copies.values():
                 continue
-            if group.exact_until() < inf or group.complete_among({**copies, number: destroyed}, now) == [number]:
-                self._note_loss(group, copies, now)
+            complete = [number] if group.exact_until() < inf else group.complete_among({**copies, number: destroyed}, now)
+            if number in complete:
+                self._note_loss(group, copies, now, is_lost=complete == [number])
 
     def _has_copy_in_sync(self, group: Workload) -> bool:
         """Return whether a holder is up and in sync. While the slot waits for an election, a node gets in sync without it."""
-        slot, waits = slot_of(group.key.encode()), awaited(self._world.log.state).get(group.store.name, {})
-        return any(map(self._is_marked_boot, self._holders(group))) and not any(slot in slots_in(each) for each in waits.values())
+        return any(map(self._is_marked_boot, self._holders(group))) and not self._waits(group)
 
-    def _note_loss(self, group: Workload, copies: dict[int, Any], time: float) -> None:
-        """Record the loss of the writes that none of the remaining copies has."""
-        kept = max((group.writes_in(each, self._stage.now) for each in copies.values()), key=len, default=[])
-        self._world.trace(f"[{group.name}] the last complete copy is destroyed; {len(kept)} writes remain")
-        for write in group.writes:
-            if write not in kept:
-                self._stage.losses.destroyed_at.setdefault(write, time)
+    def _waits(self, group: Workload) -> bool:
+        slot, waits = slot_of(group.key.encode()), awaited(self._world.log.state).get(group.store.name, {})
+        return any(slot in slots_in(each) for each in waits.values())
+
+    def _remaining(self, group: Workload) -> dict[int, Any]:
+        """Return the copies, except the empty ones of nodes that have lost theirs. These are no record of a deletion."""
+        copies = self._copies(group)
+        return {node: copy for node, copy in copies.items() if any(copy or ()) or group not in self._unrestored.get(node, ())}
+
+    def _note_loss(self, group: Workload, copies: dict[int, Any], time: float, *, is_lost: bool) -> None:
+        """Record the loss of the writes that none of the remaining copies has, if there is one.
+
+        A deletion in flight can explain an empty copy, so the copies are judged again whenever such a write is refused.
+        """
+        now, writes = self._stage.now, list(group.writes)
+        required = [each for each in writes if each.is_acknowledged and not any(group.losses_of(each))]
+
+        def record(*, is_lost: bool = False) -> None:
+            kept = max((group.writes_in(each, required, now) for each in copies.values()), key=len, default=[])
+            if not is_lost and len(kept) == len(required):
+                return
+            self._world.trace(f"[{group.name}] the last complete copy is destroyed; {len(kept)} writes remain")
+            for write in writes:
+                if write not in kept:
+                    self._stage.losses.destroyed_at.setdefault(write, time)
+
+        if is_lost:
+            record(is_lost=True)
+        for write in writes:
+            if write in self._stage.load.clients.pending:
+                self._rechecks.setdefault(write, []).append(record)
+
+    def _refused(self, request: Request) -> None:
+        for record in self._rechecks.pop(request, ()):
+            record()
 
     # Reading a copy
 

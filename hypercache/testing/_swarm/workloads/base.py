@@ -151,10 +151,9 @@ class Workload(ABC):
 
         return [node for node, copy in copies.items() if is_complete(copy)]
 
-    def writes_in(self, copy: Any, now: float) -> list[Request]:
-        """Return the oldest acknowledged writes that may not be lost, as far as a copy reflects them."""
-        writes = [each for each in self.writes if each.is_acknowledged and not any(self.losses_of(each))]
-        writes.sort(key=lambda each: each.ended_at)
+    def writes_in(self, copy: Any, among: Iterable[Request], now: float) -> list[Request]:
+        """Return the oldest of some acknowledged writes, as far as a copy reflects them."""
+        writes = sorted(among, key=lambda each: each.ended_at)
         read = self._read_of(copy, now)
         while writes and not self._reflects(read, writes):
             writes.pop()
