@@ -143,7 +143,8 @@ class Replication:
         """Return whether the ring has this boot of the node. Earlier rings are only replayed."""
         return self._has_boot() and not self.is_former_self()
 
-    def _timeouts_of(self, node_id: int) -> Timeouts:
+    def timeouts_of(self, node_id: int) -> Timeouts:
+        """Return the longer of this node's and a member's timeouts."""
         member, own = self._state().members.get(node_id), self._timeouts
         if member is None:
             return own
@@ -173,7 +174,7 @@ class Replication:
         self.gave_up = self.resignation.gave_up
         self.slots = WaitingSlots(replicator.ring)
         self.successor = Successor(
-            replicator, committer, self.epochs, self.slots, clock=clock, timeouts_of=self._timeouts_of, is_current=is_current
+            replicator, committer, self.epochs, self.slots, clock=clock, timeouts_of=self.timeouts_of, is_current=is_current
         )
         self.lost_writes = LostWrites(replicator.ring, self.epochs, self.slots, is_current)
         self.changed_primary: Listeners[[]] = Listeners()

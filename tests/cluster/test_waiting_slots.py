@@ -3,6 +3,7 @@
 import pytest
 
 from hypercache.cluster.control._loss_monitor import LossMonitor
+from hypercache.cluster_state.commands import MemberLevel
 from hypercache.limits import HEARTBEAT_INTERVAL_SECONDS
 from hypercache.replication._requests import NOT_YET
 from hypercache.slots import ALL_SLOTS, SLOTS
@@ -139,10 +140,30 @@ def test_a_cache_starts_empty_and_no_old_value_returns(sharded):
     cluster.kill(2)
     cluster.start(1, 2)
     wait_in_sync(cluster, 1, 2)
-    cluster.wait(lambda: not cluster.node(1).sharding.ring.view.waits)
+    cluster.wait(lambda: not any(cluster.node(each).sharding.ring.view.waits for each in (1, 2)))
     assert (cluster.ask(1, "MGET", "key", "other"), cluster.ask(2, "SET", "new", 1)) == ([None, None], b"OK")
     resume(cluster)
     assert (cluster.ask(3, "MGET", "key", "other", "new"), cluster.counts()) == ([None, None, b"1"], [1, 1, 1])
+
+
+def test_a_cache_starts_empty_only_when_its_last_primary_has_stopped_serving(monkeypatch):
+    cluster = SimulatedCluster(3, "replication.replicas=2", *CACHE, sharded=False)
+    write(cluster, "SET", "key", "old")
+    primary = cluster.primary()
+    (replica,) = set(cluster.world.table("default").replicas(0, 2)) - {primary}
+    with monkeypatch.context() as patch:
+        patch.setattr(cluster.node(replica).sharding.replication, "join", lambda: False)
+        cluster.world.log.append(MemberLevel(replica, 1, level=False))
+        cluster.run(1)
+    # A firewall that rejects packets gets the primary marked down at once. It has no replica in sync, and so needs no lease.
+    cluster.world.wires.reject(cluster.world.wires.separate([primary], {1, 2, 3} - {primary}))
+    cluster.wait(lambda: not cluster.state.members[primary].is_alive)
+    wait_in_sync(cluster, replica)
+    # An idle node runs its maintenance only once per second.
+    sharding = cluster.node(replica).sharding
+    cluster.wait(lambda: sharding.candidacy.maintain() or not sharding.ring.view.waits)
+    assert cluster.ask(replica, "SET", "key", "new") == b"OK"
+    assert cluster.ask(primary, "GET", "key") != b"old"
 
 
 @pytest.mark.parametrize("settings", [CACHE[:1], CACHE[1:], (CACHE[0], "memory.policy=volatile-lru")])
@@ -338,6 +359,7 @@ def test_the_old_keys_of_a_cache_that_has_started_empty_return_from_no_log(net):
         net.power_losses += loses_power
         nodes = [net.node(number, overrides=settings) for number in numbers]
         loaded.wait_ready(nodes)
+        net.until(lambda nodes=nodes: not any(node.replication.replicator.ring.view.waits for node in nodes))
         net.run(1)
         assert loaded.ask(nodes[0], "default", "MGET", *keys) == [None] * 3
         assert [node.contents() for node in nodes] == [{}] * len(nodes)

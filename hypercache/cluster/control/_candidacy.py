@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 
     from hypercache.cluster_state.state import ControlState
     from hypercache.replication.service import Replication
+    from hypercache.ring import View
     from hypercache.store import Keyspace, Store
 
 _DROPS_COUNT: Final = 16_384
@@ -46,7 +47,19 @@ class Candidacy:
         self._state = state
         self._data_since = data_since
         self._stamps: dict[str, int] = {}  # by store, a stamp that covers its writes before this ring version
-        self._ring.changed.subscribe(lambda old, new: self._stamps.clear())
+        self._down_since: dict[int, float] = {}  # by member that is down, since when this node has known that
+        self._clock = replication.anti_entropy.clock
+        self._ring.changed.subscribe(self._ring_changed)
+
+    def _ring_changed(self, old: View, new: View) -> None:
+        self._stamps.clear()
+        down, now = self._state().members.keys() - new.live - new.syncing, self._clock.seconds()
+        self._down_since = {node_id: self._down_since.get(node_id, now) for node_id in down}
+
+    def _may_still_serve(self, node_id: int) -> bool:
+        """Return whether a member may not have noticed its failure. Without a replica in sync, it has no lease that would end."""
+        now = self._clock.seconds()
+        return now < self._down_since.get(node_id, now) + self._replication.timeouts_of(node_id).failover_after
 
     def awaited_holders(self) -> set[int]:
         """Return the members that must keep their slots. A plan may give those of a cache to others, which then start empty."""
@@ -146,6 +159,9 @@ class Candidacy:
         for name in ring.waits if ring.own_id in ring.live and self._replication.is_current() else ():
             view, count = ring.of(name), self._state().replicas_of(name)
             slots = without(ring.stalled_slots(name) & view.led(count), view.short_of_replicas(count))
+            for wait in ring.waits[name] if slots else ():
+                if self._may_still_serve(wait.node_id):
+                    slots = without(slots, int.from_bytes(wait.slots))
             if slots and (store := self._cache(name)) is not None:
                 found[store] = slots
         return found
