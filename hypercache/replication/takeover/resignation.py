@@ -8,9 +8,11 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from twisted.internet.defer import Deferred
+from twisted.logger import Logger
 
 from hypercache.listeners import Listeners
 from hypercache.replication._requests import NOT_YET
+from hypercache.replication.stream.unit_feed import UnitFeed
 from hypercache.slots import without
 from hypercache.wire import ErrorCode
 from hypercache.wire.messages import GenericError, HandoverLagResponse
@@ -24,6 +26,8 @@ if TYPE_CHECKING:
     from hypercache.replication.stream.replicator import RingReplicator
     from hypercache.ring import View
     from hypercache.wire import Message
+
+_log = Logger()
 
 STILL_SENDING: Final = GenericError(ErrorCode.RATE_LIMITED, 0, "the last writes are not committed yet")
 """The successor must ask again."""
@@ -86,7 +90,7 @@ class Resignation:
         awaited = old.live.intersection(old.other_nodes())
         if own not in new.live and (own not in new.syncing or new.version > old.version + 1 or not awaited <= new.live):
             # A successor may have discarded writes that the remaining replicas have acknowledged.
-            self._give_up()
+            self._give_up("it was marked down, or a replica has left")
             return
         if not awaited <= new.live:
             # The lost slots may now have too few replicas for a commit.
@@ -114,15 +118,17 @@ class Resignation:
         elif view.own_id in view.live:
             self._commit(attempt)
         else:
-            self._give_up()
+            self._give_up("they were not committed in time")
 
     def _on_obstacle(self, node_id: int) -> None:
         view = self._replicator.ring.view
         if self._replicator.is_resigning and view.own_id not in view.live and node_id in self._committer.awaited:
-            self._give_up()
+            self._give_up(f"node {node_id} does not acknowledge them")
 
-    def _give_up(self) -> None:
+    def _give_up(self, reason: str) -> None:
         replicator = self._replicator
+        if self._is_current() and not all(each.is_confirmed for each in self._awaited_feeds()):
+            _log.warn("this node gives up its last writes, because {reason}", reason=reason)
         self._attempt = attempt = object()
         self.has_sent_all = False
         self._committer.discard()
@@ -135,6 +141,10 @@ class Resignation:
                 self._end(set(replicator.peers))
 
         self._clock.callLater(0, replicator.progress.wait, lambda: not replicator.changes.script_suspended(), end)
+
+    def _awaited_feeds(self) -> list[UnitFeed]:
+        feeds = self._replicator.feeds.items()
+        return [feed for node_id, feed in feeds if node_id in self._committer.awaited and isinstance(feed, UnitFeed)]
 
     def _end(self, lacking: set[int]) -> None:
         """Begin a new epoch. The ``lacking`` members get none of the changes so far, and compare their copies."""
