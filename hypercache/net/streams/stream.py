@@ -209,8 +209,9 @@ class Stream:
 
     @property
     def used_bytes(self) -> int:
-        """The estimated memory of a plug-in's stream. A sender that waits for a full queue holds a further message."""
-        return self._outbox_bytes * (2 if self.full else 1) + self._unhandled_bytes + self._withheld_bytes + self._opening_bytes
+        """The estimated memory of a plug-in's stream. A paused sender holds a further message until the queue is empty."""
+        sending_bytes = self._outbox_bytes * (2 if self._producer_paused else 1)
+        return sending_bytes + self._unhandled_bytes + self._withheld_bytes + self._opening_bytes
 
     def abort_for_memory(self) -> None:
         """Abort both halves, and tell this side's user too."""
