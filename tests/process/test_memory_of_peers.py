@@ -2,7 +2,7 @@
 
 import random
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -20,7 +20,7 @@ from tests.process.flood import Download, Fetch, Flood, Piece, Upload
 from tests.process.memory_load import peak_mib, reset_peak
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import AsyncIterator, Iterator
 
 pytestmark = [pytest.mark.process, pytest.mark.trial]
 LIMIT_MIB = 256
@@ -37,10 +37,15 @@ def flooding(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Member]:
         yield cluster.add()
 
 
-async def disconnect(node: Member, *links: Any) -> None:
-    """Close links, and wait until the node has dropped what they held."""
-    for link in links:
-        link.cut("done")
+@asynccontextmanager
+async def connected(node: Member, count: int = 1) -> AsyncIterator[list[Any]]:
+    """Yield links to a node. Then close them, even after a failure, and wait until the node has dropped what they held."""
+    links = [await connect(node.cluster, Flood.messages, reconnect=False) for _ in range(count)]
+    try:
+        yield links
+    finally:
+        for link in links:
+            link.cut("done")
     with node.client() as client:
         await until(lambda: client.info("memory")["mem_clients_normal"] < MIB)
 
@@ -49,18 +54,17 @@ async def disconnect(node: Member, *links: Any) -> None:
 @pytest_twisted.ensureDeferred
 async def test_streams_that_nobody_reads_are_aborted(flooding: Member, links_count: int, streams_count: int, size: int) -> None:
     reset_peak(flooding)
-    links = [await connect(flooding.cluster, Flood.messages, reconnect=False) for _ in range(links_count)]
-    read = links[0].stream(Download(1000))
-    await anext(read)
-    unread = [link.stream(Download(size)) for link in links for _ in range(streams_count)]
-    for _ in range(2000):
+    async with connected(flooding, links_count) as links:
+        read = links[0].stream(Download(1000))
         await anext(read)
-    print("peak resident MiB:", peak_mib(flooding))
-    assert peak_mib(flooding) < LIMIT_MIB
-    with pytest.raises(StreamError, match=r"near its memory\.limit"):
-        for _ in range(200):
-            await anext(unread[0])
-    await disconnect(flooding, *links)
+        unread = [link.stream(Download(size)) for link in links for _ in range(streams_count)]
+        for _ in range(2000):
+            await anext(read)
+        print("peak resident MiB:", peak_mib(flooding))
+        assert peak_mib(flooding) < LIMIT_MIB
+        with pytest.raises(StreamError, match=r"near its memory\.limit"):
+            for _ in range(200):
+                await anext(unread[0])
 
 
 @pytest_twisted.ensureDeferred
@@ -70,26 +74,25 @@ async def test_streams_that_their_handlers_do_not_read_are_aborted(flooding: Mem
             await link.stream(Upload()).send(piece)
 
     reset_peak(flooding)
-    link, piece = await connect(flooding.cluster, Flood.messages, reconnect=False), Piece(b"x" * 4 * MIB)
-    for _ in range(60):
-        await upload()
+    piece = Piece(b"x" * 4 * MIB)
+    async with connected(flooding) as [link]:
+        for _ in range(60):
+            await upload()
+            await link.request(Fetch(1))
         await link.request(Fetch(1))
-    await link.request(Fetch(1))
-    print("peak resident MiB:", peak_mib(flooding))
-    assert LIMIT_MIB - 60 < peak_mib(flooding) < LIMIT_MIB
-    await disconnect(flooding, link)
+        print("peak resident MiB:", peak_mib(flooding))
+        assert LIMIT_MIB - 60 < peak_mib(flooding) < LIMIT_MIB
 
 
 @pytest_twisted.ensureDeferred
 async def test_responses_that_do_not_fit_become_errors(flooding: Member) -> None:
     reset_peak(flooding)
-    link = await connect(flooding.cluster, Flood.messages, reconnect=False)
-    results = await DeferredList([ensureDeferred(link.request(Fetch(MIB))) for _ in range(250)], consumeErrors=True)
-    print("peak resident MiB:", peak_mib(flooding), sum(ok for ok, _ in results))
-    assert all(is_answered or result.check(RequestError) for is_answered, result in results)
-    assert sum(is_answered for is_answered, _ in results) > 20
-    assert peak_mib(flooding) < LIMIT_MIB
-    await disconnect(flooding, link)
+    async with connected(flooding) as [link]:
+        results = await DeferredList([ensureDeferred(link.request(Fetch(MIB))) for _ in range(250)], consumeErrors=True)
+        print("peak resident MiB:", peak_mib(flooding), sum(ok for ok, _ in results))
+        assert all(is_answered or result.check(RequestError) for is_answered, result in results)
+        assert sum(is_answered for is_answered, _ in results) > 20
+        assert peak_mib(flooding) < LIMIT_MIB
 
 
 def test_concurrent_large_writes_without_maxmemory(tmp_path: Path) -> None:
