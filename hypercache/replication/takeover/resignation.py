@@ -55,6 +55,7 @@ class Resignation:
         self._committer = committer
         self._clock = clock
         self._is_current = is_current
+        self._lost: dict[str, int] = {}  # by store, the slots from which this node is resigning
         self._attempt = object()  # replaced when a commit that is awaited no longer counts
         self.has_sent_all = False  # whether this boot has been in sync, and has given up no write since
         replicator.ring.changed.subscribe(self._ring_changed)
@@ -82,23 +83,32 @@ class Resignation:
         replicator, own = self._replicator, new.own_id
         self.has_sent_all |= own in new.live and self._is_current()
         led = replicator.led_slots(new)
-        has_lost = own in old.live - new.live or any(without(slots, led[name]) for name, slots in replicator.led_slots(old).items())
+        lost = {name: some for name, slots in replicator.led_slots(old).items() if (some := without(slots, led[name]))}
+        has_lost = own in old.live - new.live or bool(lost)
         if not (has_lost or replicator.is_resigning):
             replicator.epoch = new.version
             return
         replicator.is_resigning = True
+        self._lost |= {name: self._lost.get(name, 0) | slots for name, slots in lost.items()}
         awaited = old.live.intersection(old.other_nodes())
         if own not in new.live and (own not in new.syncing or new.version > old.version + 1 or not awaited <= new.live):
             # A successor may have discarded writes that the remaining replicas have acknowledged.
             self._give_up("it was marked down, or a replica has left")
             return
-        if not awaited <= new.live:
-            # The lost slots may now have too few replicas for a commit.
+        if not awaited <= new.live and self._lacks_replicas(new):
             self._committer.discard()
         if has_lost:
             # Other components apply the ring later in this iteration. Only after that are no more writes accepted.
             self._attempt = attempt = object()
             self._clock.callLater(0, self._commit, attempt)
+
+    def _lacks_replicas(self, ring: View) -> bool:
+        """Return whether a lost slot has too few holders in sync for a commit."""
+        for (view, count), names in self._replicator.placements(ring).items():
+            safe = without(view.served_by(view.live, count), view.short_of_replicas(count))
+            if any(without(self._lost.get(name, 0), safe) for name in names):
+                return True
+        return False
 
     def _commit(self, attempt: object) -> None:
         replicator = self._replicator
@@ -150,6 +160,7 @@ class Resignation:
         """Begin a new epoch. The ``lacking`` members get none of the changes so far, and compare their copies."""
         replicator = self._replicator
         replicator.restart_feeds(lacking)
+        self._lost = {}
         replicator.is_resigning, replicator.epoch = False, replicator.ring.view.version
         replicator.progress.check_soon()
         self.ended()

@@ -128,6 +128,27 @@ def test_a_primary_that_has_stepped_down_gives_up_if_a_replica_is_late() -> None
     assert str(cluster.wait_reply(replies)).startswith("UNKNOWN")
 
 
+def test_a_resigning_primary_commits_its_writes_although_a_third_holder_leaves() -> None:
+    cluster = Holders()
+    log, returning, primary = cluster.world.log, cluster.first, cluster.second
+    log.transfer(log.members[log.leader], returning)
+    cluster.run(0.1)
+    with patch.object(CatchUp, "join", lambda _: False):
+        cluster.take_out_of_sync(returning)
+        cluster.await_takeover(primary)
+        log.lagging.add(primary)
+    cluster.wait(lambda: returning in cluster.replication(returning).replicator.ring.view.live, step=0.001)
+    cluster.pause(cluster.third)
+    replies = cluster.send(primary, "SET", "{k}", "new")
+    cluster.run(0.01)
+    cluster.take_out_of_sync(cluster.third)
+    cluster.run(0.01)
+    assert not replies
+    log.lagging.remove(primary)
+    assert cluster.wait_reply(replies) == b"OK"
+    assert cluster.ask(returning, "GET", "{k}") == b"new"
+
+
 def test_a_silent_primary_that_is_not_in_sync_has_its_epoch_closed() -> None:
     cluster = Holders()
     hide_log_from_first(cluster)
