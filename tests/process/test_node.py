@@ -387,7 +387,7 @@ class Relay:
 
 @pytest.mark.trial
 def test_a_link_that_was_cut_heals_and_both_nodes_serve_again(start_node: Callable[..., NodeProcess]) -> None:
-    first = start_node()
+    first = start_node("--set", "cluster.sharding=on")
     relay = Relay(first.cluster_port)
     # The first node cannot dial the second: everything goes through the relay.
     second = start_node("--join", f"127.0.0.1:{relay.port}", "--advertise", "127.0.0.1:1", "--set", "cluster.reconnect_max=0.5")
