@@ -82,7 +82,8 @@ class Epochs:
 
     def is_torn(self) -> bool:
         """Return whether this node has only a part of a unit, in an open or a closed epoch."""
-        return any(each.is_torn for each in (*self._inbound.by_node.values(), *self.tails.values()))
+        streams, tails = self._inbound.by_node.values(), self.tails.values()
+        return any(each.is_torn for each in streams) or any(each.is_torn for each in tails)
 
     def has_restarted(self, node_id: int) -> bool:
         """Return True if the cluster has recorded a restart of a member since its last unit."""
