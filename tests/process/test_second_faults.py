@@ -73,7 +73,8 @@ def test_the_last_node_of_an_unsharded_store_and_its_proxy_pass_no_probe(cluster
 @pytest.mark.parametrize("restarted", ["the new primary", "both successors"])
 def test_a_discarded_write_stays_discarded_after_a_restart(cluster: ProcessCluster, restarted: str) -> None:
     # With `always`, a write behind a full send window would not be acknowledged.
-    nodes = start_three(cluster, "persistence.mode=log", "persistence.fsync=no", "replication.window=1")
+    lease = "cluster.failover_after=8"  # The lease of 2 s outlasts the writes while the replicas are frozen.
+    nodes = start_three(cluster, "persistence.mode=log", "persistence.fsync=no", "replication.window=1", lease)
 
     def primary_at(node: Member) -> Member:
         with node.client() as client:
@@ -82,6 +83,7 @@ def test_a_discarded_write_stays_discarded_after_a_restart(cluster: ProcessClust
 
     with nodes[0].client() as client:
         client.execute_command("HYPERCACHE.STORE", "SET", "default", "SHARDING", "off")
+        client.execute_command("HYPERCACHE.STORE", "SET", "default", "LEVEL", "async")
     old = primary_at(nodes[0])
     others = [node for node in nodes if node is not old]
     with old.client() as client:
