@@ -6,7 +6,7 @@ import msgspec
 
 from hypercache.resp import built_in_commands
 from tests.resp.data_commands import COMMANDS
-from tests.resp.exchange import EngineClient, request
+from tests.resp.exchange import EngineClient, request, with_current_scores
 from tests.resp.families import FAMILIES
 
 if TYPE_CHECKING:
@@ -124,5 +124,6 @@ def encoded(sent: list[Sent]) -> bytes:
 
 
 def shown(sent: Sent, reply: bytes) -> bytes | list[bytes]:
-    """Normalize a reply for comparison."""
+    """Normalize a reply for comparison. That of a script or a transaction can hold scores too."""
+    reply = with_current_scores("zscore", reply)
     return reply if sent.ordered else sorted(reply.split(b"\r\n"))
