@@ -20,8 +20,9 @@ if TYPE_CHECKING:
     from hypercache.transfer.report import Report
     from hypercache.transfer.target_connections import TargetConnections
 
-_PREDECESSOR_SECONDS: Final = 3.0
-"""How long a node may take to run the last commands of a killed importer and close its connection."""
+_PREDECESSOR_SECONDS: Final = 15.0
+"""How long a node may take to run all that a killed importer has sent, and close its connection."""
+_CREATION_SECONDS: Final = 3.0
 
 
 class Registration:
@@ -184,7 +185,7 @@ class Registration:
 
     def _create_store(self) -> bool:
         """Return whether the store exists. Without it, import mode ends, because nothing would end it if this process is killed."""
-        for _ in attempts(_PREDECESSOR_SECONDS):
+        for _ in attempts(_CREATION_SECONDS):
             reply = self._connection.attempt("HYPERCACHE.STORE", "CREATE", CHECKPOINT_STORE, "LEVEL", "raft")
             if not isinstance(reply, ReplyError) or self._has_store():
                 return True
