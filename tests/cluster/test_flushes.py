@@ -89,3 +89,27 @@ def test_a_key_that_an_unfinished_flush_has_hidden_does_not_return_after_a_failo
         cluster.wait(lambda: client.ask("GET", key) is None)
         cluster.kill(3)
     assert cluster.client(2, "safe").ask("GET", key) is None
+
+
+@pytest.mark.parametrize("command", ["FLUSHDB", "FLUSHALL"])
+def test_a_failover_discards_the_flush_of_a_script_that_has_not_ended(command):
+    cluster = SimulatedCluster(3, sharded=False)
+    primary = cluster.primary()
+    node = cluster.node(primary)
+    assert cluster.ask(primary, "SET", "old", 1) == b"OK"
+    script = f"redis.call('{command}') for i = 1, 3000000 do redis.call('INCR', 'new') end"
+    cluster.send(primary, "EVAL", script, 0)
+    cluster.wait(lambda: list(node.keyspace.stores["default"].keys()) == [b"new"], step=0.001)
+    cluster.run(0.01)
+    cluster.kill(primary)
+    assert cluster.ask(primary % 3 + 1, "KEYS", "*") == [b"old"]
+
+
+def test_flushall_in_a_script_is_refused_if_a_store_has_another_primary():
+    cluster = SimulatedCluster(3, sharded=False)
+    assert cluster.ask(1, "HYPERCACHE.STORE", "CREATE", "a") == b"OK"
+    cluster.run(1.0)
+    assert cluster.primary("a") != cluster.primary()
+    assert cluster.client(1, "a").ask("SET", "k", 1) == b"OK"
+    assert "use FLUSHDB" in str(cluster.ask(1, "EVAL", "return redis.call('FLUSHALL')", 0))
+    assert cluster.counts("a") == [1, 1, 1]

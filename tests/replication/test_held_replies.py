@@ -48,6 +48,7 @@ class Trio:
             self.cluster.run(1.0)
             if self.cluster.primary(name) == self.primary:
                 break
+            assert self.cluster.ask(1, "HYPERCACHE.STORE", "DROP", name) == b"OK"
         assert self.cluster.primary(name) == self.primary
         return self.cluster.client(number, name)
 

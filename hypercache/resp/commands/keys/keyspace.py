@@ -14,6 +14,7 @@ from hypercache.resp._limits import SHARE_KEYS_COUNT
 from hypercache.resp.arguments import NOVALUES_ERROR, SYNTAX_ERROR, parse_cursor, parse_int
 from hypercache.resp.array_reply import ArrayBuilder
 from hypercache.resp.commands.cluster.shard_queries import keys_of_type, share_count, share_keys, share_random
+from hypercache.resp.execution.batch import is_primary_of
 from hypercache.resp.execution.dependencies import depend_on_other_stores
 from hypercache.resp.execution.incremental import run_to_completion
 from hypercache.resp.execution.internal_request import call_here
@@ -259,13 +260,14 @@ def flushall(session: Session, args: list[bytes]) -> bytes | None:
     check_flush(args)
     require_flushable(session, b"all")
     router = session.server.router
+    stores = [each for each in session.keyspace.all_stores() if (each.log is None or each is session.store)]
     if router is not None and router.has_peers and session.store.log is None:
         if session.current_request is args:
             session.later = partial(router.flush_all, session, args, partial(call_here, session))
             return None
-        if not router.holds_all:
+        # A replica's floor would keep a key that the store's primary modifies meanwhile, with its earlier content.
+        if not router.holds_all or any(router.is_unsharded(each) and not is_primary_of(session, each, b"") for each in stores):
             raise CommandError("ERR FLUSHALL in a script or transaction cannot reach the stores on other nodes; use FLUSHDB")
-    stores = [each for each in session.keyspace.all_stores() if (each.log is None or each is session.store)]
     for store in stores:
         store.flush()
     session.keyspace.flush_undefined()
