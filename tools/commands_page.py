@@ -83,7 +83,8 @@ DIFFERENCES = {
     "wait": "returns the [number of replicas in sync](store-commands.md#wait). Only an `async` store needs it",
     "waitaof": "covers all earlier writes to the store, and [starts an fsync](../guide/persistence.md#waiting-for-the-disk) itself",
     "watch": (
-        "also aborts EXEC if the key's primary changes, or if a store has more than 32 MiB of watched missing keys. "
+        "survives a failover, but may then abort EXEC for a key that has stayed missing. "
+        "That can also happen if a store has more than 32 MiB of watched missing keys. "
         "In a `raft` store, it misses writes that commit during EXEC itself and restore both the value and the TTL"
     ),
     "xadd": "and XTRIM have KEEPREF, DELREF and ACKED",

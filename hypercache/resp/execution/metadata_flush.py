@@ -1,7 +1,7 @@
 """Deletes the plug-in metadata of flushed stores before the client gets its reply.
 
-The keys go first, so that a flush frees memory even without a majority. The Raft state machine itself deletes the entries of
-`raft` stores, in the entry that flushes them.
+The keys go first, so that a flush frees memory even while the Raft log cannot commit. The Raft state machine itself deletes the
+entries of `raft` stores, in the entry that flushes them.
 """
 
 from functools import partial
