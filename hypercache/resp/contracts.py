@@ -158,6 +158,9 @@ class Router(Protocol):
     def owned(self, store: Any) -> Sequence[int] | None:
         """Return a per-slot mask with 1 for slots whose commands run locally, or None if all do."""
 
+    def replica_slots(self, store: Any) -> bytes | None:
+        """Return a per-slot mask of the slots of which this node is a replica in sync, or None."""
+
     def primaries(self, store: Any) -> Sequence[int]:
         """Return the primary of each slot of a store; 0 for a slot without one."""
 

@@ -1,5 +1,6 @@
 """The keys that a flush of a `quorum` store has removed never return."""
 
+from functools import partial
 from unittest.mock import patch
 
 import pytest
@@ -43,6 +44,34 @@ def test_flushall_removes_a_key_that_is_modified_meanwhile(entry):
         cluster.run(0.002)
     assert cluster.wait_reply(replies) == b"OK"
     assert writer.ask("HGET", "hash", "old") is None
+
+
+@pytest.mark.parametrize("late", ["the successor", "both survivors"])
+def test_flushall_removes_a_key_that_is_modified_at_a_new_primary(late):
+    cluster = SimulatedCluster(3, sharded=False)
+    old = cluster.primary()
+    entry, held, gather = old % 3 + 1, [], ScatterGather._gather
+    assert cluster.ask(old, "HSET", "hash", "old", 1) == 1
+
+    def hold(self, session, task, nodes, query, *rest):
+        if query is shard_queries.share_flush:
+            held.append((nodes[0], partial(gather, self, session, task, nodes, query, *rest)))
+        elif (nodes[0], query) == (old, shard_queries.share_flush_served):
+            cluster.kill(old)
+        else:
+            gather(self, session, task, nodes, query, *rest)
+
+    with patch.object(ScatterGather, "_gather", hold):
+        replies = cluster.send(entry, "FLUSHALL")
+        cluster.wait(lambda: held)
+    if late == "the successor":
+        next(send for node, send in held if node != cluster.primary())()
+    assert cluster.ask(entry, "HSET", "hash", "new", 1) == 1
+    for node, send in held:
+        if node == cluster.primary() or late == "both survivors":
+            send()
+    assert cluster.wait_reply(replies) == b"OK"
+    assert cluster.ask(entry, "HGET", "hash", "old") is None
 
 
 def test_flushall_removes_no_write_that_follows_the_flush_at_the_primary():

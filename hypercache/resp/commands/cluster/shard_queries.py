@@ -12,6 +12,7 @@ import msgspec
 from hypercache.errors import CommandError
 from hypercache.levels import RAFT, level_of
 from hypercache.limits import STAMP_MAX_MS
+from hypercache.releases import COMMITS_LEVEL
 from hypercache.resp._limits import DUMP_PAGE_BYTES
 from hypercache.resp.arguments import parse_int
 from hypercache.resp.array_reply import ArrayBuilder
@@ -37,6 +38,7 @@ if TYPE_CHECKING:
 
 OTHER_RING: Final = "TRYAGAIN this node has a different ring version"
 NOT_SERVED: Final = "TRYAGAIN hash slot {slot} of the store is being taken over"
+_PRIMARY_CHANGED: Final = "TRYAGAIN the store's new primary has yet to flush it"
 _GROUP: Final = "server"
 HAS_METADATA: Final = simple(b"METADATA")
 SHARE: Final = "hypercache.share"
@@ -229,13 +231,23 @@ def share_flush_served(session: Session, args: list[bytes]) -> bytes:
 
     That stamp alone would keep a key that a client has modified since it was chosen, with all its earlier content.
     """
-    stamp, router = _flush_stamp(session, args[2]), session.server.router
     require_flushable(session, b"all")
+    _flush_served(session, _flush_stamp(session, args[2]))
+    return OK
+
+
+def _flush_served(session: Session, stamp: int) -> bool:
+    """Flush the unsharded stores that this node serves. Return False if it has keys of another that its primary has yet to flush."""
+    router, is_done = session.server.router, True
     for store in stores_to_flush(session, b"all"):
-        if router is not None and router.is_unsharded(store) and router.owned(store) is None and store.floor < stamp:
+        if router is None or not router.is_unsharded(store) or store.floor >= stamp:
+            continue
+        if router.owned(store) is None:
             store.observe(stamp)
             store.flush()
-    return OK
+        elif len(store) and (router.replica_slots(store) or router.waiting_of(store)) and not router.refusal(store, 0):
+            is_done = False
+    return is_done
 
 
 @_command(f"{SHARE}|flush", 4, "write idempotent", "Removes all records up to a stamp.")
@@ -243,6 +255,8 @@ def share_flush(session: Session, args: list[bytes]) -> bytes:
     """Remove all records with stamps up to the given one: ``store|all stamp``. Reply with OK or `HAS_METADATA`."""
     stamp = _flush_stamp(session, args[3])
     require_flushable(session, args[2])
+    if args[2] == b"all" and session.server.cluster.feature_level() >= COMMITS_LEVEL and not _flush_served(session, stamp):
+        raise CommandError(_PRIMARY_CHANGED)
     for store in stores_to_flush(session, args[2]):
         store.apply_flush(stamp)
     if args[2] == b"all":
