@@ -190,13 +190,86 @@ def test_a_new_or_removed_member_disconnects_nobody() -> None:
 
 
 @pytest.mark.parametrize("killed", ["primary", "second", "proxy"])
-def test_a_crash_disconnects_only_the_subscribers_of_a_primarys_events(killed: str) -> None:
+def test_a_crash_disconnects_all_subscribers(killed: str) -> None:
     stage = Stage()
     subscribers = stage.subscribe_to_all(stage.third)
-    expired = stage.subscribe(stage.third, "SUBSCRIBE", "__keyevent@0__:expired")
     stage.cluster.kill(getattr(stage, killed))
     stage.cluster.run(SETTLE_SECONDS)
-    assert closed(*subscribers, expired) == [False, False, False, killed == "primary", killed == "primary"]
+    assert closed(*subscribers) == [True] * 4
+
+
+@pytest.mark.parametrize("where", ["second", "proxy"])
+@pytest.mark.parametrize("then", ["stays down", "restarts"])
+def test_a_publisher_that_dies_just_after_its_link_disconnects_the_subscriber(where: str, then: str) -> None:
+    stage = Stage()
+    cluster, publisher, subscriber = stage.cluster, getattr(stage, where), stage.subscribe(stage.third)
+    stage.cut_off(publisher)
+    cluster.world.wires.reset(publisher, stage.third)
+    cluster.run(0.01)
+    assert cluster.ask(publisher, "PUBLISH", "news", 1) == 0
+    cluster.kill(publisher, durable=True)
+    cluster.heal()
+    if then == "restarts":
+        cluster.start(publisher)
+    cluster.wait(lambda: subscriber.is_closed, 4.0 if then == "restarts" else SETTLE_SECONDS)
+
+
+def test_a_publisher_that_repeats_its_boot_number_disconnects_the_subscriber() -> None:
+    stage = Stage()
+    subscriber, losses = stage.subscribe(stage.third), stage.cluster.node(stage.second).server.channels.remote.losses
+    stage.link(stage.second, stage.third).when_lost().addCallback(lambda _: losses._since.clear())
+    stage.break_link(stage.second, stage.third)
+    stage.cluster.wait(lambda: subscriber.is_closed, 4.0)
+
+
+@pytest.mark.parametrize("where", ["second", "proxy"])
+@pytest.mark.parametrize("then", ["restarts", "is removed"])
+@pytest.mark.parametrize("was_linked", [True, False])
+def test_a_publisher_that_was_unreachable_before_the_subscription_and_dies_disconnects_it(
+    where: str, then: str, was_linked: bool
+) -> None:
+    stage = Stage()
+    cluster, publisher = stage.cluster, getattr(stage, where)
+    if not was_linked:
+        cluster.stop(stage.third, durable=True)
+    stage.cut_off(publisher)
+    if not was_linked:
+        cluster.start(stage.third)
+    cluster.run(SETTLE_SECONDS)
+    subscriber = stage.subscribe(stage.third)
+    assert cluster.ask(publisher, "PUBLISH", "news", 1) == 0
+    cluster.kill(publisher, durable=True)
+    cluster.heal()
+    assert not subscriber.is_closed
+    if then == "restarts":
+        cluster.start(publisher)
+    else:
+        cluster.send(stage.primary, "HYPERCACHE.NODE", "REMOVE", publisher)
+    cluster.wait(lambda: subscriber.is_closed, 60.0)
+
+
+def test_a_publisher_whose_whole_run_was_unseen_disconnects_the_subscriber_at_its_next_start() -> None:
+    stage = Stage()
+    cluster, subscriber = stage.cluster, stage.subscribe(stage.third)
+    cluster.stop(stage.second, durable=True)
+    stage.cut_off(stage.second)
+    cluster.start(stage.second)
+    assert cluster.ask(stage.second, "PUBLISH", "news", 1) == 0
+    cluster.kill(stage.second, durable=True)
+    cluster.heal()
+    cluster.start(stage.second)
+    cluster.wait(lambda: subscriber.is_closed, SETTLE_SECONDS)
+
+
+def test_a_rolling_restart_disconnects_no_subscriber_of_a_restarted_node() -> None:
+    stage = Stage()
+    subscribers = []
+    for number in (stage.third, stage.second, stage.primary):
+        stage.cluster.stop(number, durable=True)
+        stage.cluster.start(number)
+        subscribers.append(stage.subscribe(number))
+        stage.cluster.run(SETTLE_SECONDS)
+    assert closed(*subscribers) == [False] * 3
 
 
 def test_a_publisher_that_dies_during_the_freeze_of_the_subscribers_node_disconnects_it() -> None:

@@ -23,8 +23,6 @@ WAIVED_CHANGES_SECONDS: Final = 0.1
 WAIVED_CHANGES_MAX_COUNT: Final = 1024
 # The channels that a member remembers having published on. Beyond this, it reports all channels to a member that was unlinked.
 PUBLISHED_CHANNELS_MAX_BYTES: Final = 48 * KIB
-# A member whose port is closed this soon after its link has broken is taken to have published nothing since.
-DIED_WITH_LINK_SECONDS: Final = 2.0
 # How long subscribers stay connected while a member is unlinked, and has not reported what they have missed.
 LOSS_REPORT_MAX_SECONDS: Final = 5.0
 # A CLIENT command fails if a member neither responds nor is marked down within this time; a silent proxy is marked down after about

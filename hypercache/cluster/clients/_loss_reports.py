@@ -26,6 +26,9 @@ if TYPE_CHECKING:
 LOSS: Final = 7
 """The kind of an Interest whose count is a `Loss`."""
 
+FIRST_LINK: Final = b"first"
+"""The name that comes with `Loss.END` if the sender's process has had no earlier link to the receiver."""
+
 _CHANNEL_OVERHEAD_BYTES: Final = 16
 
 
@@ -64,7 +67,7 @@ class LossReports:
         self._events: dict[Name, int] = {}  # the last epoch of each loss of keyspace events that an unlinked member may have
         self._links: dict[int, PeerLink] = {}
         self.new_links: dict[PeerLink, int] = {}
-        # By node: the first epoch of which it may lack messages. Without an entry, that is the first of all.
+        # By node: the first epoch of which it may lack messages. It has an entry from its first link on.
         self._since: dict[int, int] = {}
         self._lack_events: set[int] = set()  # the nodes that may lack keyspace events
         self._skipped: set[PeerLink] = set()  # the links whose peer may lack a message that it was not asked to confirm
@@ -112,11 +115,14 @@ class LossReports:
 
     # Links
 
-    def link_up(self, link: PeerLink) -> None:
-        """Report what the peer may have missed."""
+    def link_up(self, link: PeerLink) -> bytes:
+        """Report what the peer may have missed. Return the name for `Loss.END`."""
+        is_first = link.node_id not in self._since
+        self._since.setdefault(link.node_id, 0)
         self._links[link.node_id] = link
         self._report(link)
         self.new_links[link] = self._begin_epoch()
+        return FIRST_LINK if is_first else b""
 
     def on_end(self, link: PeerLink) -> None:
         """Handle `Loss.END`, which shows that the peer uses the link, and so gets the report."""

@@ -1,15 +1,16 @@
 """Disconnects the subscribers that may have missed a message. That is the only way to tell a Redis client.
 
-When the link to another member ends, what happens next decides:
+Only the process that has published can report what a subscriber has missed (`hypercache.cluster.clients._loss_reports`). So while
+a member has no link, what happens next decides:
 
-====================================  ==================================================================
-the member                            who is disconnected
-====================================  ==================================================================
-stops gracefully, or is removed       nobody
-has died with its link                the subscribers of keyspace events, if it was a primary
-links again                           those that it reports (`hypercache.cluster.clients._loss_reports`)
-restarts later, or stays unreachable  all, because it may have published meanwhile
-====================================  ==================================================================
+==========================================  ============================================================
+the member                                  who is disconnected
+==========================================  ============================================================
+has stopped gracefully, and starts again    nobody
+links again in time, as the same process    those that it reports
+stays unreachable                           all, and again when it returns or is removed
+restarts or is removed without its goodbye  all
+==========================================  ============================================================
 """
 
 import re
@@ -19,8 +20,8 @@ from weakref import WeakKeyDictionary
 import msgspec
 from twisted.logger import Logger
 
-from hypercache.cluster.clients._limits import DIED_WITH_LINK_SECONDS, LOSS_REPORT_MAX_SECONDS
-from hypercache.cluster.clients._loss_reports import Loss, reports_losses
+from hypercache.cluster.clients._limits import LOSS_REPORT_MAX_SECONDS
+from hypercache.cluster.clients._loss_reports import FIRST_LINK, Loss, reports_losses
 from hypercache.cluster.clients.barrier import serves_clients
 from hypercache.net.peers.shutdown import SHUTTING_DOWN
 from hypercache.resp.pubsub.channels import may_match_key_events
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime
 
     from hypercache.cluster.nodes.members import Member
+    from hypercache.cluster_state.state import ControlState
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.resp import ServerContext, Session
 
@@ -46,10 +48,12 @@ _ONE_DATABASE: Final = re.compile(rb"__key(?:space|event)@([^*?[\\]+?)__:")
 
 
 class _Gap(msgspec.Struct, eq=False):
-    """The time from the end of a member's link until its report."""
+    """The time in which a member has no link, until its report."""
 
-    link: PeerLink
-    may_have_died: bool  # whether a closed port or a restart still shows that the member has died with the link
+    boot: int  # the process that must report. If a later one appears, this one has ended unseen
+    may_have_published: bool  # False after a goodbye, until the member is known to run on
+    was_linked: bool = False  # whether that process has had a link, so that its report cannot be its first
+    is_overdue: bool = False  # if so, this node may have been cut off, and have missed whole lives of other members
 
 
 class SubscriberGuard:
@@ -58,7 +62,6 @@ class SubscriberGuard:
     Args:
         member_of: returns the member with an id; None if it was removed.
         is_primary: returns whether a node is a primary of a store.
-        is_responsive: returns whether a link has worked until now, so that its peer has not published without waiting for it.
     """
 
     def __init__(
@@ -68,13 +71,11 @@ class SubscriberGuard:
         *,
         member_of: Callable[[int], Member | None],
         is_primary: Callable[[int, str], bool],
-        is_responsive: Callable[[PeerLink], bool],
     ) -> None:
         self._server = server
         self._clock = clock
         self._member_of = member_of
         self._is_primary = is_primary
-        self._is_responsive = is_responsive
         self._gaps: dict[int, _Gap] = {}
         # Until a link's first report has ended, the clients that it concerns: those that have subscribed before the link began.
         self._earlier: WeakKeyDictionary[PeerLink, set[Session]] = WeakKeyDictionary()
@@ -87,18 +88,22 @@ class SubscriberGuard:
             return
         link.dropped.subscribe(self._on_dropped)
         gap = self._gaps.get(link.node_id)
-        if gap is not None and (link.boot != gap.link.boot or not reports_losses(link)):
-            del self._gaps[link.node_id]
-            if link.boot == gap.link.boot or not gap.may_have_died:
-                self.disconnect(Loss.ALL)
+        if gap is not None and (link.boot > gap.boot or gap.is_overdue or (gap.was_linked and not reports_losses(link))):
+            self._give_up(link.node_id)
+        elif not reports_losses(link):
+            self._gaps.pop(link.node_id, None)
         if reports_losses(link):
             self._earlier[link] = {each for sessions in self._server.channels.subscribers.values() for each in sessions}
 
     def link_down(self, link: PeerLink) -> None:
-        """Begin a gap, unless one of the two members stops or the peer is removed."""
+        """Begin a gap, unless this member stops or the peer is removed."""
         node, shutdown = link.node_id, link.shutdown
-        if not serves_clients(link) or shutdown.is_peer_stopping or link.ending == SHUTTING_DOWN:
+        if not serves_clients(link) or link.ending == SHUTTING_DOWN:
             return
+        if shutdown.is_peer_stopping:
+            self._gaps[node] = _Gap(link.boot + 1, may_have_published=False)
+            return
+        has_reported = link not in self._earlier
         if self._member_of(node) is None:
             link.when_lost().addCallback(self._on_removed, link)
             return
@@ -107,9 +112,9 @@ class SubscriberGuard:
             self.disconnect(Loss.ALL, among=self._earlier.pop(link, ()))
             if link.greeting is not None and link.greeting.node_type == NodeType.CACHE:
                 self._close(self._subscribers_of_events(lambda store: self._is_primary(node, store)))
-        if node not in self._gaps:
-            gap = self._gaps[node] = _Gap(link, self._is_responsive(link))
-            self._clock.callLater(DIED_WITH_LINK_SECONDS, self._check_death, gap)
+        if node not in self._gaps or not self._gaps[node].was_linked:
+            gap = self._gaps[node] = _Gap(link.boot, may_have_published=not shutdown.is_received, was_linked=has_reported)
+            self._clock.callLater(LOSS_REPORT_MAX_SECONDS, self._stop_waiting, node, gap)
 
     def link_moved(self, old: PeerLink, new: PeerLink) -> None:
         """Expect a report on the new link. The old one still delivers its messages."""
@@ -119,21 +124,30 @@ class SubscriberGuard:
         if not link.shutdown.is_received:
             self.disconnect(Loss.ALL)
 
-    def _check_death(self, gap: _Gap) -> None:
-        node = gap.link.node_id
-        if self._gaps.get(node) is not gap:
-            return
-        member = self._member_of(node)
-        if gap.may_have_died and (member is None or member.is_port_closed):
-            del self._gaps[node]
-        else:
-            gap.may_have_died = False
-            self._clock.callLater(LOSS_REPORT_MAX_SECONDS - DIED_WITH_LINK_SECONDS, self._stop_waiting, gap)
+    def state_changed(self, state: ControlState) -> None:
+        """Follow the members without a link: they join, restart and are removed."""
+        for node in [node for node in self._gaps if self._member_of(node) is None]:
+            if self._gaps.pop(node).may_have_published:
+                self.disconnect(Loss.ALL)
+        for node, committed in state.members.items():
+            member = self._member_of(node)
+            if member is None or member.link is not None or not member.extended or member.node_type == NodeType.STORAGE:
+                continue
+            if node in self._gaps and committed.boot > self._gaps[node].boot:
+                self._give_up(node)
+            gap = self._gaps.setdefault(node, _Gap(committed.boot, may_have_published=True))
+            if committed.boot == gap.boot and not gap.was_linked:
+                gap.may_have_published = True
 
-    def _stop_waiting(self, gap: _Gap) -> None:
-        if self._gaps.get(gap.link.node_id) is gap:
-            del self._gaps[gap.link.node_id]
+    def _stop_waiting(self, node: int, gap: _Gap) -> None:
+        if self._gaps.get(node) is gap:
+            gap.is_overdue = gap.may_have_published = True
             self.disconnect(Loss.ALL)
+
+    def _give_up(self, node: int) -> None:
+        """End a gap for which no report can come."""
+        del self._gaps[node]
+        self.disconnect(Loss.ALL)
 
     def _on_dropped(self, message_type: int) -> None:
         if message_type == Publish.TYPE:
@@ -144,8 +158,10 @@ class SubscriberGuard:
     def on_report(self, link: PeerLink, loss: int, channel: bytes) -> None:
         """Handle one entry of a member's report."""
         if loss == Loss.END:
-            self._earlier.pop(link, None)
-            self._gaps.pop(link.node_id, None)
+            earlier, gap = self._earlier.pop(link, None), self._gaps.pop(link.node_id, None)
+            if gap is not None and gap.was_linked and channel == FIRST_LINK:
+                # It has restarted without its data directory, and repeats its boot number.
+                self.disconnect(Loss.ALL, among=earlier)
         else:
             self.disconnect(loss, channel, among=self._earlier.get(link))
 

@@ -106,10 +106,6 @@ class ClusterBarrier:
         """Return whether this member may have lost its links unnoticed."""
         return self._is_held()
 
-    def is_responsive(self, link: PeerLink) -> bool:
-        """Return whether a link is not silent, and this member has not stalled."""
-        return link.silence(self._clock.seconds()) <= self._silence_max and not self._is_held()
-
     def hold_while(self, is_held: Callable[[], bool], changed: Listeners[...]) -> None:
         """Neither start nor end a round while this member may have lost its links unnoticed. ``changed`` reports when that ends."""
         self._is_held = is_held

@@ -126,8 +126,8 @@ class ClusterPubSub:
         self._interests[link] = {}
         counts = list(self._channels.counts().items())
         if reports_losses(link):
-            self.losses.link_up(link)
-            counts.append(((LOSS, b""), Loss.END))
+            end_name = self.losses.link_up(link)
+            counts.append(((LOSS, end_name), Loss.END))
         send_interests([link], counts)
         self._recipients_changed()
 

@@ -103,6 +103,7 @@ class Membership:
         self.found_member: Listeners[[]] = Listeners()  # called if the cluster that this node would found exists already
         self.greeted: Listeners[[PeerLink, Hello | HelloReply]] = Listeners()  # called with each authenticated Hello
         self.port_closed: Listeners[[]] = Listeners()  # called when `Member.is_port_closed` has become true
+        self.state_applied: Listeners[[ControlState]] = Listeners()  # called when the members follow a new cluster state
         self.roster = 0  # sent in Hello while this node has no cluster (`hypercache.cluster.nodes.bootstrap`)
         self.authority: MembershipAuthority | None = None  # decides membership; None without consensus
         self.has_met_peer = False  # whether another node has completed a handshake since the start
@@ -370,6 +371,7 @@ class Membership:
             if members.keys() - {self.identity.node_id}:
                 self._remember_members()
             self._announce_ring(state)
+        self.state_applied(state)
 
     def _at_site(self, address: str) -> str:
         """Return a committed address if this node may dial it, and otherwise an empty one."""

@@ -22,6 +22,7 @@ from hypercache.cluster.nodes.members import CAPABILITIES, NodeFacts
 from hypercache.cluster.nodes.membership import Membership
 from hypercache.framework._host import PluginHost, has_program
 from hypercache.limits import CREDENTIALS_CHECK_SECONDS
+from hypercache.listeners import Listeners
 from hypercache.net.addresses import ANYWHERE, advertised_address, format_address
 from hypercache.net.auth.gate import Gate
 from hypercache.net.auth.hmac import SharedKeyProvider
@@ -55,6 +56,7 @@ if TYPE_CHECKING:
     from hypercache.changes.apply import Applier
     from hypercache.cluster.control.observer import ClusterObserver
     from hypercache.cluster.nodes.members import LinkWatcher, Member
+    from hypercache.cluster_state.state import ControlState
     from hypercache.config import Settings
     from hypercache.net.auth.handshake import CertificateIdentity
     from hypercache.net.peers.protocol import PeerLink
@@ -155,6 +157,7 @@ class ClusterPort:
         self.plugin_host = PluginHost(plugins.classes, self.peers, self._services, is_strict=settings.plugins.strict)
         self.port_factory = self.peers if self._tls is None else self._tls.server(self.peers)  # the factory to listen with
         self.membership: Membership | None = None  # None until `join`
+        self.state_applied: Listeners[[ControlState]] = Listeners()  # as in `Membership`
         self._heartbeats: Heartbeats | None = None
         self._may_relay = settings.cluster.relay and control is not None and node_type == NodeType.CACHE
         self._relays: Relays | None = None
@@ -183,6 +186,7 @@ class ClusterPort:
         self._start_site(facts)
         self.peers.terms = self.membership = membership = self._make_membership(facts, () if bootstraps else cluster.join, dialer)
         self._links.joined(membership)
+        membership.state_applied.subscribe(self.state_applied)
         self._add_member_handlers(membership)
         if self._may_relay:
             self._relays = Relays(membership, self.port_factory, clock=self._reactor, rng=self._rng, heartbeat=cluster.heartbeat)

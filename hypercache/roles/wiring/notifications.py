@@ -45,7 +45,7 @@ def connect_notifications(
         on_flushed_store=trackers.flushed,
         deliveries=deliveries,
     )
-    guard = _guard_subscribers(server, cluster_port, barrier, ring, clock, pubsub)
+    guard = _guard_subscribers(server, cluster_port, ring, clock, pubsub)
 
     def update_tracked() -> None:
         channels.set_tracked(here=bool(trackers), elsewhere=bool(deliveries.tracking_links))
@@ -75,7 +75,6 @@ def connect_notifications(
 def _guard_subscribers(
     server: ServerContext,
     cluster_port: ClusterPort,
-    barrier: ClusterBarrier,
     ring: RingView,
     clock: IReactorTime,
     pubsub: ClusterPubSub,
@@ -90,9 +89,8 @@ def _guard_subscribers(
 
     pubsub.losses.served_stores = lambda: served_in(ring.view)
     ring.changed.subscribe(lambda before, _: pubsub.losses.record_served(served_in(before)))
-    guard = SubscriberGuard(
-        server, clock, member_of=cluster_port.member, is_primary=is_primary, is_responsive=barrier.is_responsive
-    )
+    guard = SubscriberGuard(server, clock, member_of=cluster_port.member, is_primary=is_primary)
+    cluster_port.state_applied.subscribe(guard.state_changed)
     pubsub.loss_reported.subscribe(guard.on_report)
     pubsub.events_dropped.subscribe(guard.disconnect)
     return guard
