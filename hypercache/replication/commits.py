@@ -126,6 +126,11 @@ class Committer:
         """Call ``done`` with True once the changes so far are committed, in the stores of any level."""
         self.commits.hold(self.commits.next_position(), done)
 
+    def mark_written(self, table: _compiled.Table) -> None:
+        """Count a ``quorum`` store as written, and make its replicas acknowledge the next position even if nothing changes."""
+        self.commits.note_keys(table, ())
+        self._require(self.lessors)
+
     def drop(self, node_id: int, reason: str) -> None:
         """Take a member out of sync, even if slots are then not served until it has caught up."""
         if node_id not in self._dropped:

@@ -1,13 +1,12 @@
 """The writes that may be sent again if a failover has lost them: those with no effect that a failover would not discard.
 
 Flushes, MOVE, SWAPDB, MIGRATE, a COPY or transaction that reaches another store, and the asynchronous commands of plug-ins have
-such effects. A script counts as having them if its source contains ``publish`` or ``'select'``, or if an argument is the name of
-such a command.
+such effects. A script may publish, so it is sent again only in a ``quorum`` store. There its messages wait until the replicas know
+that it has begun (`hypercache.resp.pubsub.commands`).
 
 If the failover has kept such writes, they get their original replies instead.
 """
 
-import re
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Final
 
@@ -30,12 +29,6 @@ if TYPE_CHECKING:
     from hypercache.resp.contracts import StoreLike
     from hypercache.resp.session import Session
     from hypercache.resp.table import Command
-
-_LEAVES_STORE: Final = re.compile(rb"""publish|['"]select['"]""", re.IGNORECASE)
-"""Matches the source of a script that may publish a message or write to another store."""
-
-_COMMAND_NAMES: Final = frozenset((b"publish", b"spublish", b"select"))
-_NAME_MAX_BYTES: Final = max(map(len, _COMMAND_NAMES))
 
 _split_replies: Final = lru_cache(maxsize=32)(split_all_replies)
 """The clients that have shared a request resend their commands separately."""
@@ -73,7 +66,7 @@ def pick_replies(data: bytes, indexes: Sequence[int]) -> list[bytes]:
 
 def are_repeatable(server: ServerContext, store: StoreLike, requests: Iterable[list[bytes]]) -> bool:
     """Return whether commands affect only the keys of a store that never combines two versions. A proxy cannot know that."""
-    return not store.has_vectors and all(_stays_in_store(server, unwrap_request(each)) for each in requests)
+    return not store.has_vectors and all(_stays_in_store(server, store, unwrap_request(each)) for each in requests)
 
 
 def may_allocate_much(entry: Command) -> bool:
@@ -96,7 +89,7 @@ def may_have_killed(server: ServerContext, store: StoreLike, request: list[bytes
     return allocates is not None and allocates.estimate(store, request) > REPEATED_MEMORY_MAX_BYTES
 
 
-def _stays_in_store(server: ServerContext, request: list[bytes]) -> bool:
+def _stays_in_store(server: ServerContext, store: StoreLike, request: list[bytes]) -> bool:
     entry = server.table.resolve(request)
     if (
         entry is None
@@ -109,23 +102,9 @@ def _stays_in_store(server: ServerContext, request: list[bytes]) -> bool:
     ):
         return False
     if IS_BATCH in entry.traits:
-        return all(_stays_in_store(server, unwrap_request(each)) for each in parse_batch(request)[1])
+        return all(_stays_in_store(server, store, unwrap_request(each)) for each in parse_batch(request)[1])
     if "readonly" in entry.flags:
         return True
-    if not entry.runs_script:
-        return not entry.may_publish and not (entry.databases and entry.databases(request))
-    source = _source_of(server, entry, request[1])
-    names_command = any(len(each) <= _NAME_MAX_BYTES and each.lower() in _COMMAND_NAMES for each in request[3:])
-    return source is not None and not names_command and not _LEAVES_STORE.search(source)
-
-
-def _source_of(server: ServerContext, entry: Command, script: bytes) -> bytes | None:
-    """Return the source of a script or of a function's library; None if this node does not have it."""
-    if entry.name.startswith("evalsha"):
-        found = server.scripting.scripts.get(script)
-        return None if found is None else found.text
-    if not entry.name.startswith("fcall"):
-        return script
-    libraries, name = server.cluster.libraries, script.decode(errors="replace").lower()
-    known = () if libraries is None else libraries.all().values()
-    return next((each.code for each in known if any(function.name.lower() == name for function in each.functions)), None)
+    if entry.runs_script:
+        return store.table.awaits_commit
+    return not entry.may_publish and not (entry.databases and entry.databases(request))

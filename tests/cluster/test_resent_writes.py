@@ -195,12 +195,70 @@ def test_write_that_waits_in_a_replaced_primary_does_not_run_when_its_slots_retu
     assert scene.final_values() == {b"2"}
 
 
-@pytest.mark.parametrize(
-    "script", [("redis.call('PUBLISH', 'news', 1) " + INCREMENT,), ("redis.call(ARGV[1], 'news', 1) " + INCREMENT, "publish")]
-)
-def test_script_that_may_have_published_is_not_run_again(script: tuple[str, ...]) -> None:
+ANNOUNCE = "redis.call('pub' .. 'lish', 'news', 1) "
+
+
+@pytest.mark.parametrize("entry", ["successor", "third"])
+@pytest.mark.parametrize("sharding", ["on", "off"])
+@pytest.mark.parametrize("script", [ANNOUNCE + "return 2", ANNOUNCE + INCREMENT], ids=["only", "before a write"])
+def test_lost_script_publishes_once(script: str, sharding: str, entry: str) -> None:
+    scene = Scene(sharding=sharding)
+    cluster, proxy = scene.cluster, scene.cluster.add_proxy()
+    subscriber, client = cluster.client(proxy), cluster.client(getattr(scene, entry))
+    subscriber.ask("SUBSCRIBE", "news")
+    # The lease is valid, so no renewal holds the message.
+    assert client.ask("GET", scene.key) == b"1"
+    scene.cut_off(scene.successor, scene.third)
+    client.send("EVAL", script, 1, scene.key)
+    cluster.run(0.05)
+    assert subscriber.replies == []
+    cluster.kill(scene.primary)
+    cluster.heal()
+    assert scene.replies(client) == [2]
+    cluster.run(0.5)
+    assert subscriber.replies == [[b"message", b"news", b"1"]]
+
+
+def test_script_that_has_only_published_gets_its_original_reply() -> None:
     scene = Scene(sharding="off")
-    scene.assert_unknown(lose_writes(scene, scene.third, ("EVAL", script[0], 1, scene.key, *script[1:])))
+    cluster, proxy = scene.cluster, scene.cluster.add_proxy()
+    subscriber, client = cluster.client(scene.third), cluster.client(proxy)
+    subscriber.ask("SUBSCRIBE", "news")
+    scene.cut_off(proxy)
+    client.send("EVAL", ANNOUNCE + "return 2", 1, scene.key)
+    cluster.wait(lambda: subscriber.replies)
+    cluster.kill(scene.primary)
+    cluster.heal()
+    assert scene.replies(client) == [2]
+    assert subscriber.replies == [[b"message", b"news", b"1"]]
+
+
+def test_subscribers_are_disconnected_if_the_message_of_a_forwarded_script_is_dropped() -> None:
+    scene = Scene(sharding="off")
+    cluster = scene.cluster
+    subscribers = [cluster.client(each) for each in (scene.primary, scene.third)]
+    for each in subscribers:
+        each.ask("SUBSCRIBE", "news")
+    cluster.pause(scene.successor)
+    cluster.send(scene.third, "EVAL", ANNOUNCE + INCREMENT, 1, scene.key)
+    cluster.run(0.05)
+    cluster.node(scene.primary).sharding.replication.committer.discard()
+    cluster.wait(lambda: all(each.is_closed for each in subscribers), 1.0)
+
+
+def test_lost_script_of_an_async_store_is_not_run_again() -> None:
+    scene = Scene(sharding="off")
+    assert scene.cluster.ask(scene.primary, "HYPERCACHE.STORE", "SET", "default", "LEVEL", "async") == b"OK"
+    scene.assert_unknown(lose_writes(scene, scene.third, ("EVAL", ANNOUNCE + INCREMENT, 1, scene.key)))
+
+
+def test_lost_script_that_selects_another_database_runs_once() -> None:
+    scene = Scene("cluster.sharding=off", sharding="off")
+    script = "redis.call('incr', KEYS[1]) redis.call('select', 1) " + INCREMENT
+    client = lose_writes(scene, scene.third, ("EVAL", script, 1, scene.key))
+    assert scene.replies(client).pop() == 1
+    assert scene.final_values() == {b"2"}
+    assert (client.ask("SELECT", 1), client.ask("GET", scene.key)) == (b"OK", b"1")
 
 
 def test_write_of_an_aborted_connection_is_not_run_again() -> None:

@@ -107,7 +107,7 @@ class LossReports:
         self._events.update({(Loss.EVENTS, name.encode()): self._epoch for name in stores})
 
     def report_to_all(self, loss: Loss) -> None:
-        """Report a loss of keyspace events. The report is repeated on the next link, because the current one may be dead."""
+        """Report a loss that concerns all members. The report is repeated on the next link, because the current one may be dead."""
         self._events[loss, b""] = self._epoch
         for link in self._links.values():
             self._skipped.add(link)

@@ -8,6 +8,7 @@ it, unless they have waived that (`hypercache.cluster.clients.waivers`). A publi
 (`hypercache.cluster.clients._subscriber_guard`).
 """
 
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from hypercache.cluster._limits import SMALL_MESSAGE_BYTES
@@ -66,7 +67,7 @@ class ClusterPubSub:
 
     Attributes:
         loss_reported: called with a link, a `Loss` and a channel for each entry of another member's report.
-        events_dropped: called with a `Loss`, between commands, if this node has dropped keyspace events.
+        events_dropped: called with a `Loss`, between commands, if this node has dropped keyspace events or messages.
     """
 
     def __init__(
@@ -107,10 +108,11 @@ class ClusterPubSub:
         self.losses = LossReports(channels, self._send_losses)
         # By new link, the link that it has replaced. Its subscriptions count until those of the new one have arrived.
         self._replaced: dict[PeerLink, PeerLink] = {}
-        self._has_dropped_events = False
+        self._dropped: set[Loss] = set()  # not reported yet
         self.loss_reported: Listeners[[PeerLink, int, bytes]] = Listeners()
         self.events_dropped: Listeners[[Loss]] = Listeners()
-        channels.held.events_dropped.subscribe(self._on_events_dropped)
+        channels.held.events_dropped.subscribe(partial(self._on_dropped, Loss.EVENTS))
+        channels.held.messages_dropped.subscribe(partial(self._on_dropped, Loss.ALL))
         channels.remote, channels.may_have_remote_subscribers = self, False
 
     def handlers(self) -> list[object]:
@@ -232,15 +234,15 @@ class ClusterPubSub:
         write_gathered(link)
         send_interests([link], [((LOSS, channel), loss) for loss, channel in losses])
 
-    def _on_events_dropped(self) -> None:
-        if not self._has_dropped_events:
-            self._has_dropped_events = True
-            self._clock.callLater(0, self._report_dropped)
+    def _on_dropped(self, loss: Loss) -> None:
+        if loss not in self._dropped:
+            self._dropped.add(loss)
+            self._clock.callLater(0, self._report_dropped, loss)
 
-    def _report_dropped(self) -> None:
-        self._has_dropped_events = False
-        self.losses.report_to_all(Loss.EVENTS)
-        self.events_dropped(Loss.EVENTS)
+    def _report_dropped(self, loss: Loss) -> None:
+        self._dropped.remove(loss)
+        self.losses.report_to_all(loss)
+        self.events_dropped(loss)
 
     # Waivers
 

@@ -179,7 +179,13 @@ def _publish(session: Session, kind: int, channel: bytes, message: bytes) -> int
     run = session.server.scripting.running if session.scripted else None
     channels, dependencies = session.server.channels, (session if run is None else run.caller).dependencies
     commits, position = dependencies.commits, dependencies.write_position
-    if session.scripted and session.store.table.commits is not None:
+    may_be_resent = run is not None and run.caller.forwarded and run.caller.store.table.awaits_commit
+    if run is not None and may_be_resent:
+        # The next primary runs a script again only if it has no unit from after its start. So the message waits for such a unit.
+        channels.held.mark_written(run.caller.store.table)
+        run.depend_on(run.caller.store)
+        commits, position = dependencies.commits, dependencies.write_position
+    elif session.scripted and session.store.table.commits is not None:
         # A script's message may also reflect what it has read.
         commits = session.store.table.commits
         position = commits.written_in_all()
@@ -188,7 +194,7 @@ def _publish(session: Session, kind: int, channel: bytes, message: bytes) -> int
         return channels.publish(kind, channel, message)
     if channels.held.is_full:
         raise CommandError("OOM too many messages are waiting for the commit of earlier writes")
-    channels.held.add(commits, position, kind, channel, message)
+    channels.held.add(commits, position, kind, channel, message, may_be_resent=may_be_resent)
     if dependencies.write_position:
         dependencies.add_message()
     return channels.receivers(kind, channel)

@@ -1,7 +1,8 @@
 """Keyspace events and published messages that wait for the commit of the writes that they follow.
 
 They wait at most ``cluster.forward_timeout``. If the writes are given up, so are the messages. The publisher of such a
-message gets an error. A write that is given up may survive, so its events count as lost.
+message gets an error. A write that is given up may survive, so its events count as lost. So do the messages of a forwarded
+script, whose client may get the original reply from the next primary.
 """
 
 from functools import partial
@@ -16,7 +17,7 @@ from hypercache.resp._limits import HELD_EVENTS_MAX_BYTES, HELD_MESSAGES_MAX_BYT
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from hypercache.core._compiled import Commits
+    from hypercache.core._compiled import Commits, Table
     from hypercache.resp.pubsub.channels import Channels
 
 KEY_EVENT_PREFIXES: Final = (b"__keyspace@", b"__keyevent@")
@@ -33,6 +34,7 @@ class _Batch(msgspec.Struct, eq=False):
     messages: list[tuple[int, bytes, bytes]] = []
     size: int = 0  # the memory of its messages, in bytes
     sent_count: int = 0  # `Channels.sent_count` after its last message for another node
+    may_be_resent: bool = False  # whether a message is that of a forwarded script
 
     @property
     def is_given_up(self) -> bool:
@@ -44,15 +46,18 @@ class HeldMessages:
 
     Attributes:
         memory: lowers the limits if the process has little free memory.
+        mark_written: `hypercache.replication.commits.Committer.mark_written`, on a node that has replicas.
     """
 
     def __init__(self, channels: Channels) -> None:
         self.memory = MemoryShare()
+        self.mark_written: Callable[[Table], None] = lambda table: None
         self._channels = channels
         self._batches: list[_Batch] = []
         self._size = 0
-        # Called when keyspace events are dropped. A command may be running.
+        # Called when keyspace events are dropped, and when the messages of forwarded scripts are. A command may be running.
         self.events_dropped: Listeners[[]] = Listeners()
+        self.messages_dropped: Listeners[[]] = Listeners()
 
     @property
     def is_full(self) -> bool:
@@ -68,7 +73,9 @@ class HeldMessages:
         """Return whether a message after a position must wait. It must not overtake those that are about to be released."""
         return position > commits.committed or any(each.position <= commits.committed for each in self._batches)
 
-    def add(self, commits: Commits, position: int, kind: int, channel: bytes, message: bytes) -> None:
+    def add(
+        self, commits: Commits, position: int, kind: int, channel: bytes, message: bytes, *, may_be_resent: bool = False
+    ) -> None:
         """Publish a message on all nodes once a position is committed. Drop it at `HELD_EVENTS_MAX_BYTES`, or without memory."""
         if self._size >= HELD_EVENTS_MAX_BYTES or (self.memory.is_exhausted and self._size >= 2 * self.memory.buffer_bytes):
             self.events_dropped()
@@ -80,6 +87,7 @@ class HeldMessages:
         batches[-1].messages.append((kind, channel, message))
         size = _MESSAGE_OVERHEAD_BYTES + len(channel) + len(message)
         batches[-1].size += size
+        batches[-1].may_be_resent |= may_be_resent
         self._size += size
         if channels.may_have_remote_subscribers and channels.remote.has_subscribers(kind, channel):
             # The reply to the command then waits for the delivery.
@@ -105,5 +113,7 @@ class HeldMessages:
         if is_committed:
             for each in batch.messages:
                 self._channels.publish(*each)
+        elif batch.may_be_resent:
+            self.messages_dropped()
         elif any(channel.startswith(KEY_EVENT_PREFIXES) for _, channel, _ in batch.messages):
             self.events_dropped()

@@ -147,6 +147,7 @@ class RoutingWiring:
         self.replica_acks = self._make_replica_acks()
         server.cluster.copies = WaitService(server, self.replica_acks, self._reactor)
         server.cluster.position = self._sharding.replication.replicator.position
+        server.channels.held.mark_written = self._sharding.replication.committer.mark_written
         server.scheduler.send_changes = self._send_before_script
         server.choose_engine()
         self._follow_ownership()
