@@ -136,9 +136,9 @@ def test_the_free_memory_limits_the_messages_before_the_events() -> None:
 
 
 FROM_OTHER_STORES = {
-    "selects": [("EVAL", f"redis.call('SELECT', 0) redis.call('SET', 'k', 1) redis.call('SELECT', 'b') {ANNOUNCE}", 0)],
+    "selects": [("EVAL", f"redis.call('SELECT', 0) redis.call('SET', 'k', 1) redis.call('SELECT', 'OWN') {ANNOUNCE}", 0)],
     "copies": [("EVAL", f"redis.call('SET', 'k', 1) redis.call('COPY', 'k', 'k', 'DB', 0) {ANNOUNCE}", 0)],
-    "follows a write": [("SELECT", 0), SET, ("SELECT", "b"), ("EVAL", ANNOUNCE, 0)],
+    "follows a write": [("SELECT", 0), SET, ("SELECT", "OWN"), ("EVAL", ANNOUNCE, 0)],
 }
 
 
@@ -148,7 +148,8 @@ def test_a_script_in_a_store_without_replicas_publishes_at_the_commit(kind: str)
     trio.cluster.resume(trio.slow)
     client = trio.client_without_replicas(trio.primary)
     trio.withhold_acks()
-    client.send_all(*FROM_OTHER_STORES[kind])
+    name = next(each for each in trio.cluster.state.stores if len(each) == 1)
+    client.send_all(*([str(word).replace("OWN", name) for word in command] for command in FROM_OTHER_STORES[kind]))
     assert trio.messages() == []
     assert trio.after_acks() == [b"hello"]
 
