@@ -10,13 +10,12 @@ class MemoryShare:
     Attributes:
         space_bytes: the `room` of the empty process.
         buffer_bytes: what one buffer may hold. It follows the free memory, so the buffers together cannot exceed that.
-        frame_bytes: forwarded commands and changes above this size are fragmented, so that their receiver can refuse them.
         is_exhausted: whether the last check has found no `room`.
         purging: called when caches must return their memory.
     """
 
     def __init__(self) -> None:
-        self.space_bytes = self.buffer_bytes = self.frame_bytes = UNLIMITED_BYTES
+        self.space_bytes = self.buffer_bytes = UNLIMITED_BYTES
         self.is_exhausted = False
         self.purging: Listeners[[]] = Listeners()
 

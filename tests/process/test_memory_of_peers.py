@@ -121,3 +121,20 @@ def test_concurrent_large_writes_without_maxmemory(tmp_path: Path) -> None:
                 assert keys
                 assert [client.strlen(key) for key in keys] == [len(value)] * len(keys)
                 client.flushall()
+
+
+@pytest.mark.parametrize("small_number", [1, 3], ids=["primary", "replica"])
+def test_large_writes_from_nodes_with_higher_limits(tmp_path: Path, small_number: int) -> None:
+    def fill(number: int) -> None:
+        with others[number % 2].client() as client, suppress(redis.ResponseError):
+            for step in range(2):
+                client.set(f"{number}:{step}", value)
+
+    with ProcessCluster(tmp_path, sharded=False) as cluster, ThreadPoolExecutor(16) as threads:
+        nodes = [cluster.add(f"memory.limit={LIMIT_MIB if number == small_number else 8192}mb") for number in (1, 2, 3)]
+        cluster.wait(lambda: len(nodes[0].page("/status")["voters"]) == 3)
+        small, value = cluster.node(small_number), random.Random(0).randbytes(15 * MIB)
+        others = [each for each in nodes if each is not small]
+        list(threads.map(fill, range(16)))
+        print("peak resident MiB:", peak_mib(small))
+        assert LIMIT_MIB // 2 < peak_mib(small) < LIMIT_MIB

@@ -10,6 +10,8 @@ REQUEST_RETRY_MAX_SECONDS: Final = 2.0
 STREAM_TURN_BYTES: Final = 64 * KIB
 # Above this size, a message is fragmented even if it fits into a frame.
 TRANSFER_MIN_BYTES: Final = 16 * MIB
+# The same for forwarded commands and changes, so that a receiver can refuse them. Its memory limit may be low, or fall at any time.
+WRITE_TRANSFER_MIN_BYTES: Final = 2 * MIB
 # The text of a HandlerError is cut to this length, which fits into the smallest frame.
 HANDLER_ERROR_MAX_BYTES: Final = 900
 

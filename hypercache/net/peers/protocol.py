@@ -23,7 +23,7 @@ from hypercache.net.addresses import RelayedAddress
 from hypercache.net.auth.gate import Access
 from hypercache.net.layers.pipeline import LayerPipeline
 from hypercache.net.peers._declarations import PeerDeclarations
-from hypercache.net.peers._limits import LINK_LINGER_SECONDS, RENEWAL_SECONDS, TRANSFER_MIN_BYTES
+from hypercache.net.peers._limits import LINK_LINGER_SECONDS, RENEWAL_SECONDS, TRANSFER_MIN_BYTES, WRITE_TRANSFER_MIN_BYTES
 from hypercache.net.peers._reply_keeper import ReplyKeeper
 from hypercache.net.peers.dispatcher import Dispatcher
 from hypercache.net.peers.fast_path import FastPath
@@ -261,7 +261,7 @@ class PeerLink(SendingLink):
         max_payload = max_frame - SIGNATURE_BYTES if keys is not None else max_frame
         if capabilities & Capability.MULTIPLEXING:
             # Larger messages are fragmented to avoid head-of-line blocking.
-            self.longest = _fragment_thresholds(min(max_payload, TRANSFER_MIN_BYTES), self.factory.memory.frame_bytes)
+            self.longest = _fragment_thresholds(min(max_payload, TRANSFER_MIN_BYTES))
         else:
             self.longest = length_limits(max_payload)
         self.outgoing.lanes, self.outgoing.streams = self.lanes, self.streams
@@ -661,10 +661,10 @@ class PeerLink(SendingLink):
             self.negotiation.expired()
 
 
-def _fragment_thresholds(frame_bytes: int, write_bytes: int) -> tuple[int, ...]:
+def _fragment_thresholds(frame_bytes: int) -> tuple[int, ...]:
     """Return the largest payload of each type that is not fragmented. Writes have a limit of their own."""
     longest = list(length_limits(frame_bytes))
-    longest[Command.TYPE] = longest[ReplicateData.TYPE] = min(frame_bytes, write_bytes)
+    longest[Command.TYPE] = longest[ReplicateData.TYPE] = min(frame_bytes, WRITE_TRANSFER_MIN_BYTES)
     return tuple(longest)
 
 

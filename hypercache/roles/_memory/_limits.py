@@ -17,9 +17,6 @@ MARGIN_MAX_SHARE: Final = 6
 BUFFER_ROOM_SHARE: Final = 2
 BUFFER_MARGIN_SHARE: Final = 8
 BUFFER_MIN_BYTES: Final = MIB
-# Forwarded commands and changes above 1/N of a margin are fragmented.
-FRAME_MARGIN_SHARE: Final = 12
-FRAME_MIN_BYTES: Final = 2 * MIB
 # Messages of plug-ins that are encoded between two measurements, and how many copies of the next one must fit below the ceiling.
 MESSAGES_UNCHECKED_BYTES: Final = MIB
 MESSAGE_COPIES_COUNT: Final = 4

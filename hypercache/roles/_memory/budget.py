@@ -14,8 +14,6 @@ from hypercache.roles._memory._limits import (
     CHECK_MIN_SECONDS,
     DEFRAG_CRITICAL_SECONDS,
     DEFRAG_URGENT_SECONDS,
-    FRAME_MARGIN_SHARE,
-    FRAME_MIN_BYTES,
     GROWTH_BYTES_PER_SECOND,
     KEY_LIMIT_MIN_BYTES,
     MEASURING_GROWTH_MIN_BYTES,
@@ -117,7 +115,6 @@ class MemoryBudget(MemoryShare):
         self.levels = levels = levels_for(limit or UNLIMITED_BYTES, self.empty_bytes)
         self._key_limit = KeyLimit(levels)
         self.space_bytes = levels.paused - self.empty_bytes
-        self.frame_bytes = max(levels.margin // FRAME_MARGIN_SHARE, FRAME_MIN_BYTES)
 
     def check(self) -> None:
         """Measure the process, and bring it back within its limits."""

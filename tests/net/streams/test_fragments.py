@@ -9,7 +9,7 @@ from twisted.python.failure import Failure
 
 from hypercache.errors import BusyError, DeadlineError, LinkLostError, MessageTooLargeError
 from hypercache.limits import MIB
-from hypercache.net.peers._limits import TRANSFER_MIN_BYTES
+from hypercache.net.peers._limits import TRANSFER_MIN_BYTES, WRITE_TRANSFER_MIN_BYTES
 from hypercache.net.streams._limits import TRANSFERS_MAX_COUNT
 from hypercache.net.streams.fragments import ReassemblyBudget
 from hypercache.wire import Capability, ErrorCode, Extension, More, Status
@@ -222,7 +222,8 @@ def test_large_messages_are_fragmented_regardless_of_the_frame_limit() -> None:
     factory = peer_factory(clock=Clock())
     link, _ = linked(factory)
     link.establish(Capability(0x78), None, 64 * MIB)
-    assert link.longest[ReplicateData.TYPE] == TRANSFER_MIN_BYTES
+    assert link.longest[CommandReply.TYPE] == TRANSFER_MIN_BYTES
+    assert link.longest[Command.TYPE] == link.longest[ReplicateData.TYPE] == WRITE_TRANSFER_MIN_BYTES
     link, _ = linked(factory)
     link.establish(Capability(0x78) & ~Capability.MULTIPLEXING, None, 64 * MIB)
     assert link.longest[ReplicateData.TYPE] == 64 * MIB
