@@ -237,7 +237,7 @@ def share_flush_served(session: Session, args: list[bytes]) -> bytes:
 
 
 def _flush_served(session: Session, stamp: int) -> bool:
-    """Flush the unsharded stores that this node serves. Return False if it has keys of another that its primary has yet to flush."""
+    """Flush the unsharded stores that this node serves. Return False if it has keys that another primary has yet to flush."""
     router, is_done = session.server.router, True
     for store in stores_to_flush(session, b"all"):
         if router is None or not router.is_unsharded(store) or store.floor >= stamp:
