@@ -78,8 +78,14 @@ def content_end(data: bytes) -> int:
 
 
 def is_batch_end(data: bytes) -> bool:
-    """Return whether the data starts like a batch end marker, even a damaged one."""
-    return data.startswith(_BATCH_END_HEAD)
+    """Return whether the data starts like a batch end marker, even one whose head or whose payload is damaged."""
+    checksum, payload = data[len(_BATCH_END_HEAD) : HEADER_BYTES], data[HEADER_BYTES:BATCH_END_BYTES]
+    return data.startswith(_BATCH_END_HEAD) or (len(data) >= BATCH_END_BYTES and crc32(payload) == int.from_bytes(checksum, "big"))
+
+
+def has_batch_end(data: bytes, pos: int) -> bool:
+    """Return whether a batch ends after a position. Behind a torn record, that takes a power loss."""
+    return bool(_durable_ends(data, pos))
 
 
 def _batch_ends(data: bytes, begin: int, pos: int) -> list[tuple[int, int]]:

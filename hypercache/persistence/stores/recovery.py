@@ -41,7 +41,7 @@ from hypercache.persistence.stores.records import (
     standings_in,
 )
 from hypercache.persistence.stores.segments import ALWAYS, PART_NAME, snapshot_name, snapshot_numbers
-from hypercache.persistence.torn_tail import content_end, is_batch_end, is_unsynced
+from hypercache.persistence.torn_tail import content_end, has_batch_end, is_batch_end, is_unsynced
 from hypercache.slots import SLOTS
 from hypercache.store._relocation import Move, Swap
 from hypercache.values._decoded_ahead import DecodedAhead, is_collection, is_slow_to_decode
@@ -162,6 +162,7 @@ class StoreRecovery:
         self.standings = b""  # the last standings (`Batch.standings`)
         self.large_keys: dict[str, set[bytes]] = {}  # by store, the keys that have had a large collection
         self.cut_bytes = 0  # size of the torn tail of the last segment
+        self.cuts_whole_batch = False  # whether that tail has the end of a batch, which may have been acknowledged
 
     def steps(self) -> Iterator[None]:
         """Run the recovery. The caller may pause at each yield."""
@@ -363,6 +364,7 @@ class StoreRecovery:
         tail = self._disk.read(name, start, max(0, end - start) + 2 * SECTOR_BYTES)
         if bad_record.checksum_ok or not is_unsynced(tail, start, bad_record.offset - start, KINDS):
             raise self._damaged(name, bad_record.offset, bad_record.reason)
+        self.cuts_whole_batch |= has_batch_end(tail, bad_record.offset - start)
         return end
 
     def _content_end(self, name: str, begin: int) -> int:

@@ -33,6 +33,7 @@ class _Stored(msgspec.Struct, frozen=True):
     last: int
     has_files: bool  # whether the manifest listed any
     machine_boot: str = ""  # the files may lack the last changes after any other start of the machine; empty if they are synced
+    written_in: str = ""  # the start of the machine in which the last boot ran, even if they are synced
 
 
 class SavedBoots:
@@ -49,6 +50,7 @@ class SavedBoots:
         self._machine_boot = machine_boot or _UNKNOWN_MACHINE_BOOT
         self._recorded = (False, True)  # the arguments of the last `update` that has succeeded
         self.first = boot  # the first boot whose data this one has
+        self.is_same_machine_boot = False  # whether it is certain that no power loss has followed the previous boot
         with suppress(OSError, msgspec.DecodeError, UnicodeDecodeError):
             if FILE_NAME in disk.names():
                 stored = msgspec.json.decode(disk.read(FILE_NAME, 0, _READ_BYTES), type=_Stored)
@@ -56,6 +58,7 @@ class SavedBoots:
                 has_files = not (stored.has_files and manifest.is_empty)
                 if stored.last == boot - 1 and has_files and stored.machine_boot in ("", machine_boot):
                     self.first = stored.first
+                    self.is_same_machine_boot = machine_boot != "" and machine_boot in (stored.machine_boot, stored.written_in)
 
     def update(self, *, is_saved: bool, is_synced: bool = True) -> None:
         """Record whether the files have this boot's changes, and whether they would after a power loss.
@@ -66,7 +69,8 @@ class SavedBoots:
         if (is_saved, is_synced) == self._recorded:
             return
         with suppress(OSError):
-            stored = _Stored(self.first, self._boot, not self._manifest.is_empty, "" if is_synced else self._machine_boot)
+            valid_in = "" if is_synced else self._machine_boot
+            stored = _Stored(self.first, self._boot, not self._manifest.is_empty, valid_in, self._machine_boot)
             if is_saved and is_synced:
                 replace_durably(self._disk, FILE_NAME, msgspec.json.encode(stored))
             elif is_saved:

@@ -238,10 +238,11 @@ class LocalPersistence:
         recovery.repair()
         self._before_writing()
         node_id, boot = self._identity.node_id, self._identity.boot
-        if recovery.position < self._high_water.position:
+        is_damaged = recovery.cuts_whole_batch and self._boots.is_same_machine_boot
+        if is_damaged or recovery.position < self._high_water.position:
             _log.warn("{directory} lacks changes that this node had saved there", directory=self._directory)
             self._boots.first = boot
-        self.stamp, self.complete = recovery.stamp, recovery.complete
+        self.stamp, self.complete = recovery.stamp, recovery.complete and not is_damaged
         for store in keyspace.kept():
             store.observe(recovery.stamp)
         journal, snapshot_journal = self._journals = self._make_journals(self._reactor)

@@ -1,7 +1,10 @@
 """Whether a node knows that it has restarted with its data."""
 
+from contextlib import suppress
+
 import pytest
 
+from hypercache.errors import LogDamagedError
 from hypercache.persistence.stores.saved_boots import FILE_NAME
 from hypercache.testing.sim.disk import SimulatedDisk
 from tests.persistence.stores.nodes import Identity, StoreNode, copied
@@ -178,3 +181,37 @@ def test_a_damaged_record_does_not_prevent_the_start(name, since):
     node.disk.create(name).append(b"\xff{")
     again = node.again(*LOG)
     assert (again.kept.data_since(), list(again.held())) == (since, [b"key"])
+
+
+@pytest.mark.parametrize(("fsync", "stops"), [("everysec", False), ("everysec", True), ("always", False)])
+def test_no_bit_flip_in_the_last_batch_drops_it_unnoticed(fsync, stops):
+    settings = ("mode=log", f"fsync={fsync}", "segment=4096")
+    node = written(*settings)
+    name, begin = node.kept._segments.name, node.kept._segments.end
+    # The value has a sector of zeros, as a torn write does.
+    node.store.put(b"last", bytes(1100))
+    node.settle()
+    end = node.kept._segments.end
+    if stops:
+        node.stop()
+    for offset in (*range(begin, begin + 80), *range(end - 40, end)):
+        for bit in range(8):
+            disk = copied(node.disk)
+            disk.damage(name, offset, 1 << bit)
+            with suppress(LogDamagedError):
+                again = node.again(*settings, disk=disk)
+                is_intact = again.kept.data_since() == 1 or again.kept.complete
+                assert b"last" in again.held() or not is_intact, (offset - end, bit)
+
+
+@pytest.mark.parametrize("fsync", ["everysec", "always"])
+def test_a_batch_that_a_kill_has_interrupted_is_no_loss(fsync):
+    settings = ("mode=log", f"fsync={fsync}", "segment=4096")
+    node = written(*settings)
+    node.store.put(b"last", bytes(1100) + b"end")
+    node.settle()
+    name = node.kept._segments.name
+    written_part = node.disk.read(name, 0, 4096).partition(b"end")[0]
+    node.disk.create(name, 4096).append(written_part)
+    again = node.again(*settings)
+    assert (again.kept.data_since(), list(again.held())) == (1, [b"key"])
