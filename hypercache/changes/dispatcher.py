@@ -108,6 +108,7 @@ class Changes:
         script_suspended: returns True while a script is paused mid-run. Its writes are held back, so that sinks get all
             of them or none. The owner of this callback calls `schedule_dispatch` when the script ends.
         on_suspension_changed: called when the result of `script_suspended` has changed, before any further output.
+        on_stall_changed: likewise, when a log whose writes do not wait for an fsync may have stalled or resumed.
         floors: the floors that the sinks have seen, by store name. The dict is never replaced.
         plans: cache for sinks that read journals directly. `schedule_dispatch` and `drain` clear it.
         on_changes: called with each store whose changes `drain` reports.
@@ -132,6 +133,7 @@ class Changes:
         self._awaited: Callable[[], object] = _never
         self.script_suspended: Callable[[], bool] = _never
         self.on_suspension_changed: Listeners[[]] = Listeners()
+        self.on_stall_changed: Listeners[[]] = Listeners()
         self.plans: dict[Any, Any] = {}
         self.on_changes: Callable[[Store], object] = _ignore
 

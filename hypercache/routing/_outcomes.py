@@ -12,6 +12,7 @@ from twisted.internet.defer import Deferred
 from zope.interface import implementer
 
 from hypercache.interfaces import IMessageHandler
+from hypercache.net.reactor.epoll import output_gate_of
 from hypercache.routing._limits import AWAITED_LISTED_MAX_COUNT, LOST_LINK_SECONDS, LOST_LINKS_MAX_BYTES, LOST_LINKS_MAX_COUNT
 from hypercache.wire import ErrorCode
 from hypercache.wire.messages import AwaitedQuery, AwaitedRequest, AwaitedRequests, CommandReply, GenericError, OutcomeQuery
@@ -46,8 +47,15 @@ class OutcomeHandler:
         if table is None:
             return _UNKNOWN
         response: Deferred[Any] = Deferred()
-        table.find(message.number, partial(_respond, response))
+        table.find(message.number, partial(self._respond_when_logged, response))
         return response
+
+    def _respond_when_logged(self, response: Deferred[Any], outcome: Outcome) -> None:
+        gate = output_gate_of(self._factory.clock)
+        if outcome and gate.log is not None and (gate.is_closed() or gate.is_cut_off(False)):
+            gate.log.wait(lambda error: _respond(response, outcome if error is None else None))
+        else:
+            _respond(response, outcome)
 
     def _close_link(self, nonce: bytes) -> KeptReplies | None:
         """Close a link whose loss only the sender has noticed, so that no further request on it runs. Return its table."""

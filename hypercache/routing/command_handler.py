@@ -10,6 +10,7 @@ from zope.interface import implementer
 from hypercache.core.handlers import CommandFastPath
 from hypercache.interfaces import IMessageHandler
 from hypercache.limits import FORWARD_REPLIES_BYTES, FORWARD_TIMEOUT_SECONDS, LARGE_REPLY_BYTES, MIB
+from hypercache.net.reactor.epoll import output_gate_of
 from hypercache.raft_stores.gateway import NO_LEADER
 from hypercache.resp import RequestParser, Session, engine_for
 from hypercache.resp.commands.cluster import near_get as nearness
@@ -197,7 +198,7 @@ class CommandHandler(CommandFastPath):
         if owned is not None and not all(owned[slot] for slot in slots):
             return _FAILOVER_FIRST
         replies = self._router.original_replies(lost)
-        if not replies:
+        if not replies or ((log := output_gate_of(self._clock).log) is not None and log.full):
             return _MAY_HAVE_SURVIVED
         runner = self._acquire_runner(link, store, resp)
         depend_on_stores(runner.session, store, writes=True)

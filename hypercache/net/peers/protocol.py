@@ -25,6 +25,7 @@ from hypercache.net.layers.pipeline import LayerPipeline
 from hypercache.net.peers._declarations import PeerDeclarations
 from hypercache.net.peers._limits import LINK_LINGER_SECONDS, RENEWAL_SECONDS, TRANSFER_MIN_BYTES, WRITE_TRANSFER_MIN_BYTES
 from hypercache.net.peers._reply_keeper import ReplyKeeper
+from hypercache.net.peers._response_gate import ResponseGate
 from hypercache.net.peers.dispatcher import Dispatcher
 from hypercache.net.peers.fast_path import FastPath
 from hypercache.net.peers.handshake import Negotiation
@@ -33,6 +34,7 @@ from hypercache.net.peers.receive_budget import PartialFrame
 from hypercache.net.peers.sender import SendingLink
 from hypercache.net.peers.shutdown import GracefulShutdown
 from hypercache.net.peers.write_queue import WriteQueue, encode_frames
+from hypercache.net.reactor.epoll import output_gate_of
 from hypercache.net.streams.fragments import Reassembler
 from hypercache.net.tls.errors import CLOSED_IN_HANDSHAKE
 from hypercache.net.tls.port import explain, looks_like_http, looks_like_tls, peer_certificate
@@ -177,6 +179,7 @@ class PeerLink(SendingLink):
             on_writable=self._on_capacity_changed,
             on_cut=self._on_overflow,
             limits=factory.settings.batch,
+            responses=ResponseGate(self, output_gate_of(factory.clock)),
         )
         self.outgoing.encode = b"".join
         if hasattr(transport, "setTcpNoDelay"):

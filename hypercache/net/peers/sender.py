@@ -415,7 +415,8 @@ class SendingLink(Protocol):
         if not self.connected_now:
             return
         if needs_fragments(payload, self.longest[message_type]):
-            self.departures.put(message_type, payload)
+            if not self.outgoing.responses.holds(message_type, payload):
+                self.departures.put(message_type, payload)
         elif message_type in URGENT_TYPES:
             self.outgoing.put_urgent((message_type, payload))
         else:

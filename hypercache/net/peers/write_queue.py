@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime
 
     from hypercache.net.peers._lanes import Lanes
+    from hypercache.net.peers._response_gate import ResponseGate
     from hypercache.net.streams.multiplexer import Streams
 
 
@@ -105,6 +106,7 @@ class WriteQueue:
             from a large backlog.
         on_cut: called when the link is aborted because the peer is not reading.
         limits: the batch thresholds.
+        responses: takes over the responses that must wait for the store log.
 
     Attributes:
         frames: the frames of the current read or reactor iteration. The list is never replaced. Code that appends to it directly
@@ -147,6 +149,7 @@ class WriteQueue:
         "lanes",
         "moved",
         "patient",
+        "responses",
         "streams",
         "waiting_bytes",
         "writable",
@@ -161,7 +164,9 @@ class WriteQueue:
         on_writable: Callable[[], None],
         on_cut: Callable[[], None],
         limits: BatchLimits,
+        responses: ResponseGate,
     ) -> None:
+        self.responses = responses
         self.frames: list[Any] = []
         self.batching = False
         self.patient = 0
@@ -236,7 +241,7 @@ class WriteQueue:
         if not self._open:
             return
         is_idle = self.writable and not (self.frames or self._urgent or self._backlog or self._writing)
-        if at_once and is_idle and self.encode is encode_frames:
+        if at_once and is_idle and self.encode is encode_frames and self.responses.is_open:
             self._send(frames)
             return
         self.frames.append(frames)
@@ -296,7 +301,7 @@ class WriteQueue:
             return
         self._writing = True
         try:
-            write(frames)
+            write(self._without_held(frames))
         except Exception:  # noqa: BLE001 - a layer failed, and the link cannot continue without these frames
             self._encoding_failed()
         finally:
@@ -308,6 +313,19 @@ class WriteQueue:
         """Write data that has already passed through the layers, bypassing the queue."""
         if self._open:
             self._send(data)
+
+    def hold_responses(self, precedes_stall: Callable[[int], bool] | None) -> None:
+        """Set `ResponseGate.precedes_stall`. It counts as a waiting byte, so that the compiled core does not bypass this queue."""
+        if self._open:
+            self.waiting_bytes += (precedes_stall is not None) - (self.responses.precedes_stall is not None)
+            self.responses.precedes_stall = precedes_stall
+
+    def _without_held(self, batch: list[Any]) -> list[Any]:
+        if self.responses.is_open:
+            return batch
+        frames = split_encoded(batch)
+        passing = [each for each in frames if each.__class__ is bytes or not self.responses.holds(*each)]
+        return batch if len(passing) == len(frames) else passing
 
     def seal_by(self, seal: Callable[[bytes], bytes]) -> None:
         """Flush the handshake frames, then pass every later write through ``seal``."""
@@ -367,6 +385,7 @@ class WriteQueue:
 
     def _on_flush_timer(self) -> None:
         self._scheduled = None
+        self.responses.gate.open()
         self.settle()
 
     def _on_ack_timer(self) -> None:
@@ -415,7 +434,7 @@ class WriteQueue:
         streams, lanes = self.streams, self.lanes if with_lanes else None
         try:
             while self._open and (self.writable or everything):
-                batch = self._take() if self.frames or self._backlog else []
+                batch = self._without_held(self._take()) if self.frames or self._backlog else []
                 if self._urgent:
                     # On a link with urgent frames, leading bytes entries are handshake frames and must stay first.
                     first = 0
@@ -429,7 +448,7 @@ class WriteQueue:
                     batch += lanes.take(self._limits.bytes)
                 if streams is not None and streams.ready:
                     batch += streams.take(STREAM_TURN_BYTES, refill=not everything)
-                if not batch:
+                if not (batch or self._backlog):
                     break
                 self._write(batch)
                 if streams is not None and streams.ready and not everything:

@@ -275,7 +275,8 @@ class LocalPersistence:
             self._changes.on_suspension_changed.subscribe(self._withdraw_boot)
             keyspace.guard_stores(partial(self._guard, self._log, DiskFullPressure(self._log, self._reactor)))
             if fsync != ALWAYS:
-                self._log.on_full_changed.subscribe(keyspace.refresh_guards)
+                self._log.on_full_changed.subscribe(keyspace.refresh_guards, self._changes.on_stall_changed)
+                self._changes.on_suspension_changed.subscribe(self._changes.on_stall_changed)
         self._saver = Saver(
             disk,
             node_id,
@@ -408,7 +409,7 @@ class LocalPersistence:
 
     @property
     def _may_lack_acknowledged(self) -> bool:
-        """Whether the log is stalled, while acks and responses to other members may leave without it."""
+        """Whether the log is stalled, while acks to other members may leave without it."""
         assert self._log is not None, "only a log can be stalled"
         return self._log.full or (self._log.is_stalled() and self._identity.clustered and not self._must_wait)
 

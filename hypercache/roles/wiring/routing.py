@@ -1,6 +1,7 @@
 """Construction of a node's command routing, and of the monitors that stop it from serving slots that it may have lost."""
 
 import time
+from functools import partial
 from typing import TYPE_CHECKING
 
 from hypercache.cluster.clients._deliveries import Deliveries
@@ -19,6 +20,7 @@ from hypercache.net.reactor.epoll import output_gate_of
 from hypercache.net.reactor.idle import idle_detector_of
 from hypercache.proxy.filtering.filtering import Filtering
 from hypercache.proxy.near_cache.invalidator import Invalidator
+from hypercache.replication.stream._begun_requests import may_have_begun
 from hypercache.replication.wait import ReplicaAcks
 from hypercache.resp.context import Services
 from hypercache.resp.wait.service import WaitService
@@ -184,6 +186,16 @@ class RoutingWiring:
         output_gate_of(self._reactor).open()
         return is_affordable
 
+    def _hold_responses(self) -> None:
+        """While a stalled log lacks changes, hold the responses to the commands that began before the stall."""
+        gate, begun = output_gate_of(self._reactor), bytes(self._sharding.replication.replicator.begun.table)
+        is_cut_off = gate.is_cut_off(False)
+        for link in self._cluster_port.peers.links:
+            if not gate.is_stalled:
+                link.outgoing.hold_responses(None)
+            elif is_cut_off and link.member and link.outgoing.responses.precedes_stall is None:
+                link.outgoing.hold_responses(partial(may_have_begun, begun, link.node_id))
+
     def _make_replica_acks(self) -> ReplicaAcks:
         replication, serving = self._sharding.replication, self._sharding.serving
         acks = ReplicaAcks(
@@ -221,6 +233,7 @@ class RoutingWiring:
             server, cluster_port, self._barrier, self._sharding.ring, self._reactor, sink.interested, deliveries
         )
         cluster_port.watch_links(sink)
+        changes.on_stall_changed.subscribe(self._hold_responses)
         outcomes = OutcomeHandler(cluster_port.peers)
         self._sharding.ring.changing.subscribe(outcomes.ring_changed)
         cluster_port.add_handler(outcomes)

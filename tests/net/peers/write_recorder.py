@@ -4,7 +4,9 @@ from typing import Any
 
 from twisted.internet.task import Clock
 
+from hypercache.core._compiled import OutputGate
 from hypercache.net.metrics import MessageMetrics
+from hypercache.net.peers._response_gate import ResponseGate
 from hypercache.net.peers.write_queue import BatchLimits, WriteQueue
 from hypercache.net.streams.multiplexer import Stream, Streams
 from hypercache.wire import Decoder
@@ -73,6 +75,7 @@ class Written:
             on_writable=lambda: self.rooms.append(self.out.writable),
             on_cut=self._cut,
             limits=limits or BatchLimits(),
+            responses=ResponseGate(None, OutputGate()),
         )
         self.metrics = MessageMetrics(SCHEMA)
         self.streams = Streams(

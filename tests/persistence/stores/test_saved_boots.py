@@ -131,7 +131,7 @@ def set_suspended(node, is_suspended):
 
 @pytest.mark.parametrize("end", ["crash", "crash after a check", "stop"])
 @pytest.mark.parametrize(("is_clustered", "fsync", "since"), [(True, "everysec", 2), (False, "everysec", 1), (True, "always", 1)])
-def test_a_log_does_not_count_while_a_script_lets_responses_overtake_it(is_clustered, fsync, since, end, monkeypatch):
+def test_a_log_does_not_count_while_a_script_lets_acks_overtake_it(is_clustered, fsync, since, end, monkeypatch):
     monkeypatch.setattr(Identity, "clustered", is_clustered)
     settings = ("mode=log", f"fsync={fsync}", "segment=4096")
     node = written(*settings)
