@@ -22,7 +22,7 @@ from hypercache.slots import without
 from hypercache.waiters import round_end_scheduler
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Collection, Iterable
 
     from twisted.internet.interfaces import IReactorTime
 
@@ -93,6 +93,7 @@ class Committer:
         self._lease_number = 0  # counts the leases that have ended early, so that their renewals are ignored
         self._required: dict[int, int] = {}  # by member, a position that it must acknowledge even if it gets no change
         self._sends: deque[_Send] = deque()  # those that are not committed
+        self._discounted_until: dict[int, float] = {}  # by member, the end of the time that its acknowledged units account for
         self._maintained_at: float = clock.seconds()
         self._is_waiting = False  # whether the replicator's acks wake `_on_progress`
         self._is_send_put_off = False  # whether changes wait for the commit of the earlier ones, to share a unit
@@ -313,6 +314,7 @@ class Committer:
         if not self._owing(self._sample.position):
             self._sample = _Send(self._replicator.position.last, self._clock.seconds())
         self._send()
+        self._discount_transfers()
         late = self._find_late()
         if late and self._is_overdue(late, self._timeouts.commit + self.grace_period()):
             self._give_up()
@@ -342,6 +344,18 @@ class Committer:
         if stall > 0:
             self._sends = deque(_Send(each.position, min(now, each.time + stall)) for each in self._sends)
 
+    def _discount_transfers(self) -> None:
+        """Do not count the time that a member's acknowledged units were allowed against the units that have waited behind them."""
+        for node_id, feed in self._replicator.feeds.items():
+            if isinstance(feed, UnitFeed):
+                seconds, feed.acknowledged_bytes = feed.acknowledged_bytes / SLOWEST_REPLICA_BYTES_PER_SECOND, 0
+                if seconds and self._sends:
+                    self._discounted_until[node_id] = min(self._clock.seconds(), self._owed_since(node_id) + seconds)
+
+    def _owed_since(self, node_id: int) -> float:
+        """Return the time from which the wait for a member's ack of the oldest send counts."""
+        return max(self._sends[0].time, self._discounted_until.get(node_id, 0.0))
+
     def _find_late(self) -> frozenset[int]:
         if not self._sends:
             return frozenset()
@@ -357,11 +371,11 @@ class Committer:
         """Return the awaited members that have yet to acknowledge a position."""
         return [each for each in self.awaited if (acknowledged := self._acknowledged(each)) is not None and acknowledged < position]
 
-    def _is_overdue(self, members: Iterable[int], seconds: float) -> bool:
+    def _is_overdue(self, members: Collection[int], seconds: float) -> bool:
         """Return whether the oldest send has taken more than some seconds, and the time that large units need."""
         feeds = (peer.feed for node_id in members if (peer := self._replicator.peers.get(node_id)) is not None)
         size = max((feed.unacknowledged_bytes for feed in feeds if isinstance(feed, UnitFeed)), default=0)
-        waited: float = self._clock.seconds() - self._sends[0].time
+        waited: float = self._clock.seconds() - max(map(self._owed_since, members))
         return waited > seconds + size / SLOWEST_REPLICA_BYTES_PER_SECOND
 
     def _keeps_replicas(self, members: frozenset[int]) -> bool:

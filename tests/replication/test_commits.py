@@ -6,6 +6,7 @@ from hypercache.changes.apply import RETRY_LATER
 from hypercache.cluster_state.commands import MemberLevel, SetMemberState
 from hypercache.cluster_state.state import MemberState
 from hypercache.core._compiled import Commits
+from hypercache.limits import MIB
 from hypercache.replication.service import Replication
 from tests.harness.simulated import SimulatedCluster
 
@@ -248,6 +249,21 @@ def test_a_slow_replica_is_dropped_in_time_and_returns(scene):
     scene.slow_down(scene.last, 0.0)
     scene.cluster.wait(lambda: scene.is_in_sync(scene.last))
     assert scene.has(scene.last, b"key")
+
+
+@pytest.mark.parametrize("keeps_accepting", [True, False])
+def test_the_time_behind_a_large_unit_makes_no_replica_late(scene, keeps_accepting):
+    scene.slow_down(scene.last, 0.1)  # about 4.5 MiB per second
+    scene.store.put(b"first", bytes(8 * MIB))
+    first = scene.write()
+    assert scene.is_held(first)
+    scene.store.put(b"second", bytes(8 * MIB))
+    second = scene.write()
+    assert scene.result(first, 2.5)
+    if not keeps_accepting:
+        scene.refuse_units(scene.last)
+    assert scene.result(second, 3.2)
+    assert scene.is_in_sync(scene.last) == keeps_accepting
 
 
 def test_a_replica_that_keeps_refusing_delays_few_writes(scene):

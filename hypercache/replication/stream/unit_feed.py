@@ -54,6 +54,7 @@ class UnitFeed(Feed):
     Attributes:
         was_linked: whether the member has had a link since this node started. Until then, its keys are only queued.
         frame_bytes: the largest payload that the link does not fragment.
+        acknowledged_bytes: the size of the units that have left `unacknowledged_bytes` with an ack. Its reader resets it.
         wants_acks: whether a caller is waiting for acks.
         token: changes whenever the feed drops changes (`hypercache.replication.sync.joining`).
     """
@@ -68,6 +69,7 @@ class UnitFeed(Feed):
         self.wants_acks = False
         self.was_linked = False
         self.frame_bytes = self.framer.max_frame
+        self.acknowledged_bytes = 0
         self.token = next(tokens)
         self._tokens = tokens
         self._stores = stores
@@ -413,6 +415,7 @@ class UnitFeed(Feed):
             unit = self._units.pop(sent.stamp, None)
             if unit is not None:
                 self._acknowledged_floors.update(unit.floors)
+                self.acknowledged_bytes += unit.size
 
     def on_failure(self, number: int, response: Message | None, now_ms: int) -> None:
         """Send a failed unit's changes again, or end a backfill. An ack request needs no retry."""
