@@ -125,7 +125,8 @@ def _resources(name: str, report: dict[str, Any], *, holds_keys: bool) -> Iterat
     memory, limits, disk = report["memory"], report["limits"], report["disk"]
     limit = limit_of(memory)
     available, source = (limit, "its memory limit") if limit else (memory["system"], "its machine's memory")
-    if holds_keys and not memory["maxmemory"]:
+    # The kernel kills a process at the limit of its cgroup. Any other budget leaves memory to the system.
+    if holds_keys and not memory["maxmemory"] and (memory["cgroup_limit"] or not limit):
         yield WARNING if limit else NOTICE, f"{name} has no maxmemory, so its keys can fill {source}", sizing_advice(available)
     elif holds_keys and memory["maxmemory"] > maxmemory_for(available):
         yield WARNING, f"maxmemory of {name} is {memory['maxmemory'] / available:.0%} of {source}", sizing_advice(available)

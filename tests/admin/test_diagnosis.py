@@ -74,6 +74,10 @@ def test_each_problem_is_one_finding(changes, expected):
     assert finding.startswith(expected)
 
 
+def test_node_within_the_limit_of_its_machine_needs_no_maxmemory():
+    assert findings(member(1), member(2), member(3, memory={"maxmemory": 0, "limit": 7 * GIB})) == []
+
+
 def test_timeouts_that_follow_from_a_differing_one_are_not_listed():
     nodes = [member(number, settings={"cluster.failover_after": number, "replication.lease": number}) for number in (1, 2, 3)]
     assert findings(*nodes) == ["warning: cluster.failover_after differs: 1 on n1; 2 on n2; 3 on n3"]

@@ -1,9 +1,10 @@
-"""Real processes follow the limit files of their cgroup. The files are the test's own, and nothing enforces them."""
+"""Real processes follow the limits of their cgroup and their machine. The figures are the test's own, and nothing enforces them."""
 
 import sys
 from typing import TYPE_CHECKING
 
 import pytest
+from redis.exceptions import OutOfMemoryError
 
 from hypercache.limits import MIB
 from tests.conftest import wait_until
@@ -16,8 +17,9 @@ if TYPE_CHECKING:
 pytestmark = [pytest.mark.process, pytest.mark.trial]
 TWISTD = """
 import pathlib
-from hypercache.roles.process.resources import cgroup_memory_limit
-cgroup_memory_limit.__defaults__ = (pathlib.Path({root!r}),)
+from hypercache.roles.process import resources
+resources.cgroup_memory_limit.__defaults__ = (pathlib.Path({root!r}),)
+resources.system_memory = lambda: int(pathlib.Path({root!r}, "ram").read_text())
 from twisted.scripts.twistd import run
 run()
 """
@@ -25,12 +27,13 @@ run()
 
 @pytest.fixture
 def cgroup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """Return the folder that new members take for their cgroup. Its limit is 1 GiB."""
+    """Return the folder that new members take for their cgroup. Its limit is 1 GiB, and the machine has 10 GiB."""
     folder = tmp_path / "sys/fs/cgroup/pod"
     folder.mkdir(parents=True)
     (tmp_path / "proc/self").mkdir(parents=True)
     (tmp_path / "proc/self/cgroup").write_text("0::/pod\n")
     set_limit(folder / "memory.max", 1024)
+    set_limit(tmp_path / "ram", 10_240)
     monkeypatch.setattr(Member, "twistd", (sys.executable, "-c", TWISTD.format(root=str(tmp_path))))
     return folder
 
@@ -72,4 +75,25 @@ def test_the_workers_of_a_proxy_divide_its_current_limit(tmp_path: Path, cgroup:
         set_limit(cgroup / "memory.max", 600)
         wait_until(lambda: info_mib(proxy, "memory_limit") < 600 and info_mib(node, "memory_limit") == 600)
         set_limit(cgroup / "memory.max", None)
-        wait_until(lambda: info_mib(proxy, "memory_limit") == 0 and info_mib(node, "memory_limit") == 800)
+        wait_until(lambda: info_mib(proxy, "memory_limit") > 9000 and info_mib(node, "memory_limit") == 800)
+
+
+def test_a_node_without_a_cgroup_limit_stays_within_its_machine(tmp_path: Path, cgroup: Path) -> None:
+    set_limit(cgroup / "memory.max", None)
+    set_limit(tmp_path / "ram", 512)
+    with ProcessCluster(tmp_path) as cluster:
+        node = cluster.add()
+        with node.client() as client:
+            with pytest.raises(OutOfMemoryError):
+                for number in range(4000):
+                    client.set(f"key:{number}", bytes(100_000))
+            assert peak_mib(node) < 256
+            assert client.dbsize() == number > 500
+
+
+def test_the_limit_of_the_machine_is_not_a_maxmemory(tmp_path: Path, cgroup: Path) -> None:
+    set_limit(cgroup / "memory.max", 10_000)
+    with ProcessCluster(tmp_path) as cluster, cluster.add().client() as client:
+        info = client.info("memory")
+        assert (info["memory_limit"], info["maxmemory"], info["maxmemory_policy"]) == (9216 * MIB, 0, "noeviction")
+        assert client.config_get("maxmemory") == {"maxmemory": "0"}

@@ -5,7 +5,11 @@ from typing import Final
 from hypercache.limits import KIB, MIB
 
 LIMIT_MIN_BYTES: Final = 32 * MIB
-# The limit of the cgroup is read again at the first check after this time.
+# The system keeps 1/N of the machine's memory. That is raised to the minimum, as far as the larger share allows.
+SYSTEM_SHARE: Final = 10
+SYSTEM_MIN_BYTES: Final = 256 * MIB
+SYSTEM_MAX_SHARE: Final = 2
+# The limits of the cgroup and the machine are read again at the first check after this time.
 LIMIT_READ_SECONDS: Final = 0.2
 
 # The margin is 1/N of the space above the empty process. It is raised to the minimum, as far as the larger share allows.

@@ -12,10 +12,10 @@ from hypercache.limits import MIB
 from hypercache.listeners import Listeners
 from hypercache.net.reactor.epoll import EpollReactor
 from hypercache.resp.commands.server.info import human
-from hypercache.roles._memory._limits import LIMIT_MIN_BYTES, LIMIT_READ_SECONDS
+from hypercache.roles._memory._limits import LIMIT_MIN_BYTES, LIMIT_READ_SECONDS, SYSTEM_MAX_SHARE, SYSTEM_MIN_BYTES, SYSTEM_SHARE
 from hypercache.roles._memory.budget import MemoryBudget
 from hypercache.roles._memory.consumers import CLIENTS, REPLICATION, SNAPSHOTS, of_links, of_streams
-from hypercache.roles.process.resources import cgroup_memory_limit, resident_bytes
+from hypercache.roles.process.resources import cgroup_memory_limit, resident_bytes, system_memory
 from hypercache.store.defragmenter import slab_usage
 
 if TYPE_CHECKING:
@@ -45,6 +45,11 @@ def sizing_warnings(limit: int, maxmemory: int) -> list[str]:
     return [f"memory.maxmemory is too high for a memory limit of {limit // MIB:,} MiB: {sizing_advice(limit)}"]
 
 
+def machine_limit(memory: int) -> int:
+    """Return what a process may take of a machine's memory. The rest is for the kernel and other programs."""
+    return memory - max(memory // SYSTEM_SHARE, min(SYSTEM_MIN_BYTES, memory // SYSTEM_MAX_SHARE))
+
+
 class _Allocators:
     """`hypercache.roles._memory.budget.Allocators`. Only a node has a reclaimer."""
 
@@ -68,7 +73,7 @@ class _Allocators:
 class MemoryService(Service):
     """Checks the budget between the iterations of a busy event loop, and periodically. The arguments are as in `MemoryBudget`.
 
-    The budget is the lower of ``memory.limit`` and the current limit of the cgroup.
+    The budget is the lowest of ``memory.limit``, the current limit of the cgroup, and the `machine_limit`.
 
     Attributes:
         configured_limit: ``memory.limit``. A proxy's supervisor changes that of its workers.
@@ -117,10 +122,12 @@ class MemoryService(Service):
         self._check()
 
     def _read_limit(self) -> int:
-        """Return the budget in bytes; 0 for none. The cgroup of an embedding program is that program's concern."""
+        """Return the budget in bytes; 0 for none. An embedded or simulated node depends on neither its cgroup nor its machine."""
+        limits = [self.configured_limit]
         if self.configured_limit and getattr(self._reactor, "alone", False):
             self._cgroup_limit = cgroup_memory_limit(last=self._cgroup_limit)
-        return min([each for each in (self.configured_limit, self._cgroup_limit) if each > 0], default=0)
+            limits += self._cgroup_limit, machine_limit(system_memory())
+        return min([each for each in limits if each > 0], default=0)
 
     def _follow_limit(self) -> None:
         self._read_at = self._reactor.seconds() + LIMIT_READ_SECONDS
@@ -130,10 +137,7 @@ class MemoryService(Service):
             self.resized()
 
     def _log_limit(self) -> None:
-        if self.budget.limit:
-            _log.info("the memory limit of the process is {size:,} MiB", size=self.budget.limit // MIB)
-        else:
-            _log.info("the process has no memory limit any more")
+        _log.info("the memory limit of the process is {size:,} MiB", size=self.budget.limit // MIB)
         for warning in sizing_warnings(self.budget.limit, self._keyspace.configured_maxmemory):
             _log.warn("{warning}", warning=warning)
 
