@@ -36,6 +36,7 @@ class Registration:
         self.checkpoint = Checkpoint([], merges=True)
         self.saved = b""  # the checkpoint as the cluster has it; empty if it has none
         self.replays = False  # whether commands follow the snapshot
+        self.needs_mode = False  # whether a key that expires too early is lost, because a later command only extends its TTL
         self.has_mode = False  # whether this import has turned on import mode
         self.must_unregister = False  # whether the cluster may have a checkpoint of this import
         self.has_written = False  # whether the target has keys that this import or its next run may replace
@@ -159,8 +160,8 @@ class Registration:
                 self.has_mode = True
             except ConnectionLostError:
                 raise
-            except TransferError:
-                pass  # `Target.finish` reports it
+            except TransferError as error:
+                self._refuse_if_mode_is_needed(str(error))
         if self._connections.is_tracked and (self.has_mode or not self.checkpoint.merges) and self._create_store():
             self.must_unregister = True
             call(self._connection, "CLIENT", "SETNAME", self._name)
@@ -189,11 +190,17 @@ class Registration:
             reply = self._connection.attempt("HYPERCACHE.STORE", "CREATE", CHECKPOINT_STORE, "LEVEL", "raft")
             if not isinstance(reply, ReplyError) or self._has_store():
                 return True
+        self._refuse_if_mode_is_needed(f"{self._connection.name} cannot create the store {CHECKPOINT_STORE}: {reply}")
         self._report.notes.append(f"the import has no checkpoint, because {self._connection.name} cannot create its store: {reply}")
         if self.has_mode:
             call(self._connection, "CONFIG", "SET", "import-mode", "no")
             self.has_mode = False
         return False
+
+    def _refuse_if_mode_is_needed(self, cause: str) -> None:
+        """Raise TransferError if a cluster could lose keys. For a target that is Redis, `Target.finish` reports the risk."""
+        if self.needs_mode and self._connections.is_tracked:
+            raise TransferError(f"--follow needs import mode, or keys could expire too early, but {cause}")
 
     def _encode(self) -> bytes:
         self.checkpoint.databases = sorted(self._loader.databases)

@@ -91,6 +91,10 @@ class Target:
         self._registration.join(group)
         self.retry(self._registration.introduce)
 
+    def insist_on_mode(self) -> None:
+        """Make `begin` raise TransferError if the cluster cannot stay in import mode."""
+        self._registration.needs_mode = True
+
     def other_import(self) -> tuple[Checkpoint, bool]:
         """After an ImportRunningError, return the other import's checkpoint, and whether it is connected."""
         for name, each in self._registration.of_source(self.retry(self._registration.checkpoints)).items():

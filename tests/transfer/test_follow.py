@@ -163,6 +163,17 @@ def test_aof_extends_ttls_in_a_target_without_import_mode(tmp_path):
         assert [run(target, each) for each in ("MGET a gone", "PEXPIRETIME a")] == [[b"2", None], FAR]
 
 
+@pytest.mark.parametrize("denied", ["hypercache.store|create", "config|set"])
+def test_follow_is_refused_if_keys_could_expire_too_early(source, port, denied):
+    run(port, f"ACL SETUSER default -{denied}")
+    try:
+        with pytest.raises(TransferError, match=r"needs import mode.*NOPERM"), importing(source, port):
+            pass
+    finally:
+        run(port, "ACL SETUSER default +@all")
+    assert (run(port, "DBSIZE"), run(port, "CONFIG GET import-mode")[1]) == (0, b"no")
+
+
 def test_closed_connections_are_reopened(source, port):
     with importing(source, port) as follow:
         run(port, "CLIENT KILL TYPE normal")

@@ -97,6 +97,8 @@ class Replica:
         names = [*map(display_address, self._topology.addresses), *ids]
         source = describe_server(self._sources[0].connection, self._key_count(), ids)
         try:
+            if self._follows:
+                self._target.insist_on_mode()
             positions = self._target.begin(names, merge=merge, replays=self._follows, replaces=replaces, source=source)
         except ImportRunningError:
             if not may_stand_by or self._target.is_registered:
