@@ -50,6 +50,7 @@ class Trio:
                 break
             assert self.cluster.ask(1, "HYPERCACHE.STORE", "DROP", name) == b"OK"
         assert self.cluster.primary(name) == self.primary
+        self.unreplicated = name
         return self.cluster.client(number, name)
 
     def withhold_acks(self) -> None:
@@ -242,11 +243,11 @@ def test_a_plugin_sees_the_reply_to_its_call_only_after_the_commit() -> None:
 
 
 @pytest.mark.parametrize("runs", [1, 2], ids=["Python", "compiled"])
-@pytest.mark.parametrize("end", ["", "redis.call('SELECT', 'b')"], ids=["stays", "returns"])
+@pytest.mark.parametrize("end", ["", "redis.call('SELECT', ARGV[1])"], ids=["stays", "returns"])
 def test_a_script_waits_for_the_store_that_it_selects(end: str, runs: int) -> None:
     trio = Trio()
     client = trio.client_without_replicas(trio.primary)
-    script = "EVAL", f"redis.call('SELECT', 0) local n = redis.call('INCR', 'k') {end} return n", 0
+    script = "EVAL", f"redis.call('SELECT', 0) local n = redis.call('INCR', 'k') {end} return n", 0, trio.unreplicated
     assert runs == 1 or client.ask(*script) == 1
     assert trio.cluster.ask(trio.primary, "SET", "earlier", 2) == b"OK"
     trio.withhold_acks()
