@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 
 pytestmark = [pytest.mark.process, pytest.mark.trial]
 LIMIT_MIB = 256
+PRIMARY_NUMBER = 1  # of an unsharded store, on nodes with the ids 1 to 3
 
 
 @pytest.fixture(scope="module")
@@ -123,18 +124,36 @@ def test_concurrent_large_writes_without_maxmemory(tmp_path: Path) -> None:
                 client.flushall()
 
 
-@pytest.mark.parametrize("small_number", [1, 3], ids=["primary", "replica"])
-def test_large_writes_from_nodes_with_higher_limits(tmp_path: Path, small_number: int) -> None:
+def start_unequal(cluster: ProcessCluster, small_role: str) -> tuple[Member, list[Member]]:
+    """Start three nodes. Return the one that has a low limit, and the others."""
+    small_number = {"primary": PRIMARY_NUMBER, "replica": PRIMARY_NUMBER % 3 + 1}[small_role]
+    nodes = [cluster.add(f"node.id={each}", f"memory.limit={LIMIT_MIB if each == small_number else 8192}mb") for each in (1, 2, 3)]
+    cluster.wait(lambda: len(nodes[0].page("/status")["voters"]) == 3)
+    cluster.wait(
+        lambda: int(cluster.ask(1, "SENTINEL", "get-master-addr-by-name", "mymaster")[1]) == nodes[PRIMARY_NUMBER - 1].resp_at
+    )
+    return nodes.pop(small_number - 1), nodes
+
+
+@pytest.mark.parametrize("small_role", ["primary", "replica"])
+def test_large_writes_from_nodes_with_higher_limits(tmp_path: Path, small_role: str) -> None:
     def fill(number: int) -> None:
         with others[number % 2].client() as client, suppress(redis.ResponseError):
             for step in range(2):
                 client.set(f"{number}:{step}", value)
 
     with ProcessCluster(tmp_path, sharded=False) as cluster, ThreadPoolExecutor(16) as threads:
-        nodes = [cluster.add(f"memory.limit={LIMIT_MIB if number == small_number else 8192}mb") for number in (1, 2, 3)]
-        cluster.wait(lambda: len(nodes[0].page("/status")["voters"]) == 3)
-        small, value = cluster.node(small_number), random.Random(0).randbytes(15 * MIB)
-        others = [each for each in nodes if each is not small]
+        (small, others), value = start_unequal(cluster, small_role), random.Random(0).randbytes(15 * MIB)
         list(threads.map(fill, range(16)))
+        print("peak resident MiB:", peak_mib(small))
+        assert LIMIT_MIB // 2 < peak_mib(small) < LIMIT_MIB
+
+
+def test_a_unit_that_a_small_replica_cannot_hold_is_committed_without_it(tmp_path: Path) -> None:
+    with ProcessCluster(tmp_path, sharded=False) as cluster:
+        small, _ = start_unequal(cluster, "replica")
+        with cluster.node(PRIMARY_NUMBER).client() as client:
+            assert client.mset(dict.fromkeys(map(str, range(220)), random.Random(0).randbytes(MIB)))
+            assert client.set("later", 1)
         print("peak resident MiB:", peak_mib(small))
         assert LIMIT_MIB // 2 < peak_mib(small) < LIMIT_MIB

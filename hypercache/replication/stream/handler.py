@@ -148,6 +148,9 @@ class ReplicateHandler(ReplicationFastPath):
             response = self._apply_single(context, message, stream)
         elif stream is None or extension is None or extension.exchange is None:
             response = REFUSED
+        elif is_part and not link.factory.memory.allows_another(len(message.value)):
+            stream.drop_parts()
+            response = RETRY_LATER
         elif is_part:
             stream.stage(extension.exchange, Part(message, extension))
             response = DONE
