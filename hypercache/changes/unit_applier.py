@@ -27,8 +27,8 @@ _RECORD_MIN_BYTES: Final = 32
 """The least such memory. A read-only store cannot evict, so a higher estimate would refuse records that fit for good."""
 
 
-def check_unit(applier: Applier, parts: Sequence[Part], now_ms: int) -> ReplicateResponse:
-    """Return DONE if all parts can be applied now, or else the refusal."""
+def check_unit(applier: Applier, parts: Sequence[Part], now_ms: int, *, is_from_source: bool = False) -> ReplicateResponse:
+    """Return DONE if all parts can be applied now, or else the refusal. A standby's replicas take what its primaries have taken."""
     keyspace: Any = applier.keyspace
     if keyspace.now_ms != now_ms:
         keyspace.advance(now_ms)
@@ -43,7 +43,7 @@ def check_unit(applier: Applier, parts: Sequence[Part], now_ms: int) -> Replicat
             return NO_STORE
         by_store.setdefault(store, []).append(part)
     try:
-        if not _reserve(keyspace, by_store):
+        if not _reserve(keyspace, by_store) and (is_from_source or not all(store.write_refusal for store in by_store)):
             return applier.full_response()
         forecast = Forecast()
         fits = all(_is_applicable(applier, stores[part.message.store], part, forecast) for part in _in_order(parts))

@@ -238,7 +238,9 @@ class MemoryLimits:
         Beyond the reserve, this first frees what it can without losing a key.
         """
         if store.write_refusal:
-            return self._reserve_read_only(0)
+            # Only a standby's primaries refuse. If its replicas did, it could commit nothing, and would serve no reads.
+            self._reserve_read_only(0)
+            return True
         for name, owner in ((store.name, store), (_NODE, self)):
             limit = owner.maxmemory
             if limit and headroom_excess(owner) > 0:

@@ -250,10 +250,15 @@ def test_standby_without_memory_is_full_and_nobody_evicts(pair):
     def evictions():
         return [info(each.resp_at, "stats")["evicted_keys"] for each in (*source.running, *standby.running)]
 
+    def set_limits(*settings):
+        # A single full node would only leave its slots to the others.
+        for each in standby.running:
+            ask(each.resp_at, "CONFIG", "SET", *settings)
+
     before = evictions()
     with under_load(pair):
         try:
-            standby.run("CONFIG", "SET", "maxmemory-policy", "allkeys-lru", "maxmemory", 4 * MIB)
+            set_limits("maxmemory-policy", "allkeys-lru", "maxmemory", 4 * MIB)
             # These exceed the limit even if no replica at the standby takes any.
             write_keys(source, "large", 700, bytes(40 * KIB))
             rows = source.wait_for_status({"state": "full"}, any)
@@ -262,7 +267,7 @@ def test_standby_without_memory_is_full_and_nobody_evicts(pair):
             assert len(standby.run("KEYS", "large:*")) < len(source.run("KEYS", "large:*")) == 700
             assert len(standby.run("KEYS", "old:*")) == 1000
         finally:
-            standby.run("CONFIG", "SET", "maxmemory", 0)
+            set_limits("maxmemory", 0)
     assert evictions() == before
 
 

@@ -143,7 +143,7 @@ class Receiver:
         unit, keyspace, now_ms = part.unit, self._cluster.keyspace, self._cluster.now_ms()
         keyspace.advance(now_ms)
         self._check(part)
-        self._require(check_unit(self._applier, [each for _, some in changes for each in some], now_ms))
+        self._require(check_unit(self._applier, [each for _, some in changes for each in some], now_ms, is_from_source=True))
         findings = [self._apply_section(section, some, unit) for section, some in changes]
         if unit.is_partial:
             self.partial_ms = max(self.partial_ms, unit.cut_ms)
