@@ -64,6 +64,8 @@ class MajorityServes(_Requests):
         stage, absent = self._stage, {each.host.number for each in self._nemesis.open}
         if not absent:
             return
+        # The links of a fault that has ended may heal one by one. Until then, it is unknown how many nodes have failed together.
+        self._wait(lambda: "" if stage.health.has_majority else "no majority")
         for pause in (0, stage.scenario.out_after + RECOVERY_SECONDS) if stage.scenario.out_after else (0,):
             stage.operator.run(pause)
             stores = [each for each in stage.load.stores if self._has_data(each, absent)]

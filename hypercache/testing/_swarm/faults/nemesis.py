@@ -82,7 +82,7 @@ class SwarmNemesis:
     def _begin(self, step: Step, candidates: list[WholeHost] | None = None) -> None:
         """Begin a step at its node or at a primary, or else at the next node at which it is possible."""
         stage = self._stage
-        if not self._is_active or stage.now < stage.reserved_until:
+        if not self._is_active or stage.now < stage.reserved_until or any(each.is_blocked for each in stage.hosts):
             return
         hosts, rng = candidates or stage.hosts, random.Random(f"fault {stage.world.seed} {step.number}")
         hosts = [hosts[(step.node + each) % len(hosts)] for each in range(len(hosts))]
