@@ -12,7 +12,7 @@ from twisted.internet.defer import Deferred
 from zope.interface import implementer
 
 from hypercache.interfaces import IMessageHandler
-from hypercache.net.reactor.epoll import output_gate_of
+from hypercache.net.reactor.output_gate import output_gate_of
 from hypercache.routing._limits import AWAITED_LISTED_MAX_COUNT, LOST_LINK_SECONDS, LOST_LINKS_MAX_BYTES, LOST_LINKS_MAX_COUNT
 from hypercache.wire import ErrorCode
 from hypercache.wire.messages import AwaitedQuery, AwaitedRequest, AwaitedRequests, CommandReply, GenericError, OutcomeQuery

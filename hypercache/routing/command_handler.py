@@ -10,7 +10,7 @@ from zope.interface import implementer
 from hypercache.core.handlers import CommandFastPath
 from hypercache.interfaces import IMessageHandler
 from hypercache.limits import FORWARD_REPLIES_BYTES, FORWARD_TIMEOUT_SECONDS, LARGE_REPLY_BYTES, MIB
-from hypercache.net.reactor.epoll import output_gate_of
+from hypercache.net.reactor.output_gate import output_gate_of
 from hypercache.raft_stores.gateway import NO_LEADER
 from hypercache.resp import RequestParser, Session, engine_for
 from hypercache.resp.commands.cluster import near_get as nearness

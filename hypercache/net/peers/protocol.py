@@ -34,7 +34,7 @@ from hypercache.net.peers.receive_budget import PartialFrame
 from hypercache.net.peers.sender import SendingLink
 from hypercache.net.peers.shutdown import GracefulShutdown
 from hypercache.net.peers.write_queue import WriteQueue, encode_frames
-from hypercache.net.reactor.epoll import output_gate_of
+from hypercache.net.reactor.output_gate import output_gate_of
 from hypercache.net.streams.fragments import Reassembler
 from hypercache.net.tls.errors import CLOSED_IN_HANDSHAKE
 from hypercache.net.tls.port import explain, looks_like_http, looks_like_tls, peer_certificate

@@ -29,7 +29,7 @@ from twisted.python.failure import Failure
 from zope.interface import directlyProvides, implementer, providedBy
 
 from hypercache._tasks import TaskScheduler
-from hypercache.core._compiled import EventLoop, OutputGate
+from hypercache.core._compiled import EventLoop
 from hypercache.listeners import Listeners
 from hypercache.net._limits import LOOP_FAILURES_MAX_COUNT
 from hypercache.net.reactor._connection_pace import paced
@@ -590,12 +590,6 @@ def _notify_lost(selectable: Any, reason: Failure) -> None:
         selectable.connectionLost(reason)
     except BaseException:  # noqa: BLE001 - a failing connectionLost must not affect other connections
         _log.failure("closing a connection failed")
-
-
-def output_gate_of(reactor: object) -> OutputGate:
-    """Return the gate of a reactor's sockets. Without a compiled event loop, it is a new one that no socket shares."""
-    event_loop: EventLoop | None = getattr(reactor, "event_loop", None)
-    return OutputGate() if event_loop is None else event_loop.gate
 
 
 def epoll_reactor(reactor: IReactor, *, alone: bool = False) -> IReactor:

@@ -26,7 +26,7 @@ from hypercache.net.exposure import is_other_machine
 from hypercache.net.log_limiter import LogLimiter
 from hypercache.net.reactor._loop_monitor import loop_monitor_of
 from hypercache.net.reactor.close import hang_up
-from hypercache.net.reactor.epoll import output_gate_of
+from hypercache.net.reactor.output_gate import output_gate_of
 from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.net.resp_server._client_memory import ClientMemory
 from hypercache.net.resp_server._reserve import Reserve

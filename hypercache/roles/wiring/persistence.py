@@ -9,7 +9,7 @@ from twisted.logger import Logger
 
 from hypercache.changes.stamps import ORIGIN_BITS
 from hypercache.errors import StorageError
-from hypercache.net.reactor.epoll import output_gate_of
+from hypercache.net.reactor.output_gate import output_gate_of
 from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.persistence._disk_watch import WatchedDisk
 from hypercache.persistence.directory_probe import STORES_DIRECTORY

@@ -16,8 +16,8 @@ from hypercache.cluster.serving.majority_contact import MajorityContact
 from hypercache.cluster.serving.monitor import ServingMonitor
 from hypercache.cluster.serving.view_monitor import ViewMonitor
 from hypercache.net.peers.handlers import OneWayHandler
-from hypercache.net.reactor.epoll import output_gate_of
 from hypercache.net.reactor.idle import idle_detector_of
+from hypercache.net.reactor.output_gate import output_gate_of
 from hypercache.proxy.filtering.filtering import Filtering
 from hypercache.proxy.near_cache.invalidator import Invalidator
 from hypercache.replication.stream._begun_requests import may_have_begun
