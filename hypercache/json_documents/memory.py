@@ -4,7 +4,7 @@ import re
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.resp.blobs import Blob
-from hypercache.resp.metadata.allocations import SMALL_VALUE_BYTES, Allocates, Extent
+from hypercache.resp.metadata.allocations import Allocates, Extent
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -17,6 +17,7 @@ _SEARCH_FACTOR: Final = 3
 _SLICE: Final = re.compile(rb"\[(-?\d{1,18})?:(-?\d{1,18})?\]")
 _SHORT_SLICE_MAX_COUNT: Final = 1000
 
+_SMALL_TEXT_BYTES: Final = 8192
 _SMALL_TEXT_VALUE_BYTES: Final = 16
 """A text that is too small to sample is assumed to have a value in this many bytes."""
 _SAMPLES_COUNT: Final = 16
@@ -30,7 +31,7 @@ def declaration(name: str, keys: tuple[int, int, int], *, is_stored: bool) -> Al
 
     def select(store: Any, request: list[bytes]) -> Extent:
         blobs = [blob for key in request[positions] if type(blob := store.stored(key)) is Blob]
-        if (size := sum(map(len, [*request[2:], *blobs]))) <= SMALL_VALUE_BYTES:
+        if (size := sum(map(len, request[2:])) + sum(map(len, blobs))) <= _SMALL_TEXT_BYTES:
             # A closer estimate would take half as long as the command.
             return Extent(size, size // _SMALL_TEXT_VALUE_BYTES)
         extents = [_extent(len(each), lambda at, size, text=each: text[at : at + size]) for each in request[2:]]  # type: ignore[misc]

@@ -106,5 +106,5 @@ def _stays_in_store(server: ServerContext, store: StoreLike, request: list[bytes
     if "readonly" in entry.flags:
         return True
     if entry.runs_script:
-        return store.table.awaits_commit
+        return bool(store.table.awaits_commit)
     return not entry.may_publish and not (entry.databases and entry.databases(request))
