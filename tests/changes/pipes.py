@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from hypercache.changes.apply import Applier
 from hypercache.changes.journal import drain_journal
+from hypercache.memory_share import MemoryShare
 from hypercache.raft_stores.applier import Applier as Commands
 from hypercache.raft_stores.command_replay import Replayer
 from hypercache.replication.stream._begun_requests import BegunRequests
@@ -137,6 +138,7 @@ class Pipe:
         self._inbound = InboundStreams()
         self._handler = ReplicateHandler(target.applier, None, inbound=self._inbound)
         self._link = SimpleNamespace(node_id=source.origin, boot=1, member=True, extended=True, outgoing=SimpleNamespace(patient=0))
+        self._link.factory = SimpleNamespace(memory=MemoryShare())
 
     def _reserve(self, size: int) -> int:
         self._next += size
