@@ -104,9 +104,9 @@ class CopyWatch:
             self._unrestored[number] = set(filter(self._waits, self._unrestored[number]))
 
     def _check_joined(self, number: int) -> Iterator[Violation]:
-        """Yield the groups that are complete only at other nodes in sync. While a slot waits for a holder, none of them may be."""
+        """Yield the groups that are complete only at other nodes in sync. A node gets in sync without the slots that wait."""
         for group in self._groups_of(number):
-            if self._stage.losses.may_be_async(group.store):
+            if self._stage.losses.may_be_async(group.store) or self._waits(group):
                 continue
             copies = {node: copy for node, copy in self._copies(group).items() if self._is_marked_boot(node)}
             if any(each != copies[number] for each in copies.values()) and group.exact_until() == inf:

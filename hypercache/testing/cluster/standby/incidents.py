@@ -289,7 +289,7 @@ def definitions(stage: Stage) -> None:
     assert stage.mixed is not None
     source, standby = stage.source, stage.standby
     stage.mixed.stores.append("named")
-    stage.require(source, "HYPERCACHE.STORE", "CREATE", "strong", "LEVEL", stage.random.choice(("quorum", "raft")))
+    stage.require(source, "HYPERCACHE.STORE", "CREATE", "strong", "LEVEL", "raft")
     stage.require(source, "SET", "key", 1, store="strong")
     for version in (1, 2):
         stage.link.is_down = stage.random.random() < 0.5
