@@ -94,6 +94,7 @@ SCENARIOS: Final = {
     "three-large": Scenario("three nodes, 100 KB", _THREE, _LARGE, (1,), _LARGE_KEYS_COUNT),
     "three-production": Scenario("three nodes, TLS, HMAC, user, log", _THREE_PRODUCTION),
     "unsharded-production": Scenario("the same, unsharded, at the primary", _UNSHARDED_PRODUCTION, entry="primary"),
+    "default": Scenario("three nodes, default settings, at the primary", Setup(3, sharding="off", log=True), entry="primary"),
     "unsharded": Scenario("three nodes, unsharded, at the primary", _UNSHARDED, _WRITES, entry="primary"),
     "unsharded-replica": Scenario("three nodes, unsharded, at another node", _UNSHARDED, _WRITES, entry="replica"),
     "jobs": Scenario("on three nodes", _UNSHARDED, kind="jobs", entry="primary"),
