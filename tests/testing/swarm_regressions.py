@@ -132,6 +132,20 @@ SCENARIOS = {
             Step(2, "Join", 3.5365, 0.25, 49),
         ),
     ),
+    5132: SwarmScenario(
+        nodes=2,
+        proxies=1,
+        persistence="log",
+        has_few_tombstones=True,
+        has_standby=True,
+        has_subscribers=True,
+        skew=0.5,
+        stores=(store("default", "Expiring", sharding="off"),),
+        steps=(
+            Step(0, "PowerLoss", 2.5, 4.531506, 8),
+            Step(1, "RestartWhileCutOff", 2.548529, 0.338776, 47),
+        ),
+    ),
     77070: SwarmScenario(
         replicas=2,
         persistence="log",

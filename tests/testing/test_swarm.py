@@ -137,6 +137,11 @@ def test_the_removal_of_an_awaited_holder_destroys_its_copies() -> None:
 
 
 @pytest.mark.deterministic
+def test_a_complete_log_wins_against_a_shorter_one_with_a_later_clock() -> None:
+    assert "the last complete copy is destroyed" not in events_of(5132).partition("begins: PowerLoss")[2]
+
+
+@pytest.mark.deterministic
 def test_a_late_reply_of_an_awaited_holder_needs_no_other_copy() -> None:
     assert "waits for n2" in events_of(2736)
 

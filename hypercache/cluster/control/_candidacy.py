@@ -16,6 +16,7 @@ from hypercache.cluster_state import elections
 from hypercache.cluster_state.commands import ReportCopies, ReportStored
 from hypercache.cluster_state.state import Claim, Loss, LossKind, Rank
 from hypercache.listeners import Listeners
+from hypercache.replication.sync.standings import NOTHING_LOST
 from hypercache.slots import ALL_SLOTS, slots_in, to_bitmap, without
 
 if TYPE_CHECKING:
@@ -115,6 +116,8 @@ class Candidacy:
         return 0 if self._ring.view.of(store.name).unsharded else store.floor
 
     def _ranked(self, state: ControlState) -> Iterable[tuple[str, Rank, int]]:
+        absence = state.absences.get(self._ring.view.own_id)
+        has_kept_all = absence is not None and self._data_since() <= absence.boot
         for name, slots, intact_boot in elections.due_reports(state, self._ring.view.own_id):
             for rank, some in self._replication.standings.of(name, slots):
                 if rank.is_whole and self._data_since() <= intact_boot:
@@ -122,6 +125,9 @@ class Candidacy:
                 elif rank.claim is Claim.DATED and self._has_storage_tier(name):
                     # A holder that has restarted has no standing, but its queue may have later writes.
                     yield name, replace(rank, claim=Claim.UNDATED), some
+                elif rank.is_whole and has_kept_all:
+                    # A copy of the same epoch that has lost its last writes may have a later clock value.
+                    yield name, replace(rank, position=NOTHING_LOST), some
                 else:
                     yield name, rank, some
 

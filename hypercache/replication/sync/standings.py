@@ -21,8 +21,8 @@ if TYPE_CHECKING:
     from hypercache.ring import View
     from hypercache.store import Keyspace
 
-_IN_MEMORY: Final = (1 << 64) - 1
-"""The position of a copy that has not been through a restart, and so has all that its node ever got."""
+NOTHING_LOST: Final = (1 << 64) - 1
+"""The position of a copy that has all that its node ever got."""
 
 _DECODER: Final = msgspec.msgpack.Decoder(tuple[int, Rank, dict[str, list[tuple[Rank, bytes]]]])
 
@@ -81,7 +81,7 @@ class Standings:
                 for name, slots in waiting.items()
                 if slots
             }
-            self._default, self._position = Rank(Claim.DATED, view.version, is_whole=not is_torn), _IN_MEMORY
+            self._default, self._position = Rank(Claim.DATED, view.version, is_whole=not is_torn), NOTHING_LOST
         self.save()
 
     def follow_raise(self, view: View) -> None:
