@@ -58,7 +58,8 @@ def test_the_largest_copies_that_are_admitted_fit_at_the_replicas_and_in_the_log
                 copies = [[b"COPY", b"{k}", b"{k}%d" % number, b"REPLACE"] for number in range(6)]
                 replies = connection.run(copies) if form == "pipeline" else [connection.run([each])[0] for each in copies]
                 assert form != "pipeline" or replies[0] == 1
-                assert str(replies[-1]).startswith("OOM")
+                # Once a refusal has returned free memory, a later copy may fit again.
+                assert {str(each)[:3] for each in replies} - {"1"} == {"OOM"}
                 assert_within_limit(nodes, 300, f"{form}, {replies.count(1)} copies")
 
 

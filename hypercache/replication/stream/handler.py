@@ -15,7 +15,7 @@ from hypercache.changes.units import PART, UNIT, Part, UnitHead
 from hypercache.core.handlers import ReplicationFastPath
 from hypercache.errors import MalformedMessageError
 from hypercache.interfaces import IMessageHandler
-from hypercache.limits import KIB
+from hypercache.limits import KIB, MIB
 from hypercache.wire import Operation
 from hypercache.wire.messages import DONE, ReplicateData, ReplicateResponse, SlotRecords
 
@@ -37,6 +37,8 @@ if TYPE_CHECKING:
 _RECORDS: Final = int(Operation.RECORDS)
 _AWAITED_PART_MIN_BYTES: Final = 32 * KIB
 """A larger part may have been frozen or fragmented. The rest of its unit then waits for its ack."""
+_UNCHECKED_PARTS_BYTES: Final = 2 * MIB
+"""A full replica must still take small units, which may free memory."""
 
 
 class ChangeFilter(Protocol):
@@ -148,7 +150,7 @@ class ReplicateHandler(ReplicationFastPath):
             response = self._apply_single(context, message, stream)
         elif stream is None or extension is None or extension.exchange is None:
             response = REFUSED
-        elif is_part and not link.factory.memory.allows_another(len(message.value)):
+        elif is_part and stream.staged_bytes > _UNCHECKED_PARTS_BYTES and not link.factory.memory.fits(0):
             stream.drop_parts()
             response = RETRY_LATER
         elif is_part:

@@ -83,6 +83,7 @@ class InboundStream:
         "position",
         "replies",
         "screened",
+        "staged_bytes",
     )
 
     def __init__(self, streams: InboundStreams, boot: int) -> None:
@@ -95,6 +96,7 @@ class InboundStream:
         self._parts: dict[int, Part] = {}
         # The backlog: the changes after `_since`, unless they are committed. All replicas in sync have those up to `_settled`.
         self._entries: deque[_Entry] = deque()
+        self.staged_bytes = 0
         self._last_part = self._entries_bytes = self._since = self._settled = 0
         # The changes after this position up to `position` have all arrived; 0 for none. The same for earlier ranges.
         # A write that was given up may have got the position of the first unit.
@@ -109,13 +111,14 @@ class InboundStream:
     def stage(self, number: int, part: Part) -> None:
         """Store a part until its commit. The first part of a unit drops those of one that the sender has abandoned."""
         if number > self._last_part + UNIT_GAP_COUNT:
-            self._parts = {}
+            self.drop_parts()
         self._parts[number] = part
+        self.staged_bytes += len(part.message.value)
         self._last_part = max(self._last_part, number)
 
     def drop_parts(self) -> None:
         """Drop the stored parts, because their commit cannot arrive."""
-        self._parts, self._last_part = {}, 0
+        self._parts, self._last_part, self.staged_bytes = {}, 0, 0
 
     def pop_parts(self, head: UnitHead, number: int) -> list[Part] | None:
         """Return the parts of the commit with a request number, or None if one is missing. All stored parts are dropped."""
