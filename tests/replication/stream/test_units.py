@@ -242,15 +242,15 @@ def test_the_outbox_of_a_replica_that_is_in_sync_is_still_limited(net: Network) 
 def test_the_parts_of_an_abandoned_unit_are_dropped() -> None:
     streams = InboundStreams()
     stream = streams.by_node[1] = InboundStream(streams, 1)
-    part: Any = object()
+    part: Any = SimpleNamespace(message=SimpleNamespace(value=b"four"))
     # The part 11 is fragmented, and arrives late.
     for number in (10, 12, 11):
         stream.stage(number, part)
-    assert len(stream._parts) == 3
+    assert (len(stream._parts), stream.staged_bytes) == (3, 12)
     stream.stage(15, part)
-    assert list(stream._parts) == [15]
+    assert (list(stream._parts), stream.staged_bytes) == ([15], 4)
     streams.link_lost(SimpleNamespace(node_id=1))
-    assert not stream._parts
+    assert (stream._parts, stream.staged_bytes) == ({}, 0)
 
 
 def trickle(pair: Pair, seconds: int) -> None:
