@@ -1,6 +1,8 @@
 """With default settings, the log has every change that a client or another node has heard of."""
 
 import contextlib
+import os
+import signal
 import threading
 from typing import TYPE_CHECKING
 
@@ -123,6 +125,23 @@ def test_a_served_client_and_a_flush_are_logged_before_their_replies(start_node:
         assert blocked.read_response() == b"job"
         with restart(node) as again:
             assert (again.keys(), again.lrange("taken", 0, -1)) == ([b"taken"], [b"job"])
+
+
+@pytest.mark.parametrize("command", [("GET", "key"), ("SET", "key", "earlier")], ids=["read", "write"])
+def test_a_reply_does_not_wait_for_a_later_script_of_another_client(start_node: Callable[..., NodeProcess], command) -> None:
+    node = start_node()
+    with connect(node) as client:
+        earlier, later = client.connection_pool.get_connection(), client.connection_pool.get_connection()
+        client.set("key", "OK")
+        # Both commands arrive in the same round of the event loop.
+        node.process.send_signal(signal.SIGSTOP)
+        os.waitid(os.P_PID, node.process.pid, os.WSTOPPED)
+        earlier.send_command(*command)
+        later.send_command("EVAL", "redis.call('SET', KEYS[1], 1) while true do end", 1, "half")
+        node.process.send_signal(signal.SIGCONT)
+        assert earlier.read_response() == b"OK"
+        with restart(node) as again:
+            assert again.mget("key", "half") == [b"earlier" if command[0] == "SET" else b"OK", None]
 
 
 @pytest.mark.parametrize("tls", [False, True])

@@ -24,6 +24,8 @@ cdef class OutputGate:
     # The functions to call when the gate opens.
     cdef list waiting
     cdef bint is_opening
+    # Whether the log had all changes when the latest script began.
+    cdef bint had_all_before_script
 
     def __cinit__(self):
         self.waiting = []
@@ -31,7 +33,7 @@ cdef class OutputGate:
     def attach(self, log, dict stores not None, dict floors not None):
         """Keep output behind a log from now on; None for no log."""
         self.log, self.stores, self.floors = log, stores, floors
-        self.has_pending = self.is_stalled = False
+        self.has_pending = self.is_stalled = self.had_all_before_script = False
 
     cpdef bint is_closed(self) except -1:
         """Return whether output must wait for `open`."""
@@ -43,7 +45,15 @@ cdef class OutputGate:
 
     cpdef bint is_cut_off(self, bint was_stalled) except -1:
         """Return whether the log has stalled before it got the changes of commands. ``was_stalled`` is from before they ran."""
-        return self.is_stalled and not was_stalled and self.has_changes()
+        if was_stalled or not self.is_stalled:
+            return False
+        # No earlier command depends on the changes of the suspended script itself.
+        return self.has_changes() and (self.log.full or not self.had_all_before_script)
+
+    cpdef int note_script(self) except -1:
+        """Record that a script begins, which may stall the log."""
+        self.had_all_before_script = self.log is not None and not self.has_changes()
+        return 0
 
     def call_when_open(self, function):
         """Call a function at the end of the next `open`."""

@@ -441,6 +441,7 @@ cdef class ScriptBatch:
         # An extra send wakes the replicas. That is too costly before each of many short scripts.
         if not self.count_script(caller.last_ms) or known.is_slow or not known.has_run:
             core.send_before_script(caller.last_ms)
+        (<OutputGate?>core.server.scheduler.gate).note_script()
         self.known, known.used, known.has_run = known, True, True
         self.runtime = runtime = known.runtime
         runtime.script, runtime.script_batch, runtime.bound, runtime.slot = script, self, bound, request.slot

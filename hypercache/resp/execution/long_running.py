@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from greenlet import getcurrent, greenlet
 
+from hypercache.core._compiled import OutputGate
 from hypercache.errors import CommandError
 from hypercache.limits import SCRIPT_SLICE_SECONDS
 from hypercache.listeners import Listeners
@@ -42,6 +43,7 @@ class ScriptScheduler:
         self.switch: Callable[[Work], Any] | None = None
         # Sends the earlier changes to the replicas before work starts. Returns False if it need not be called for a millisecond.
         self.send_changes: Callable[[], bool] = bool
+        self.gate = OutputGate()  # that of the node's sockets
         self.suspended = False
         self.abandoned = False  # whether the suspended work will never end
         self.closed = False  # whether new work is refused because the node is stopping
@@ -83,6 +85,7 @@ class ScriptScheduler:
         if self._server.core is not None:
             self._server.core.hand_in()
         self.send_changes()
+        self.gate.note_script()
         result = self.switch(work)
         if result is LEFT:
             self.leave(session)

@@ -191,6 +191,7 @@ def hold_script_changes(server: ServerContext, changes: Changes, gate: OutputGat
     def update_gate() -> None:
         gate.is_stalled = gate.log is not None and gate.log.is_stalled()
 
+    server.scheduler.gate = gate
     server.scheduler.on_suspension_changed.subscribe(update_gate, changes.on_suspension_changed)
     server.scheduler.on_idle.subscribe(changes.schedule_dispatch)
     changes.script_suspended = partial(getattr, server.scheduler, "suspended")
