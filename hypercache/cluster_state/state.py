@@ -252,7 +252,7 @@ class Absence(msgspec.Struct, frozen=True):
     boot: int  # the boot in which it was last in sync; 0 if the data of that boot is outdated
     in_outage: bool = False  # whether it was absent in an outage (`hypercache.cluster_state.old_logs.estimated_losses`)
     index: int = 0  # the entry that began it; 0 if that was below feature level 6
-    # The next three fields are only for levels 6 and 7 (`hypercache.cluster_state.old_logs.reported_losses`).
+    # The next three fields are set only at levels 6 and 7 (`hypercache.cluster_state.old_logs.reported_losses`).
     version: int = 0  # the ring version of that entry. Unlike `Member.synced_until`, it outlasts a new admission
     witnesses: tuple[int, ...] = ()  # the ring members that have been in sync ever since
     left_index: int = 0  # the entry that marked it down, or in which it stepped down; 0 if it has only restarted

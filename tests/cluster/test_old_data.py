@@ -1,5 +1,6 @@
 """A cluster whose data directories are below the lowest feature level raises itself before it serves."""
 
+import shutil
 from contextlib import contextmanager
 from itertools import combinations, product
 from typing import TYPE_CHECKING, Any
@@ -122,6 +123,49 @@ def test_differing_copies_are_merged_although_the_nodes_start_one_by_one(net: Ne
     for node in nodes:
         assert {key: node.keyspace.stores["old"].get(key) for key in expected} == expected
         assert node.cluster_state.data_losses == 0
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("sharding", ["on", "off"])
+@pytest.mark.parametrize("survivors", ["keep their logs", "lose their logs"])
+def test_the_writes_of_a_failed_over_node_return_only_if_it_has_the_last_copy(net: Network, sharding: str, survivors: str) -> None:
+    with older_release():
+        nodes = cluster(net, 3, overrides=ALWAYS, announces=OLD)
+        wait_ready(nodes)
+        tags = [key_of(node) for node in nodes]
+        assert ask(nodes[0], "default", "HYPERCACHE.STORE", "CREATE", "old", "LEVEL", "async", "SHARDING", sharding) == b"OK"
+        net.run(1)
+        expected: dict[bytes, bytes | None] = {b"{%s}%d" % (tag, number): b"1" for tag in tags for number in range(2)}
+        assert all(ask(nodes[0], "old", "SET", key, 1) == b"OK" for key in expected)
+        net.run(1)
+        *others, failed = nodes
+        for other in others:
+            net.cut(failed, other)
+        store, discarded = failed.keyspace.stores["old"], dict[bytes, bytes | None]()
+        for tag in tags:
+            changed, deleted, added = (b"{%s}%d" % (tag, number) for number in range(3))
+            store.put(changed, b"2")
+            store.delete(deleted)
+            store.put(added, b"3")
+            expected[added] = None
+            discarded |= {changed: b"2", deleted: None, added: b"3"}
+        failed.replication.changes.drain()
+        net.run(0.1)
+        failed.kill()
+        net.until(lambda: all(failed.identity.node_id in each.cluster_state.absences for each in others), 30)
+        net.run(1)
+        for node in others:
+            node.kill()
+    if survivors == "lose their logs":
+        for node in others:
+            shutil.rmtree(net.directory / f"node{node.number}" / "stores")
+            (net.directory / f"node{node.number}" / "stores.json").unlink()
+    net.heal()
+    nodes = start(net, 3, 1, 2)
+    wait_ready(nodes)
+    for node in nodes:
+        found = {key: node.keyspace.stores["old"].get(key) for key in expected}
+        assert found == (expected if survivors == "keep their logs" else discarded)
 
 
 @pytest.mark.medium

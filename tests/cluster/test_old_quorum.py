@@ -81,8 +81,8 @@ def test_the_copy_of_a_failed_node_is_merged_with_its_tombstones(net: Network) -
     net.clock.advance(2 * DAY_SECONDS)
     nodes = start(net, 1, 2, 3)
     assert_raised(nodes, {changed: b"2", deleted: None, added: b"3", removed: None})
-    # The files of the other stores have no standing either.
-    assert ask(nodes[2], "default", "MGET", added, removed) == [b"3", None]
+    # In the other stores, the failover has discarded its writes.
+    assert ask(nodes[2], "default", "MGET", added, removed) == [None, b"1"]
     assert not any(node.keyspace.stores["old"]._tombstones.is_pinned for node in nodes)
 
 

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from hypercache.cluster_state import elections
 from hypercache.cluster_state.commands import ReportCopies, ReportStored
+from hypercache.cluster_state.old_logs.reported_losses import failed_over
 from hypercache.cluster_state.state import Claim, Loss, LossKind, Rank
 from hypercache.listeners import Listeners
 from hypercache.replication.sync.standings import NOTHING_LOST
@@ -118,10 +119,14 @@ class Candidacy:
     def _ranked(self, state: ControlState) -> Iterable[tuple[str, Rank, int]]:
         absence = state.absences.get(self._ring.view.own_id)
         has_kept_all = absence is not None and self._data_since() <= absence.boot
+        has_failed_over = self._ring.view.own_id in failed_over(state)
         for name, slots, intact_boot in elections.due_reports(state, self._ring.view.own_id):
             for rank, some in self._replication.standings.of(name, slots):
                 if rank.is_whole and self._data_since() <= intact_boot:
                     yield name, replace(rank, claim=Claim.INTACT), some
+                elif rank.claim is Claim.UNDATED and has_failed_over:
+                    # Its discarded writes may have the latest clock value. Another winner need not merge them.
+                    yield name, Rank(Claim.UNDATED), some
                 elif rank.claim is Claim.DATED and self._has_storage_tier(name):
                     # A holder that has restarted has no standing, but its queue may have later writes.
                     yield name, replace(rank, claim=Claim.UNDATED), some

@@ -49,12 +49,32 @@ def absences(before: ControlState, after: ControlState, index: int) -> dict[int,
     return found
 
 
+def failed_over(state: ControlState) -> set[int]:
+    """Return the members that had left below level 8, before the restart of the others began an outage.
+
+    The others have served without them, so their copies can add only the writes that a failover has discarded.
+    """
+    left = {each.node_id: each.left_index for each in state.absences.values() if each.left_index or not each.index}
+    outage_index = min((each.index for each in state.absences.values() if each.node_id not in left), default=0)
+    return {node_id for node_id, index in left.items() if index < outage_index} - _missed_in_outage(state)
+
+
+def _missed_in_outage(state: ControlState) -> set[int]:
+    """Return the members that may have later writes than those that have served since an earlier outage."""
+    awaited = {each.holder for each in state.awaited_copies if each.kind is not LossKind.WAITING}
+    return awaited | {each.node_id for each in state.absences.values() if each.in_outage}
+
+
 def ended(state: ControlState, when_ms: int, index: int) -> ControlState:
-    """Return the state without the records of these levels. The copy of a holder that is still awaited will be replaced."""
+    """Return the state with only those records of these levels that `failed_over` needs. An awaited copy may be replaced."""
     behind = (each for each in state.awaited_copies if each.kind is LossKind.BEHIND)
     found = [(Loss(LossKind.PARTIAL, each.stores, each.slots), index - 1) for each in behind]
     # A single holder may have served since any of these absences began, so no absent copy is intact.
-    kept = {node_id: Absence(node_id, 0, index=each.index) for node_id, each in state.absences.items()}
+    missed = _missed_in_outage(state)
+    kept = {
+        node_id: Absence(node_id, 0, node_id in missed, each.index, left_index=each.left_index)
+        for node_id, each in state.absences.items()
+    }
     return with_findings(replace(state, absences=kept, awaited_copies=()), found, index, when_ms)
 
 

@@ -215,7 +215,9 @@ class CatchUp:
         slots = without(own_slots, won) | (own_slots & elections.undated_wins(state, ring.own_id, name) if won else 0)
         # Below that level, nothing else keeps a slot from being served without a holder that is down.
         members = {node_id for node_id, each in state.members.items() if not each.gone}
-        holders = ring.syncing if state.feature_level >= WAITING_SLOTS_LEVEL else members
+        holders = set(ring.syncing) if state.feature_level >= WAITING_SLOTS_LEVEL else members
+        if slots and name not in state.unmerged_stores:
+            holders -= self._standings.superseded_members(ring.own_id)
         table = ring.of(name).table
         others = sorted(holders - {ring.own_id}) if slots else ()
         return {node_id: some for node_id in others if (some := slots & table.slots_with(node_id, count))}

@@ -10,6 +10,7 @@ import msgspec
 from msgspec.structs import replace
 
 from hypercache.changes.stamps import hlc_of
+from hypercache.cluster_state.old_logs.reported_losses import failed_over
 from hypercache.cluster_state.state import Claim, Rank
 from hypercache.releases import WAITING_SLOTS_LEVEL
 from hypercache.slots import from_bitmap, to_bitmap, without
@@ -32,6 +33,9 @@ class StandingFiles(Protocol):
 
     def saved_standings(self) -> bytes:
         """Return the standings that were saved with the data that this boot has loaded; empty if there are none."""
+
+    def has_replayed_log(self) -> bool:
+        """Return whether this boot has loaded a log, and not only a snapshot of any age."""
 
     def save_standings(self, encoded: bytes) -> None:
         """Save the standings with the changes so far."""
@@ -56,6 +60,13 @@ class Standings:
         self._position = hlc_of(max((store.stamp for store in stores), default=0))
         if self._loaded or any(store.nonempty_slots() for store in stores):
             self._default = Rank(Claim.UNDATED)
+
+    def superseded_members(self, own_id: int) -> set[int]:
+        """Return the members of an earlier release whose copies add no valid write to this node's."""
+        if self.files is None or not self.files.has_replayed_log() or self._default.claim is Claim.EMPTY:
+            return set()
+        members = failed_over(self._state())
+        return set() if own_id in members else members
 
     def of(self, name: str, slots: int) -> Iterator[tuple[Rank, int]]:
         """Split some slots of a store by their standings."""

@@ -425,6 +425,10 @@ class LocalPersistence:
         """Return the standings that were loaded with the stores; empty for none."""
         return b"" if self._recovery is None else self._recovery.standings
 
+    def has_replayed_log(self) -> bool:
+        """Return whether the stores were loaded from a log."""
+        return self._recovery is not None and bool(self._recovery.segments)
+
     def save_standings(self, encoded: bytes) -> None:
         """Save the standings after all changes so far."""
         if self._saver is not None and encoded != self._saver.standings and not self._is_stopped:

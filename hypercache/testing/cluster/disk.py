@@ -44,6 +44,10 @@ class HostDisk:
         """Return the standings that were loaded."""
         return self._standings
 
+    def has_replayed_log(self) -> bool:
+        """Return whether it has loaded any durable state."""
+        return bool(self.images)
+
     def save_standings(self, encoded: bytes) -> None:
         """Put the standings into the next image."""
         self._standings = encoded
