@@ -12,7 +12,8 @@ from hypercache.cluster.nodes.members import TYPES_BIT
 from hypercache.cluster_state.apply import apply
 from hypercache.cluster_state.commands import SetWeight, proposal
 from hypercache.cluster_state.feature_level import Announcement, raise_of_old_data
-from hypercache.cluster_state.state import ControlState, FailoverRecord, Member, NodeKind, RingMember
+from hypercache.cluster_state.old_logs.reported_losses import failed_over
+from hypercache.cluster_state.state import Absence, ControlState, FailoverRecord, Member, NodeKind, RingMember
 from hypercache.errors import NotLeaderError
 from hypercache.releases import FEATURE_LEVEL, LOWEST_LEVEL, UPGRADE_PATH
 from tests.cluster.loaded import ALWAYS, ask, key_of, not_ready, send, wait_ready
@@ -126,14 +127,22 @@ def test_differing_copies_are_merged_although_the_nodes_start_one_by_one(net: Ne
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("sharding", ["on", "off"])
-@pytest.mark.parametrize("survivors", ["keep their logs", "lose their logs"])
-def test_the_writes_of_a_failed_over_node_return_only_if_it_has_the_last_copy(net: Network, sharding: str, survivors: str) -> None:
+@pytest.mark.parametrize(
+    ("options", "survivors", "do_writes_return"),
+    [
+        ("SHARDING on", "keep their logs", False),
+        ("SHARDING off", "keep their logs", False),
+        ("SHARDING on", "lose their logs", True),
+        ("SHARDING off", "lose their logs", True),
+        ("CONFLICT version-vector", "keep their logs", True),
+    ],
+)
+def test_the_writes_that_a_failover_has_discarded(net: Network, options: str, survivors: str, do_writes_return: bool) -> None:
     with older_release():
         nodes = cluster(net, 3, overrides=ALWAYS, announces=OLD)
         wait_ready(nodes)
         tags = [key_of(node) for node in nodes]
-        assert ask(nodes[0], "default", "HYPERCACHE.STORE", "CREATE", "old", "LEVEL", "async", "SHARDING", sharding) == b"OK"
+        assert ask(nodes[0], "default", "HYPERCACHE.STORE", "CREATE", "old", "LEVEL", "async", *options.split()) == b"OK"
         net.run(1)
         expected: dict[bytes, bytes | None] = {b"{%s}%d" % (tag, number): b"1" for tag in tags for number in range(2)}
         assert all(ask(nodes[0], "old", "SET", key, 1) == b"OK" for key in expected)
@@ -165,7 +174,14 @@ def test_the_writes_of_a_failed_over_node_return_only_if_it_has_the_last_copy(ne
     wait_ready(nodes)
     for node in nodes:
         found = {key: node.keyspace.stores["old"].get(key) for key in expected}
-        assert found == (expected if survivors == "keep their logs" else discarded)
+        assert found == (discarded if do_writes_return else expected)
+
+
+@pytest.mark.parametrize(("size", "expected"), [(2, set()), (3, {1})])
+def test_each_of_two_nodes_may_have_served_alone(size: int, expected: set[int]) -> None:
+    absences = {1: Absence(1, 1, index=5, left_index=5), 2: Absence(2, 1, index=9)}
+    ring = tuple(RingMember(number, 1) for number in range(1, size + 1))
+    assert failed_over(ControlState(ring=ring, absences=absences)) == expected
 
 
 @pytest.mark.medium

@@ -52,8 +52,11 @@ def absences(before: ControlState, after: ControlState, index: int) -> dict[int,
 def failed_over(state: ControlState) -> set[int]:
     """Return the members that had left below level 8, before the restart of the others began an outage.
 
-    The others have served without them, so their copies can add only the writes that a failover has discarded.
+    The others have served without them, so their copies can add only the writes that a failover has discarded. That does not hold for
+    two nodes, each of which may have served alone.
     """
+    if len(state.ring) <= 2:
+        return set()
     left = {each.node_id: each.left_index for each in state.absences.values() if each.left_index or not each.index}
     outage_index = min((each.index for each in state.absences.values() if each.node_id not in left), default=0)
     return {node_id for node_id, index in left.items() if index < outage_index} - _missed_in_outage(state)

@@ -216,7 +216,9 @@ class CatchUp:
         # Below that level, nothing else keeps a slot from being served without a holder that is down.
         members = {node_id for node_id, each in state.members.items() if not each.gone}
         holders = set(ring.syncing) if state.feature_level >= WAITING_SLOTS_LEVEL else members
-        if slots and name not in state.unmerged_stores:
+        definition = state.stores.get(name)
+        has_resolver = definition is not None and bool(definition.resolver)
+        if slots and not has_resolver and name not in state.unmerged_stores:
             holders -= self._standings.superseded_members(ring.own_id)
         table = ring.of(name).table
         others = sorted(holders - {ring.own_id}) if slots else ()
