@@ -34,8 +34,8 @@ _FULL_CACHES: Final = {
     "5 nodes, 64 MB each, TLS, log": ("64", "5", "`tls-log`"),
 }
 _FAILOVERS: Final = {
+    "default store": ("`quorum`",),
     "sharded async store": ("sharded `async`",),
-    "unsharded async store (0.7.0)": ("unsharded `async`",),
     "raft store": ("`raft`",),
     "Valkey, fastest safe Sentinel settings": ("Valkey with Sentinel, fastest safe settings",),
 }

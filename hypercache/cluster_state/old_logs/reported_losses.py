@@ -52,8 +52,8 @@ def absences(before: ControlState, after: ControlState, index: int) -> dict[int,
 def failed_over(state: ControlState) -> set[int]:
     """Return the members that had left below level 8, before the restart of the others began an outage.
 
-    The others have served without them, so their copies can add only the writes that a failover has discarded. That does not hold for
-    two nodes, each of which may have served alone.
+    The others have served without them, so their copies can add only the writes that a failover has discarded. That does not
+    hold for two nodes, each of which may have served alone.
     """
     if len(state.ring) <= 2:
         return set()
