@@ -295,7 +295,7 @@ class Rank(msgspec.Struct, frozen=True, order=True, array_like=True):
     claim: Claim = Claim.EMPTY
     epoch: int = 0  # the last ring version in which the copy was in sync
     is_whole: bool = False  # False if a comparison has changed it since
-    position: int = 0  # the latest clock value in the holder's files
+    position: int = 0  # the clock value of the last change in the holder's files; for `Claim.EMPTY`, its number of keys
 
 
 class Loss(msgspec.Struct, frozen=True, omit_defaults=True):

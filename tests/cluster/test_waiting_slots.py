@@ -6,6 +6,7 @@ from hypercache.cluster.control._loss_monitor import LossMonitor
 from hypercache.cluster_state.commands import MemberLevel
 from hypercache.limits import HEARTBEAT_INTERVAL_SECONDS
 from hypercache.replication._requests import NOT_YET
+from hypercache.replication.sync.catch_up import CatchUp
 from hypercache.slots import ALL_SLOTS, SLOTS
 from hypercache.wire.messages import AwaitReplica
 from tests.cluster import loaded
@@ -310,6 +311,41 @@ def test_after_a_crash_of_all_nodes_two_logs_suffice_unless_the_machines_have_re
         loaded.wait_ready(nodes)
     assert [loaded.ask(nodes[0], "async", "GET", key) for key in keys] == [b"0"] * 3
     assert nodes[0].cluster_state.data_losses == loses_power
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("order", [(1, 2), (2, 1)])
+@pytest.mark.parametrize("newer", [1, 2])
+def test_the_newer_snapshot_wins_whichever_node_starts_last(net, newer, order):
+    settings = ("persistence.mode=snapshot", "raft.segment=1mb")
+    nodes, [key, *_] = loaded.start(net, 2, *settings, levels=("async",))
+    for value, savers in (("older", nodes), ("newer", [nodes[newer - 1]])):
+        loaded.ask(nodes[0], "async", "SET", key, value)
+        net.run(1)
+        assert [loaded.ask(each, "async", "SAVE") for each in savers] == [b"OK"] * len(savers)
+    for node in nodes:
+        node.kill()
+    for number in order:
+        net.run(1)
+        nodes[number - 1] = net.node(number, overrides=settings)
+    loaded.wait_ready(nodes)
+    assert loaded.ask(nodes[0], "async", "GET", key) == b"newer"
+
+
+@pytest.mark.parametrize("puller", [1, 2])
+def test_if_all_copies_are_lost_the_keys_that_a_node_has_pulled_again_stay(puller, monkeypatch):
+    cluster = SimulatedCluster(2)
+    write(cluster, "SET", "key", 1)
+    with monkeypatch.context() as patch:
+        patch.setattr(CatchUp, "join", lambda _: False)
+        cluster.kill(puller)
+        cluster.start(puller)
+        cluster.wait(lambda: cluster.counts() == [1, 1])
+        cluster.kill(3 - puller)
+    cluster.run(1)
+    cluster.start(3 - puller)
+    wait_in_sync(cluster, 1, 2)
+    assert (cluster.ask(1, "GET", "key"), cluster.state.data_losses) == (b"1", 1)
 
 
 @pytest.mark.medium

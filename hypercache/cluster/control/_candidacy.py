@@ -130,6 +130,9 @@ class Candidacy:
                 elif rank.claim is Claim.DATED and self._has_storage_tier(name):
                     # A holder that has restarted has no standing, but its queue may have later writes.
                     yield name, replace(rank, claim=Claim.UNDATED), some
+                elif rank.claim is Claim.EMPTY:
+                    # A node that has lost its copy may have pulled a part of it again.
+                    yield name, replace(rank, position=len(self._keyspace.stores.get(name, ()))), some
                 elif rank.is_whole and has_kept_all:
                     # A copy of the same epoch that has lost its last writes may have a later clock value.
                     yield name, replace(rank, position=NOTHING_LOST), some

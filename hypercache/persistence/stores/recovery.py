@@ -152,7 +152,8 @@ class StoreRecovery:
         # not be created.
         self.records = self.orphans = self.dropped = 0
         self.bytes_read = self.bytes_total = 0
-        self.stamp = 0  # upper limit of all stamps and clock readings found
+        self.last_change = 0  # the highest stamp of a record
+        self._last_begun = 0  # the clock reading at the start of the newest file, as a stamp
         # The snapshot's size, and its start time in Unix milliseconds; 0 if there is none.
         self.snapshot_bytes = self.saved_ms = 0
         self.segments: list[tuple[int, int]] = []  # number and size of each live segment, ascending
@@ -163,6 +164,11 @@ class StoreRecovery:
         self.large_keys: dict[str, set[bytes]] = {}  # by store, the keys that have had a large collection
         self.cut_bytes = 0  # size of the torn tail of the last segment
         self.cuts_whole_batch = False  # whether that tail has the end of a batch, which may have been acknowledged
+
+    @property
+    def stamp(self) -> int:
+        """The upper limit of all stamps and clock readings found."""
+        return max(self.last_change, self._last_begun)
 
     def steps(self) -> Iterator[None]:
         """Run the recovery. The caller may pause at each yield."""
@@ -352,7 +358,7 @@ class StoreRecovery:
             raise ConfigurationError(f"{self._disk.path}/{name} has format {head.format}, and this version reads {FORMAT}")
         if head.kind not in kinds or head.number != number:
             raise BadRecord(0, f"it does not begin as {name} does", checksum_ok=True)
-        self.stamp = max(self.stamp, head.hlc << 64)
+        self._last_begun = max(self._last_begun, head.hlc << 64)
         return head
 
     def _require_torn(self, name: str, begin: int, bad_record: BadRecord) -> int:
@@ -409,7 +415,7 @@ class StoreRecovery:
                 _require(count >= 0, reader.offset, _NOT_REPLAYED)
                 self._forget_received()
                 self.records += count
-                self.stamp = max(self.stamp, stamp)
+                self.last_change = max(self.last_change, stamp)
                 self.bytes_read = base + reader.offset
                 if count < _COMPILED_STEP_COUNT and reader.at < stop:
                     # The core cannot handle the next record.
@@ -437,8 +443,8 @@ class StoreRecovery:
             stamp = extension.stamp
             if not stamp or (first is not None and extension.exchange != first + index):
                 raise BadRecord(offset, f"record {index} of the run is out of sequence", checksum_ok=True)
-            if stamp > self.stamp:
-                self.stamp = stamp
+            if stamp > self.last_change:
+                self.last_change = stamp
             store = self._by_name.get(message.store)
             if store is None:
                 store = self._find(message.store)
@@ -513,7 +519,7 @@ class StoreRecovery:
             swap.run_silently()
             large = self.large_keys
             large[name], large[message.store] = large.get(message.store, set()), large.get(name, set())
-            self.stamp = max(self.stamp, swap.restamped(stamp))
+            self.last_change = max(self.last_change, swap.restamped(stamp))
 
     def _remove_orphan(self, store: RecoverableStore, message: ReplicateData) -> None:
         """Remove the outdated version of a key whose change lacks its base.

@@ -34,6 +34,9 @@ class StandingFiles(Protocol):
     def saved_standings(self) -> bytes:
         """Return the standings that were saved with the data that this boot has loaded; empty if there are none."""
 
+    def last_loaded_change(self) -> int:
+        """Return the highest stamp that this boot has loaded. A store's own stamp follows the clock."""
+
     def has_replayed_log(self) -> bool:
         """Return whether this boot has loaded a log, and not only a snapshot of any age."""
 
@@ -57,7 +60,7 @@ class Standings:
         """Note the data that the stores have loaded."""
         stores = (self._keyspace.undefined | self._keyspace.stores).values()
         self.files, self._loaded = files, files.saved_standings()
-        self._position = hlc_of(max((store.stamp for store in stores), default=0))
+        self._position = hlc_of(files.last_loaded_change())
         if self._loaded or any(store.nonempty_slots() for store in stores):
             self._default = Rank(Claim.UNDATED)
 

@@ -111,7 +111,6 @@ class LocalPersistence:
         self.loading = self.mode in _PERSISTENT_MODES  # whether the stores are still loading
         # Whether every write that this node ever acknowledged is certain to be recovered, for INFO. Valid after loading.
         self.complete = False
-        self.stamp = 0  # the newest recovered stamp, which gives the age of the data
         self._recovery: StoreRecovery | None = None
         self._log: StoreLog | None = None
         self._segments: StoreSegments | None = None
@@ -242,7 +241,7 @@ class LocalPersistence:
         if is_damaged or recovery.position < self._high_water.position:
             _log.warn("{directory} lacks changes that this node had saved there", directory=self._directory)
             self._boots.first = boot
-        self.stamp, self.complete = recovery.stamp, recovery.complete and not is_damaged
+        self.complete = recovery.complete and not is_damaged
         for store in keyspace.kept():
             store.observe(recovery.stamp)
         journal, snapshot_journal = self._journals = self._make_journals(self._reactor)
@@ -424,6 +423,10 @@ class LocalPersistence:
     def saved_standings(self) -> bytes:
         """Return the standings that were loaded with the stores; empty for none."""
         return b"" if self._recovery is None else self._recovery.standings
+
+    def last_loaded_change(self) -> int:
+        """Return the highest stamp that was loaded; 0 for none."""
+        return 0 if self._recovery is None else self._recovery.last_change
 
     def has_replayed_log(self) -> bool:
         """Return whether the stores were loaded from a log."""

@@ -24,6 +24,10 @@ class StoreImage(msgspec.Struct, frozen=True):
     created: int  # the index of the entry that created a named store
     standings: bytes = b""  # the standings, in the image of the default store
 
+    def stamps(self) -> list[int]:
+        """Return the stamps of its floor, tombstones and records."""
+        return [self.floor, *self.tombstones.values(), *(stamp for _, _, stamp in self.records.values())]
+
 
 class HostDisk:
     """A machine's disk. Every change is durable at once."""
@@ -43,6 +47,10 @@ class HostDisk:
     def saved_standings(self) -> bytes:
         """Return the standings that were loaded."""
         return self._standings
+
+    def last_loaded_change(self) -> int:
+        """Return the highest stamp in the durable state."""
+        return max((stamp for each in self.images.values() for stamp in each.stamps()), default=0)
 
     def has_replayed_log(self) -> bool:
         """Return whether it has loaded any durable state."""

@@ -24,7 +24,7 @@ class SimulatedPersistence:
 
     def __init__(self, host: Host, clock: NodeClock) -> None:
         disk = host.disk
-        self.sync, self.has_replayed_log = disk.sync, disk.has_replayed_log
+        self.sync, self.has_replayed_log, self.last_loaded_change = disk.sync, disk.has_replayed_log, disk.last_loaded_change
         self.data_since, self.saved_standings, self.save_standings = disk.data_since, disk.saved_standings, disk.save_standings
         self.discards_at_stop = False
         self._host = host

@@ -462,7 +462,7 @@ def test_recovery_reports_whether_all_acknowledged_writes_are_present(fsync: str
         node.stop()
     again = node.again(*LOG, f"fsync={fsync}", boot=boot)
     assert again.kept.complete is complete
-    assert again.kept.stamp >= max(stamp for _, _, stamp in node.held().values())
+    assert again.kept.last_loaded_change() >= max(stamp for _, _, stamp in node.held().values())
 
 
 def test_empty_directory_is_complete_only_at_the_first_boot() -> None:

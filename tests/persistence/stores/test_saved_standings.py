@@ -81,3 +81,16 @@ def test_standings_wait_for_a_suspended_script() -> None:
     node.pass_time(1)
     node.settle()
     assert loaded(node, LOG) == (b"first", {b"first"})
+
+
+@pytest.mark.parametrize("settings", [LOG, SNAPSHOT])
+def test_boots_without_writes_do_not_make_the_files_look_newer(settings: tuple[str, ...]) -> None:
+    node = StoreNode(SimulatedDisk(), *settings)
+    write(node, b"first")
+    written = node.store.table.stamp_of(b"first")
+    for boot in (2, 3):
+        node.clock.advance(10)
+        assert node.save() is None
+        node.stop()
+        node = node.again(*settings, boot=boot)
+        assert node.kept.last_loaded_change() == written
