@@ -14,14 +14,14 @@ from zope.interface import Attribute, Interface
 class IMessageHandler(Interface):
     """Handles one type of message of the cluster protocol."""
 
-    message_type = Attribute("int: the message type that it handles.")
+    message_type = Attribute("the ``TYPE`` of the messages that it handles, or their full name.")
     requires_auth = Attribute("bool: whether the sender must have authenticated.")
 
     def handle(context, message):  # noqa: N805 - an interface's methods have no self
         """Handle one message.
 
         Args:
-            context: a `hypercache.net.peers.factory.PeerContext` with the sender and the frame's extension.
+            context: a `hypercache.PeerContext` with the sender and the frame's extension.
             message: the decoded message.
 
         Returns:
@@ -35,18 +35,18 @@ class IMessageHandler(Interface):
 class IMessageHandlerFactory(Interface):
     """Plug-in that adds message types and their handlers to a node.
 
-    It is rejected if its messages reuse a type or a name, if `handlers` raises an exception, or if a handler's ``requires_auth`` is
+    It is rejected if its messages reuse a full name, if `handlers` raises an exception, or if a handler's ``requires_auth`` is
     None.
     """
 
     name = Attribute("str: the plug-in's name.")
-    messages = Attribute("tuple of `hypercache.wire.Message` classes: added to the schema; types 0x80 to 0xEF.")
+    messages = Attribute("tuple of `hypercache.wire.Message` classes: added to the schema.")
 
     def handlers(services):  # noqa: N805
         """Return the `IMessageHandler`s for one node.
 
         Args:
-            services: a `hypercache.net.services.Services` with the parts of the node that handlers may use.
+            services: a `hypercache.Services` with the parts of the node that handlers may use.
         """
 
 
@@ -54,7 +54,7 @@ class IPluginClass(Interface):
     """A subclass of `hypercache.Plugin`, which provides this interface as a class. Each node creates one instance."""
 
     name = Attribute("str: the plug-in's name.")
-    messages = Attribute("sequence of `hypercache.wire.Message` classes: added to the schema; types 0x80 to 0xEF.")
+    messages = Attribute("sequence of `hypercache.wire.Message` classes: added to the schema.")
     Settings = Attribute("a `msgspec.Struct` class: the settings under ``[plugins.NAME]``.")
 
 

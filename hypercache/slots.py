@@ -5,7 +5,7 @@ from array import array
 from binascii import crc_hqx
 from enum import IntEnum
 from functools import cache
-from itertools import compress
+from itertools import compress, count
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
@@ -46,6 +46,20 @@ def slot_of(key: bytes) -> int:
 # `int.bit_count` gives the size.
 
 ALL_SLOTS: Final = int.from_bytes(b"\1" * SLOTS)
+
+
+def tag_of(key: bytes) -> bytes:
+    """Return a hash tag, without its braces, that gives another key the slot of this one."""
+    start = key.find(b"{")
+    end = key.find(b"}", start + 1)
+    if 0 <= start < end - 1:
+        return key[start + 1 : end]
+    return key if key and b"}" not in key else _number_in(slot_of(key))
+
+
+@cache
+def _number_in(slot: int) -> bytes:
+    return next(tag for number in count() if slot_of(tag := b"%d" % number) == slot)
 
 
 def flags_of(slots: Iterable[int]) -> int:

@@ -22,7 +22,7 @@ from twisted.logger import formatEvent, globalLogPublisher
 
 from hypercache.roles.process.tuning import gc_paused
 from hypercache.wire import SCHEMA
-from hypercache.wire.schema import declare
+from hypercache.wire.message import declare
 from tests import FEW_SLOTS
 from tests.cluster.network import Network
 

@@ -94,8 +94,9 @@ if TYPE_CHECKING:
     from hypercache.wire.events import Extended
     from hypercache.wire.extension import Extension
     from hypercache.wire.kinds import Count, Entries, Fixed, Length, Number
+    from hypercache.wire.message import Message
     from hypercache.wire.messages import CommandReply
-    from hypercache.wire.schema import Message, Schema
+    from hypercache.wire.schema import Schema
     from hypercache.wire.seals import Sealer, Unsealer
 
     clock: list[contracts.ClockLike] = [cast("EpollReactor", ...)]

@@ -18,7 +18,8 @@ from hypercache.wire.jsonform import extension_of, hex_bytes, message_of
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from hypercache.wire.schema import Message, Schema
+    from hypercache.wire.message import Message
+    from hypercache.wire.schema import Schema
 
 _CHUNK_BYTES: Final = 1 << 20
 _INPUT: Final = "the input"

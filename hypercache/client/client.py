@@ -58,6 +58,8 @@ class Client(Commands):
         ConfigurationError: an argument is invalid.
     """
 
+    _connector_class = Connector
+
     def __init__(
         self,
         *servers: str,
@@ -92,7 +94,7 @@ class Client(Commands):
         if token_file or token_callback is not None:
             source = _token_source(token_file, token_callback, greeting.password, reactor)
             self._renewal = Renewal(source, greeting.user, reactor, timeout)
-        connector = Connector(reactor, greeting, tls, timeout / 4, self._renewal)
+        connector = self._connector_class(reactor, greeting, tls, timeout / 4, self._renewal)
         self._near_cache = NearCache(near_cache) if near_cache > 0 else None
         tracks = self._near_cache is not None
         self._cluster = Cluster(

@@ -274,6 +274,7 @@ class SecuritySettings(_Section, frozen=True):
     signature: Annotated[str, Spec(choices=("aes-gmac", "hmac-sha256"))] = "aes-gmac"
     clock_skew: Annotated[float, Spec(unit="seconds")] = _limits.CREDENTIAL_SKEW_SECONDS
     failure_delay: Annotated[float, Spec(unit="seconds")] = limits.AUTH_FAILURE_DELAY_SECONDS
+    programs: tuple[str, ...] = ()
 
 
 class TLSSettings(_Section, frozen=True):

@@ -2,6 +2,7 @@
 
 import re
 from collections import Counter, defaultdict
+from inspect import iscoroutinefunction
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -10,22 +11,21 @@ from zope.interface.verify import verifyObject
 
 from hypercache.config import PluginSettings
 from hypercache.errors import PluginError, SchemaError
-from hypercache.framework.plugin import handled_by, section_of
+from hypercache.framework.plugin import handled_by, messages_of, section_of
 from hypercache.interfaces import IAuthProviderFactory, IFrameLayerFactory, IMessageHandlerFactory, IPluginClass
 from hypercache.net.auth.providers import built_in_factories
 from hypercache.net.layers.compression import CompressionFactory
 from hypercache.net.layers.rate import RateFactory
 from hypercache.net.layers.signing import SigningFactory
 from hypercache.wire import SCHEMA, Message
-from hypercache.wire.schema import check_type
+from hypercache.wire.header import CUSTOM_TYPES
+from hypercache.wire.message import check_type
+from hypercache.wire.requests import KeyRequest, with_related
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
 LINK_INTERFACES: Final = (IPluginClass, IMessageHandlerFactory, IAuthProviderFactory, IFrameLayerFactory)
-
-PLUGIN_TYPES: Final = range(0x80, 0xF0)
-"""The message types reserved for plug-ins (wire-protocol.md, section 4)."""
 
 PLUGIN_CAPABILITIES: Final = frozenset(1 << bit for bit in range(16, 32))
 """The Hello capability bits reserved for plug-ins. HyperCache uses the lower 16."""
@@ -100,31 +100,37 @@ class LinkAdmission:
         section_of(cls)
         require(isinstance(cls.messages, tuple | list), f"its messages must be a tuple of classes, not {cls.messages!r}")
         for message, count in Counter(message for _, message, _ in handled_by(cls)).items():
-            require(message in cls.messages, f"it handles {message.__name__}, which is not among its messages")
             require(count == 1, f"it has {count} handlers of {message.__name__}")
-        self._add_messages(cls, cls.messages)
+        for method, message, _ in handled_by(cls):
+            if issubclass(message, KeyRequest):
+                require(message.key is not KeyRequest.key, f"{message.__name__} must define the method key")
+                require(not iscoroutinefunction(getattr(cls, method)), f"{method} runs atomically at a key, so it cannot be async")
+        handled = [message for _, message, _ in handled_by(cls)]
+        for other in self.taken[IPluginClass].values():
+            for _, message, _ in handled_by(other):
+                require(message not in handled, f"the plug-in {other.name} handles {message.__name__} too")
+        self._add_messages(cls, messages_of(cls), handled)
         return cls
 
     def _check_handler_factory(self, factory: Any) -> Any:
         require(isinstance(factory.messages, tuple) and factory.messages, "its messages must be a non-empty tuple of classes")
-        self._add_messages(factory, factory.messages)
+        self._add_messages(factory, with_related(factory.messages))
         return factory
 
-    def _add_messages(self, plugin: Any, messages: Sequence[Any]) -> None:
+    def _add_messages(self, plugin: Any, messages: Sequence[Any], handled: Sequence[Any] = ()) -> None:
         for cls in messages:
             require(isinstance(cls, type) and issubclass(cls, Message), f"{cls!r} is not a subclass of hypercache.wire.Message")
             check_type(cls)
-            require(
-                cls.TYPE in PLUGIN_TYPES,
-                f"{cls.__name__}: the type {cls.TYPE:#04x} is outside of {PLUGIN_TYPES[0]:#04x} to {PLUGIN_TYPES[-1]:#04x}",
-            )
+            require(cls.TYPE in CUSTOM_TYPES, f"{cls.__name__}: the type {cls.TYPE:#04x} is outside of 0x80 to 0xef")
         version = getattr(plugin, "version", "") or self._version or "(no version)"
-        schema = self.schema.extended(messages, f"{plugin.name} {version}")
+        owner = f"{plugin.name} {version}"
+        schema = self.schema.extended(messages, owner)
+        schema.owners |= dict.fromkeys((cls.ID for cls in handled), owner)
         for cls in messages:
-            unknown = cls.ANSWER >= 0 and schema.by_type(cls.ANSWER) is None
+            unknown = cls.ANSWER >= 0 and not schema.of_type(cls.ANSWER)
             require(not unknown, f"{cls.__name__}: no message has the type {cls.ANSWER:#04x} of its answer")
         self.schema = schema
-        self.messages += tuple(messages)
+        self.messages = tuple(dict.fromkeys((*self.messages, *messages)))
 
     def _check_layer(self, factory: Any) -> Any:
         require(is_integer(factory.order), f"its order must be an integer, not {factory.order!r}")

@@ -4,13 +4,14 @@ from functools import partial
 from inspect import iscoroutine, iscoroutinefunction
 from typing import TYPE_CHECKING, Any
 
-from twisted.internet.defer import Deferred, maybeDeferred
+from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from hypercache._hook_results import FAILURES, finished, started
 from hypercache.errors import AuthenticationError, ConfigurationError, WireError
 from hypercache.net.log_limiter import LogLimiter
+from hypercache.net.reactor.asyncio_reactor import call_hook
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -31,6 +32,7 @@ class Guard:
 
     def __init__(self, name: str, clock: IReactorTime) -> None:
         self._name = name
+        self._clock = clock
         self._log = LogLimiter(_log, clock, f"failures of the plug-in {name}")
 
     def report(self, method: str, failure: Failure | None = None) -> str:
@@ -55,7 +57,7 @@ class Guard:
         """Return a method whose result is not needed. It may be ``async``, and its failure is only logged."""
 
         def call(*arguments: Any) -> Deferred[Any]:
-            result = maybeDeferred(lambda: getattr(plugin, method)(*arguments))
+            result = call_hook(self._clock, lambda: getattr(plugin, method)(*arguments))
             return result.addCallback(started).addErrback(partial(self.report, method))
 
         return call

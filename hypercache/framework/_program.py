@@ -16,9 +16,11 @@ from hypercache.framework._link_plugins import admit_for_program, version_of
 from hypercache.framework.link_context import LinkContext
 from hypercache.interfaces import IAuthProviderFactory, IFrameLayerFactory, IMessageHandlerFactory, IPluginClass
 from hypercache.net.peers.retry import Retrying
+from hypercache.net.reactor.asyncio_reactor import for_program
 from hypercache.net.services import Services
 from hypercache.net.tracing import make_exporter
 from hypercache.net.tracing._link_tracer import LinkTracer
+from hypercache.wire.requests import with_related
 
 if TYPE_CHECKING:
     import os
@@ -42,11 +44,6 @@ def program_settings(values: Mapping[str, Any] | None, file: str | os.PathLike[s
     return settings
 
 
-class _NoKeyspace:
-    def __getattr__(self, name: str) -> Any:
-        raise AttributeError(f"keyspace.{name}: only a node has stores, and this plug-in runs in a program")
-
-
 class Program(LinkContext):
     """A `LinkContext` with plug-ins. It accepts links between `start_plugins` and `close`.
 
@@ -66,7 +63,7 @@ class Program(LinkContext):
     ) -> None:
         admission = admit_for_program(plugins, settings.plugins)
         taken, schema = admission.taken, admission.schema
-        if messages := [cls for cls in messages if cls not in admission.messages]:
+        if messages := [cls for cls in with_related([*messages, *handlers]) if cls not in admission.messages]:
             module = messages[0].__module__
             schema = schema.extended(messages, f"{module.partition('.')[0]} {version_of(module) or '(no version)'}")
         rng, node_id = random.Random(secrets.randbits(128)), settings.node.id or secrets.randbits(63) + 1
@@ -87,7 +84,7 @@ class Program(LinkContext):
             tracer=self._tracer,
         )
         self.peers.accepting = False
-        self.host = PluginHost(taken[IPluginClass].values(), self.peers, lambda _: self._services(), is_strict=True)
+        self.host = PluginHost(taken[IPluginClass].values(), self.peers, self._services, is_strict=True)
         self._handler_factories = taken[IMessageHandlerFactory].values()
         self.is_closed = False
 
@@ -117,11 +114,13 @@ class Program(LinkContext):
             return [link for link in self.peers.links if link.usable]
 
         def request(node_id: int, message: Message) -> Deferred[Any]:
-            return ensureDeferred(
-                retrying.request(message, lambda: next((each for each in links() if each.node_id == node_id), None))
-            )
+            sending = retrying.request(message, lambda: next((each for each in links() if each.node_id == node_id), None))
+            return for_program(self.reactor, ensureDeferred(sending))
 
-        keyspace: Any = _NoKeyspace()
         return Services(
-            self.settings, self._node_id, keyspace, self.peers.metrics, self.reactor, self.wall, links, request, self._tracer
+            self.settings, self._node_id, _no_client, self.peers.metrics, self.reactor, self.wall, links, request, self._tracer
         )
+
+
+def _no_client(store: str) -> Any:
+    raise ConfigurationError("only nodes and proxies run commands, and this plug-in runs in a program")

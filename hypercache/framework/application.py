@@ -21,7 +21,7 @@ from hypercache.framework._program import Program, program_settings
 from hypercache.net.addresses import format_address
 from hypercache.net.endpoints import make_endpoint, with_private_mode
 from hypercache.net.exposure import check_exposure, is_other_machine
-from hypercache.net.reactor.interfaces import installed_reactor
+from hypercache.net.reactor.asyncio_reactor import current_reactor, for_program
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
@@ -59,7 +59,7 @@ class LinkFactory(Factory):
         reactor: IReactor | None = None,
     ) -> None:
         self.settings = program_settings(settings, config)
-        self.reactor = reactor or installed_reactor()
+        self.reactor = reactor or current_reactor()
         self._new_program = partial(
             Program, self.settings, list(plugins), list(messages), dict(handlers or {}), self.reactor, listens=True
         )
@@ -142,7 +142,7 @@ class Listening:
 
     def stop(self) -> Deferred[None]:
         """Stop accepting links, close the open ones after their pending requests are answered, and stop the plug-ins."""
-        return ensureDeferred(self._stop())
+        return for_program(self.factory.reactor, ensureDeferred(self._stop()))
 
     async def _stop(self) -> None:
         await maybeDeferred(self._port.stopListening)

@@ -7,6 +7,7 @@ from operator import or_
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.limits import TRANSFER_MAX_BYTES
+from hypercache.net.auth.permissions import Permissions
 from hypercache.net.auth.providers import provider_named
 from hypercache.net.dialer import Dialer
 from hypercache.net.layers.built_in import built_in_layers
@@ -72,7 +73,7 @@ class LinkContext:
         self.provider: Any = provider_named(settings, node_id, wall, auth_providers)
         self.tls = port_tls(settings.cluster_tls, tls_section, clock=reactor, dials=dials, listens=listens)
         handlers = {Heartbeat: lambda _, heartbeat: HeartbeatResponse(heartbeat.timestamp, Status.SUCCESS), **handlers}
-        router = Router(self._schema, [handler_of(cls, handle) for cls, handle in handlers.items()])
+        router = Router(self._schema, [handler_of(cls, handle, reactor) for cls, handle in handlers.items()])
         self._capabilities = reduce(or_, (each.capability for each in layers), int(_CAPABILITIES))
         layers = [*built_in_layers(self.settings, schema=self._schema, count_limited=lambda _: None), *layers]
         metrics = MessageMetrics(self._schema)
@@ -80,6 +81,7 @@ class LinkContext:
             router, metrics, link_settings(settings.cluster), clock=reactor, wall=wall, layers=layers, tracer=tracer
         )
         self.peers.terms = self
+        self.peers.permissions = Permissions(settings.security.programs if tls_section == "cluster_tls" else ())
         self.peers.non_member_message_bytes = min(self.settings.cluster.max_frame, TRANSFER_MAX_BYTES)
         self.port_factory = self.peers if self.tls is None else self.tls.server(self.peers)
 

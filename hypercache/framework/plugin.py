@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, ClassVar, Final, Self, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Self, overload
 
 import msgspec
 from prometheus_client import Counter, Gauge, Histogram
@@ -13,26 +13,54 @@ from hypercache.config._plugin_sections import Section
 from hypercache.errors import BusyError, CommandError, MessageTooLargeError
 from hypercache.interfaces import IPluginClass
 from hypercache.wire import Message
+from hypercache.wire.requests import with_related
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
+    from collections.abc import Iterable, Sequence
+
+    from twisted.internet.defer import Deferred
 
     from hypercache import config
+    from hypercache.client import Client
+    from hypercache.client.connection import Argument
+    from hypercache.client.transactions import Transaction
+    from hypercache.framework._signatures import (
+        Handler,
+        HasSettings,
+        KeyRequestClass,
+        RequestClass,
+        StreamClass,
+        SynchronousHandler,
+    )
+    from hypercache.framework.key_handlers import KeyContext
+    from hypercache.net.peers.context import PeerContext
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.net.services import Services
+    from hypercache.net.streams.message_stream import MessageStream
+    from hypercache.wire.requests import KeyRequest
 
-_Method = TypeVar("_Method", bound="Callable[..., Any]")
 _HANDLES: Final = "hypercache_handles"
 
 
-def handles(message: type[Message], *, requires_auth: bool = True) -> Callable[[_Method], _Method]:
+@overload
+def handles[M, R](message: KeyRequestClass[M, R], *, requires_auth: bool = True) -> SynchronousHandler[KeyContext, M, R]: ...  # type: ignore[overload-overlap]
+@overload
+def handles[M, R](message: RequestClass[M, R], *, requires_auth: bool = True) -> Handler[PeerContext, M, R]: ...
+@overload
+def handles[M, DownT: Message, UpT: Message](
+    message: StreamClass[M, DownT, UpT], *, requires_auth: bool = True
+) -> Handler[MessageStream[UpT, DownT], M, None]: ...
+@overload
+def handles[M: Message](message: type[M], *, requires_auth: bool = True) -> Handler[Any, M, Any]: ...
+def handles(message: Any, *, requires_auth: bool = True) -> Any:
     """Make a method of a `Plugin` the handler of a class of messages.
 
-    It gets the `hypercache.net.peers.context.PeerContext` and the message, and returns the response, or None for a one-way message.
-    If the message has ``OPENS_STREAM``, it gets the `hypercache.MessageStream` instead of the context. It may be ``async``.
+    It gets a `hypercache.PeerContext` and the message, and returns the response, or None for a one-way message. It may be
+    ``async``. For a `hypercache.StreamRequest`, it gets the `hypercache.MessageStream` instead of the context. For a
+    `hypercache.KeyRequest`, it gets a `hypercache.KeyContext`, and cannot be ``async``.
 
     Args:
-        message: one of the plug-in's ``messages``.
+        message: the class.
         requires_auth: False to serve peers that have not authenticated too.
     """
     if not (isinstance(message, type) and issubclass(message, Message)):
@@ -40,7 +68,7 @@ def handles(message: type[Message], *, requires_auth: bool = True) -> Callable[[
     if not isinstance(requires_auth, bool):
         raise TypeError(f"requires_auth must be True or False, not {requires_auth!r}")
 
-    def mark(method: _Method) -> _Method:
+    def mark(method: Any) -> Any:
         setattr(method, _HANDLES, (*getattr(method, _HANDLES, ()), (message, requires_auth)))
         return method
 
@@ -59,11 +87,11 @@ class Plugin:
     Attributes:
         name: names the section ``[plugins.NAME]`` and the metrics. By default, the name of the class in lower case.
         version: for errors about messages. By default, that of the distribution.
-        messages: all classes of messages that it sends or receives.
+        messages: the classes of the messages that it sends, but does not handle. Responses need not be listed.
         Settings: a `msgspec.Struct` that declares the settings. A field without a default is required, and ``__post_init__`` may
             raise ValueError. An unknown environment variable, or a section that a program does not use, only causes a warning.
-        settings: their values.
-        services: the node's id, clock, links and stores.
+        settings: the values of ``Settings``.
+        services: the node's id, clock and links.
     """
 
     name: ClassVar[str] = ""
@@ -81,7 +109,13 @@ class Plugin:
             name = type(self).__name__
             raise TypeError(f"use the class {name} and not {name}(): each node creates its own instance")
         self.services = services
-        self.settings = self.settings_in(services.settings)
+        self.settings = self.settings_in(services.settings)  # type: ignore[misc]
+
+    if TYPE_CHECKING:
+
+        @property
+        def settings[SettingsT](self: HasSettings[SettingsT]) -> SettingsT:
+            """The values of the plug-in's ``Settings``."""
 
     @classmethod
     def settings_in(cls, settings: config.Settings) -> Any:
@@ -113,6 +147,26 @@ class Plugin:
 
     def peer_down(self, link: PeerLink) -> Any:
         """Handle the end of a link that was passed to `peer_up`."""
+
+    # Keys
+
+    def execute(self, *arguments: Argument, store: str = "default") -> Deferred[Any]:
+        """Run a command or a script as `hypercache.Client.execute` does, with all permissions. It is routed like a client's.
+
+        Do not await it in `start`, because the node does not serve yet. Raises ConfigurationError in a program or a storage node.
+        """
+        client: Client = self.services.client(store)
+        return client.execute(*arguments)
+
+    def transaction(self, *watched: bytes | str, store: str = "default") -> Transaction:
+        """Return a transaction, as `hypercache.Client.transaction` does."""
+        client: Client = self.services.client(store)
+        return client.transaction(*watched)
+
+    def request[ResponseT: Message](self, message: KeyRequest[ResponseT], *, timeout: float | None = None) -> Deferred[ResponseT]:
+        """Send a request of any installed plug-in to the primary of its key, as `hypercache.ReconnectingLink.request` does."""
+        assert self.services.deliver is not None
+        return self.services.deliver(message, timeout)
 
     # Peers
 
@@ -152,6 +206,11 @@ class Plugin:
 def section_of(cls: type[Plugin]) -> Section:
     """Return the declaration of a plug-in's settings."""
     return Section(cls.name, cls.Settings)
+
+
+def messages_of(cls: type[Plugin]) -> tuple[type[Message], ...]:
+    """Return all classes of messages that a plug-in sends or receives."""
+    return with_related([*cls.messages, *(message for _, message, _ in handled_by(cls))])
 
 
 def handled_by(cls: type[Plugin]) -> list[tuple[str, type[Message], bool]]:

@@ -2,20 +2,23 @@
 
 from __future__ import annotations
 
+from collections import deque
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.internet.endpoints import clientFromString
+from twisted.internet.error import ConnectError
 
-from hypercache.errors import ConfigurationError
+from hypercache.errors import ConfigurationError, RequestError
 from hypercache.framework._program import Program, program_settings
 from hypercache.framework.application import LinkFactory, Listening, open_port
 from hypercache.framework.reconnecting_link import Connector, ReconnectingLink
 from hypercache.net.addresses import parse_address
 from hypercache.net.endpoints import split_endpoint
-from hypercache.net.reactor.interfaces import installed_reactor
+from hypercache.net.reactor.asyncio_reactor import current_reactor, for_program
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
@@ -44,12 +47,12 @@ def listen(
 
     Args:
         address: a port, HOST:PORT or an endpoint string, as in ``cluster.listen``, or any Twisted server endpoint.
-        messages: the classes of messages, other than those of ``plugins``. Types 0x80 to 0xEF are available.
+        messages: the classes of messages, other than those of ``handlers`` and ``plugins``. Their responses are added.
         handlers: a function per class, like the methods under `hypercache.handles`.
         settings: settings by name: ``cluster.*``, ``cluster_tls.*``, ``security.*``, ``compression.*``, ``tracing.*``,
             ``log.frames`` and ``plugins.*``. A certificate that names a node also requires ``node.id``.
             ``cluster_tls.certificate`` and ``key`` enable TLS. With ``ca``, clients need a certificate too.
-        reactor: the reactor to use; None for the installed one.
+        reactor: the reactor to use; None for the installed one, or for the running loop under asyncio.
         plugins: subclasses of `hypercache.Plugin`, and factories of message handlers, auth providers and frame layers. Installed
             auth providers and frame layers are added.
 
@@ -58,11 +61,11 @@ def listen(
         `hypercache.errors.PluginError` if a plug-in fails to start.
     """
     factory = LinkFactory(plugins, settings, messages=messages, handlers=handlers, reactor=reactor)
-    return ensureDeferred(open_port(address, factory))
+    return for_program(factory.reactor, ensureDeferred(open_port(address, factory)))
 
 
 def connect(
-    address: str | int | IStreamClientEndpoint,
+    address: str | int | IStreamClientEndpoint | list[str],
     messages: Iterable[type[Message]] = (),
     handlers: Mapping[type[Message], Handle] | None = None,
     settings: Mapping[str, Any] | None = None,
@@ -84,12 +87,13 @@ def connect(
     request.
 
     Args:
-        address: a port, HOST:PORT, an endpoint string such as ``unix:/run/service``, or any Twisted client endpoint.
+        address: a port, HOST:PORT, an endpoint string such as ``unix:/run/service``, or any Twisted client endpoint. With a
+            list of addresses, each connection goes to the next one that accepts it.
         messages: as for `listen`.
         handlers: as for `listen`, for requests from the peer.
         settings: as for `listen`. Both sides need the same keys. ``cluster_tls.ca`` enables TLS; add ``certificate`` and ``key``
             if the server requires a client certificate.
-        reactor: the reactor to use; None for the installed one.
+        reactor: the reactor to use; None for the installed one, or for the running loop under asyncio.
         wait: the seconds for which the first connection is retried.
         reconnect: whether to replace a lost connection. If False, the loss closes the link.
         server_name: the name or IP address that the server's certificate must have. The default is the host of the address, or
@@ -121,13 +125,25 @@ def connect(
 
     handlers = {cls: handle if cls.OPENS_STREAM else with_program_link(handle) for cls, handle in (handlers or {}).items()}
     program = Program(
-        program_settings(settings), list(plugins), list(messages), handlers, reactor or installed_reactor(), listens=False
+        program_settings(settings), list(plugins), list(messages), handlers, reactor or current_reactor(), listens=False
     )
     dialer = program.dialer()
-    connector = Connector(
-        partial(_open, address, server_name, program, dialer), dialer, program.settings.cluster, reconnects=reconnect
-    )
-    return ensureDeferred(start(ReconnectingLink(connector)))
+    addresses = deque(address if isinstance(address, list | tuple) else [address])
+    if not addresses:
+        raise ConfigurationError("connect needs an address")
+    open_link = partial(_open_next, addresses, server_name, program, dialer)
+    connector = Connector(open_link, dialer, program.settings.cluster, reconnects=reconnect)
+    return for_program(program.reactor, ensureDeferred(start(ReconnectingLink(connector))))
+
+
+async def _open_next(addresses: deque[Any], server_name: str, program: Program, dialer: Dialer) -> PeerLink:
+    """Try each address once, and the one of the last connection last. Raises the error of the last attempt."""
+    for _ in range(len(addresses) - 1):
+        addresses.rotate(-1)
+        with suppress(RequestError, ConnectError):
+            return await _open(addresses[-1], server_name, program, dialer)
+    addresses.rotate(-1)
+    return await _open(addresses[-1], server_name, program, dialer)
 
 
 async def _open(address: Any, server_name: str, program: Program, dialer: Dialer) -> PeerLink:

@@ -2,29 +2,38 @@
 
 from __future__ import annotations
 
+import time
 import weakref
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from random import Random
+from typing import TYPE_CHECKING, Any, overload
 
+from msgspec.structs import replace
 from twisted.internet.defer import CancelledError, Deferred, ensureDeferred, fail
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from hypercache.errors import BusyError, MessageTooLargeError, NotConnectedError
 from hypercache.framework._limits import RECONNECT_QUEUE_MAX_BYTES
+from hypercache.framework.key_requests import KeyRequests
 from hypercache.limits import REQUESTS_MAX_COUNT
 from hypercache.net.peers.protocol import PeerLink
+from hypercache.net.reactor.asyncio_reactor import for_program
 from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.waiters import Waiters
 from hypercache.wire import ErrorCode
+from hypercache.wire.extension import PLAIN
 from hypercache.wire.messages import Heartbeat
+from hypercache.wire.requests import KeyRequest
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from hypercache.config import ClusterSettings
     from hypercache.net.dialer import Dialer
+    from hypercache.net.streams.message_stream import MessageStream
     from hypercache.wire import Extension, Message
+    from hypercache.wire.requests import Request, StreamRequest
 
 _log = Logger()
 
@@ -32,8 +41,9 @@ _log = Logger()
 class ReconnectingLink:
     """A link that reconnects with backoff until `retire` or `lose` closes it.
 
-    Nothing is sent twice: requests that are in flight when the connection is lost fail. While there is no connection, requests and
-    one-way messages wait for the next one, in order. All other attributes are those of the latest connection, a `PeerLink`.
+    Requests that are in flight when the connection is lost fail, except a `hypercache.KeyRequest`. While there is no connection,
+    requests and one-way messages wait for the next one, in order. All other attributes are those of the latest connection, a
+    `PeerLink`.
 
     A program may also replace a lost link itself, and must not end up with two. So a link does not reconnect once the program has
     dropped its last reference to it, and after `when_lost` has fired it reconnects only when it is used again.
@@ -43,7 +53,7 @@ class ReconnectingLink:
     and none can be opened without a connection.
 
     Heartbeats keep an idle connection open. One that has been silent for ``cluster.idle_timeout`` counts as lost, so lower that
-    setting to detect a dead host sooner.
+    setting to detect a dead host sooner. A link that has sent a `hypercache.KeyRequest` waits only ``cluster.silence``.
     """
 
     def __init__(self, connector: Connector) -> None:
@@ -63,12 +73,36 @@ class ReconnectingLink:
         """Whether a message would be sent now, without waiting for a connection."""
         return self._connector.link.usable
 
+    @overload
+    def request[ResponseT: Message](
+        self, message: Request[ResponseT], *, timeout: float | None = None, extension: Extension | None = None
+    ) -> Deferred[ResponseT]: ...
+    @overload
+    def request(self, message: Message, *, timeout: float | None = None, extension: Extension | None = None) -> Deferred[Any]: ...
     def request(self, message: Message, *, timeout: float | None = None, extension: Extension | None = None) -> Deferred[Any]:
         """Send a request, as `PeerLink.request` does.
 
         The time that it waits for a connection counts towards the timeout, by default ``cluster.request_timeout``. If none is made,
-        it fails with NotConnectedError.
+        it fails with NotConnectedError. A `hypercache.KeyRequest` is repeated until the timeout, for at most 60 s, and runs once.
         """
+        connector = self._connector
+        if isinstance(message, KeyRequest):
+            return self._request_at_key(message, timeout, extension or PLAIN)
+        if not connector.must_wait:
+            return connector.link.request(message, timeout=timeout, extension=extension)
+        return for_program(connector.clock, self._request(message, timeout, extension))
+
+    def _request_at_key(self, message: Message, timeout: float | None, extension: Extension) -> Deferred[Any]:
+        connector = self._connector
+        connector.watch_silence()
+
+        def attempt(stamp: int, seconds: float) -> Deferred[Any]:
+            return self._request(message, seconds, replace(extension, stamp=stamp))
+
+        timeout = connector.settings.request_timeout if timeout is None else timeout
+        return for_program(connector.clock, connector.key_requests.request(attempt, timeout, connector.peer_time_ms()))
+
+    def _request(self, message: Message, timeout: float | None, extension: Extension | None) -> Deferred[Any]:
         connector = self._connector
         if not connector.must_wait:
             return connector.link.request(message, timeout=timeout, extension=extension)
@@ -103,15 +137,28 @@ class ReconnectingLink:
             )
         )
 
+    @overload
+    def stream[DownT: Message, UpT: Message](self, message: StreamRequest[DownT, UpT]) -> MessageStream[DownT, UpT]: ...
+    @overload
+    def stream(self, message: Message) -> MessageStream: ...
+    def stream(self, message: Message) -> MessageStream:
+        """Open a stream, as `PeerLink.stream` does."""
+        return self._connector.link.stream(message)
+
     def when_connected(self) -> Deferred[None]:
         """Return a Deferred that fires once there is a connection, or fails with NotConnectedError if the link is closed first."""
         # The callback keeps this object alive, and thereby the attempts to connect.
-        return self._connector.wait(float("inf")).addCallback(lambda _, link: None, self)
+        return for_program(self._connector.clock, self._connector.wait(float("inf")).addCallback(lambda _, link: None, self))
 
     def when_lost(self) -> Deferred[None]:
         """Return a Deferred that fires when the current connection is lost; at once if there is none."""
         self._connector.is_loss_reported = True
-        return self._connector.link.when_lost()
+        return for_program(self._connector.clock, self._connector.link.when_lost())
+
+    def close(self) -> Deferred[None]:
+        """Do as `retire`, and return a Deferred that fires when the connection is closed."""
+        self.retire("the program has closed it")
+        return self.when_lost()
 
     def retire(self, reason: str, code: int = ErrorCode.SHUTTING_DOWN) -> None:
         """Close the link permanently, after the requests in flight are answered, but within 5 s."""
@@ -151,6 +198,7 @@ class Connector:
         self.settings = settings
         self.is_loss_reported = False
         self.closed: Deferred[None] = Deferred()
+        self.key_requests = KeyRequests(self.clock, Random())
         self._open_link = open_link
         self._dialer = dialer
         self._reconnects = reconnects
@@ -161,6 +209,7 @@ class Connector:
         self._failures = 0  # failed attempts and short-lived connections in a row
         self._error = ""  # why there is no connection
         self._heartbeats = PeriodicTask(self._send_heartbeat, self.clock)
+        self._watches_silence = False
 
     async def start(self, wait: float) -> None:
         """Make the first connection. Retry for ``wait`` seconds, then raise the error of the last attempt."""
@@ -182,6 +231,18 @@ class Connector:
     def must_wait(self) -> bool:
         """Whether a new message has to wait for a connection, or behind others that did."""
         return not self._is_closed and (bool(self._waiters.waiting) or not self.link.usable)
+
+    def peer_time_ms(self) -> int:
+        """Return the peer's Unix time, from its clock in the last handshake. The program's own clock may be wrong."""
+        return self._peer_time_ms + int((time.monotonic() - self._connected_at) * 1000)
+
+    def watch_silence(self) -> None:
+        """From now on, replace a connection to a node that does not respond, because any other one can pass on a KeyRequest."""
+        if self._reconnects and not self._watches_silence:
+            self._watches_silence = True
+            if self.link.connected_now:
+                self._heartbeats.stop()
+                self._start_heartbeats()
 
     def queue(self, message: Message, timeout: float) -> Deferred[None]:
         """Like `wait`, for a message, which counts towards the limits of the queue.
@@ -236,10 +297,12 @@ class Connector:
 
     def _adopt(self, link: PeerLink) -> None:
         self.link = link
+        self._connected_at = time.monotonic()
+        self._peer_time_ms = 0 if link.greeting is None else link.greeting.clock >> 16
         self.is_loss_reported = False
         self._error = ""
         if self._reconnects:
-            self._heartbeats.start(min(self.settings.silence, self.settings.idle_timeout / 3), now=False)
+            self._start_heartbeats()
         link.when_lost().addCallback(self._on_lost, self.clock.seconds())
         self._waiters.check()
 
@@ -287,10 +350,19 @@ class Connector:
         self._failures += 1
         return self._dialer.wait_seconds(self._failures - 1)
 
+    def _start_heartbeats(self) -> None:
+        interval = self.settings.silence / 5 if self._watches_silence else self.settings.silence
+        self._heartbeats.start(min(interval, self.settings.idle_timeout / 3), now=False)
+
     def _send_heartbeat(self) -> None:
         """Keep an idle connection open, so that `cluster.idle_timeout` closes only those whose peer is gone.
 
         Any response will do, also the error of a peer without a handler for heartbeats.
         """
         if self.link.usable and self.owner() is not None:
-            self.link.request(Heartbeat(0, int(self.link.factory.wall() * 1e9), 0)).addErrback(lambda _: None)
+            heartbeat = Heartbeat(0, int(self.link.factory.wall() * 1e9), 0)
+            self.link.request(heartbeat, timeout=self.settings.silence).addErrback(self._heartbeat_failed, self.link)
+
+    def _heartbeat_failed(self, _: object, link: PeerLink) -> None:
+        if self._watches_silence and link.silence(self.clock.seconds()) >= self.settings.silence:
+            link.cut(f"nothing was received for {self.settings.silence:g} seconds")

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, get_type_hints
 
 from hypercache.net.histogram import PERCENTILES, Latency, LoadedLatency
 from hypercache.net.peers.lifecycle import LinkState
+from hypercache.wire.message import MessageId
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -115,17 +116,17 @@ class TotalMeter(Meter):
             self.others[name] += getattr(meter, name)
 
 
-class LinkMeters(dict[int, Meter]):
-    """The meters of one link, by message type. `meter` returns one, and creates it at first use."""
+class LinkMeters(dict[MessageId, Meter]):
+    """The meters of one link, by `Message.ID`. `meter` returns one, and creates it at first use."""
 
     __slots__ = ("_metrics", "meter")
 
     def __init__(self, metrics: MessageMetrics) -> None:
         self._metrics = metrics
         # It is called per message, so it is a C method instead of a Python function.
-        self.meter: Callable[[int], Meter] = self.__getitem__
+        self.meter: Callable[[MessageId], Meter] = self.__getitem__
 
-    def __missing__(self, message_type: int) -> Meter:
+    def __missing__(self, message_type: MessageId) -> Meter:
         meter = self[message_type] = self._metrics.meter(message_type).open_link()
         return meter
 
@@ -142,18 +143,20 @@ class MessageMetrics(LinkCounters):
 
     def __init__(self, schema: Schema) -> None:
         self._schema = schema
-        self._meters: defaultdict[int, TotalMeter] = defaultdict(TotalMeter)
+        self._meters: defaultdict[MessageId, TotalMeter] = defaultdict(TotalMeter)
         self.meter = self._meters.__getitem__  # returns the meter of a type
 
     def __iter__(self) -> Iterator[tuple[str, Meter]]:
         """Yield the class name and `Meter` of each type that was sent or received."""
-        for message_type, meter in sorted(self._meters.items()):
+        for message_type, meter in sorted(self._meters.items(), key=lambda item: (type(item[0]) is str, item[0])):
             yield self.name_of(message_type), meter
 
-    def name_of(self, message_type: int) -> str:
-        """Return the name of a message type."""
-        cls = self._schema.by_type(message_type)
-        return cls.__name__ if cls is not None else f"Unknown_{message_type:02x}"
+    def name_of(self, message_id: MessageId) -> str:
+        """Return the name of a message."""
+        cls = self._schema.by_id(message_id)
+        if cls is not None:
+            return self._schema.name_of(cls)
+        return message_id if isinstance(message_id, str) else f"Unknown_{message_id:02x}"
 
     def message_stats(self) -> dict[str, int | float]:
         """Return the metrics of each type, with keys such as ``Heartbeat_sent``.

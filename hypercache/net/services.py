@@ -1,7 +1,7 @@
 """The services of a node that are available to a plug-in."""
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 from prometheus_client import CollectorRegistry
@@ -14,11 +14,6 @@ from hypercache.net.peers.protocol import PeerLink
 from hypercache.net.tracing._link_tracer import LinkTracer
 from hypercache.wire import Message
 
-if TYPE_CHECKING:
-    from hypercache.store import Keyspace
-else:
-    Keyspace = Any  # `hypercache.framework` must not import the stores
-
 
 class Services(msgspec.Struct, frozen=True):
     """The services of one node or program.
@@ -26,7 +21,8 @@ class Services(msgspec.Struct, frozen=True):
     Attributes:
         settings: the node's configuration.
         node_id: the node's id.
-        keyspace: the node's stores. A program has none.
+        client: returns the `hypercache.Client` of a store, which runs commands through this node or proxy, with all permissions.
+            Do not close it. In a program or a storage node, it raises ConfigurationError.
         metrics: the metrics of the cluster protocol.
         clock: the reactor, for ``seconds()`` and ``callLater``.
         wall: returns the Unix time in seconds.
@@ -36,11 +32,12 @@ class Services(msgspec.Struct, frozen=True):
         tracer: creates child trace contexts for the requests that a handler sends.
         registry: takes the plug-in's `prometheus_client` metrics, which then appear in ``/metrics``.
         peers: returns the links between the hooks ``peer_up`` and ``peer_down`` of a `hypercache.Plugin`.
+        deliver: implements `hypercache.Plugin.request`.
     """
 
     settings: Settings
     node_id: int
-    keyspace: Keyspace
+    client: Callable[[str], Any]
     metrics: MessageMetrics
     clock: IReactorTime
     wall: Callable[[], float]
@@ -49,3 +46,4 @@ class Services(msgspec.Struct, frozen=True):
     tracer: LinkTracer
     registry: CollectorRegistry = msgspec.field(default_factory=CollectorRegistry)
     peers: Callable[[], list[PeerLink]] = list
+    deliver: Callable[[Any, float | None], Deferred[Any]] | None = None

@@ -36,7 +36,7 @@ class AsyncSession(CommandSession):
         self.outer, self.entry, self.request, self.may_wait = outer, entry, request, may_wait
         self.target = outer.store
         refusal = f"ERR plug-in command '{entry.name}' is asynchronous, so it can write only through call"
-        view: Any = RestrictedStore(self.target, refusal, outer.server)
+        view: Any = RestrictedStore(self.target, refusal, outer.server, entry, request)
         self.store, self.owned, self.has_written = view, None, False
         script = outer.server.scripting.running if outer.scripted else None
         client = outer if script is None else script.caller
@@ -99,14 +99,20 @@ class AsyncSession(CommandSession):
             return error(denial.line())
         if entry.denies_oom and self.draft is None and not self.keyspace.has_room(self.target):
             return error(OUT_OF_MEMORY)
-        store = outer.store
-        try:
-            reply = call(outer, entry, request) if self.draft is None else self.draft.call(outer, entry, request)
-        finally:
-            outer.store, outer.later = store, None
+        reply = call_within(outer, self.draft, entry, request)
         return error(refusal) if reply is None else reply
 
     def _declares_keys_of(self, entry: Command, request: list[bytes]) -> bool:
         keys = {request[i] for i in key_positions(entry, request)}
         declared = {self.request[i] for i in key_positions(self.entry, self.request)}
         return bool(keys) and keys <= declared and not (entry.reaches is not None and entry.reaches(request))
+
+
+def call_within(session: Session, draft: Any, entry: Command, request: list[bytes]) -> bytes | None:
+    """Run a command as a part of the one that a session is running. Return None if its reply would come later."""
+    store = session.store
+    try:
+        reply: bytes | None = call(session, entry, request) if draft is None else draft.call(session, entry, request)
+    finally:
+        session.store, session.later = store, None
+    return reply

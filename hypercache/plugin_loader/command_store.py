@@ -14,8 +14,7 @@ or not. So the primary never has a change that its replicas and its log lack.
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.limits import DELTA_VALUE_MIN_BYTES, RAFT_BLOB_MAX_BYTES
-from hypercache.plugin_loader.arguments import checked_key
-from hypercache.plugin_loader.stores import RestrictedStore
+from hypercache.plugin_loader.stores import NO_KEY, RestrictedStore
 from hypercache.values.blobs import Blob
 from hypercache.values.edits import apply_edit
 from hypercache.values.overlays import Overlay
@@ -25,6 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from hypercache.resp.context import ServerContext
+    from hypercache.resp.table import Command
 
 _NONE: Final[dict[bytes, Any]] = {}
 """An empty mapping that never gets entries."""
@@ -35,11 +35,14 @@ class CommandStore(RestrictedStore):
 
     __slots__ = ("_blobs", "_collections", "_has_ended", "_opened", "_owned")
 
-    def __init__(self, store: Any, refusal: str, server: ServerContext) -> None:
+    def __init__(self, store: Any, refusal: str, server: ServerContext, entry: Command, request: list[bytes]) -> None:
         # This runs for each command, so it does not call the base class, and shares the empty mappings.
         self._store = store
         self._refusal = refusal
         self._server = server
+        self._entry = entry
+        self._request = request
+        self._first_key = request[1] if entry.keys[0] == 1 and entry.find_keys is None else NO_KEY
         self._has_ended = False
         self._blobs: list[Blob] = []  # the stored ones that the command has access to
         self._owned: dict[bytes, Blob] = {}  # those that no snapshot shares
@@ -60,7 +63,7 @@ class CommandStore(RestrictedStore):
 
     def get(self, key: bytes) -> Any:
         """Like `Store.get`. It has a shortcut for blobs."""
-        value = self._store.get(key if type(key) is bytes else (key := checked_key(key)))
+        value = self._store.get(key if key is self._first_key else (key := self._local_key(key)))
         if type(value) is Blob and value.is_committed and not self._has_ended:
             self._blobs.append(value)
         elif value is not None and type(value) is not bytes:
@@ -128,8 +131,8 @@ class BlockingCommandStore(CommandStore):
 
     __slots__ = ("has_written",)
 
-    def __init__(self, store: Any, refusal: str, server: ServerContext) -> None:
-        super().__init__(store, refusal, server)
+    def __init__(self, store: Any, refusal: str, server: ServerContext, entry: Command, request: list[bytes]) -> None:
+        super().__init__(store, refusal, server, entry, request)
         self.has_written = False
 
     def replace(self, key: bytes, value: Any, by: Sequence[bytes] | None = None) -> None:

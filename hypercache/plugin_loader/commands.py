@@ -180,7 +180,7 @@ def _checked(command: Command, inspectors: Sequence[Callable[[Sequence[bytes]], 
         try:
             for inspect_request in inspectors:
                 inspect_request(args)
-            view = view_class(store, _write_refusal(command, store), session.server)
+            view = view_class(store, _write_refusal(command, store), session.server, command, args)
             session.store = view
             reply = function(session, args)
             has_only_read = not writes
@@ -222,7 +222,7 @@ def _checked_steps(command: Command, steps: Callable[[Session, list[bytes]], Wal
         # The reply to a write without keys waits for all keys.
         is_free = "write" in command.flags and not command.has_keys
         refusal = "" if is_free else _write_refusal(command, store)
-        view: Any = RestrictedStore(store, refusal, session.server)
+        view: Any = RestrictedStore(store, refusal, session.server, command, args)
 
         def step(resume: Callable[[], Any]) -> Any:
             session.store = view

@@ -1,18 +1,19 @@
 """The views of stores that plug-ins get. They allow only the changes that a store replicates and logs."""
 
 from operator import attrgetter
-from operator import index as as_integer
 from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.cluster_state.definitions import is_store_name
 from hypercache.errors import CommandError
 from hypercache.levels import RAFT, level_of
 from hypercache.limits import DELTA_VALUE_MIN_BYTES, RAFT_BLOB_MAX_BYTES, VALUE_MAX_BYTES
 from hypercache.plugin_loader._collections import lent_overlay
 from hypercache.plugin_loader.arguments import check_size, checked_collection, checked_deadline, checked_key, invalid
 from hypercache.resp.blobs import PATCH
+from hypercache.resp.execution.internal_request import needs_declared_keys
 from hypercache.resp.execution.read_only import require_writable
 from hypercache.resp.metadata.allocations import ENCODED_COPIES_COUNT, is_encoded
+from hypercache.resp.placement import key_positions
+from hypercache.slots import slot_of
 from hypercache.store import Store
 from hypercache.values import Opaque, measured, type_of
 from hypercache.values.blobs import Blob
@@ -24,11 +25,15 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from hypercache.resp.context import ServerContext
+    from hypercache.resp.table import Command
 
 _KEY_WRITES: Final = frozenset(("load", "patch", "set_tags", "supersede"))
 """The methods that write a key and are not in the public API. Built-in commands use them, and a plug-in may call those."""
 
 _STORE_WRITES: Final = frozenset(("become", "discard_all", "drop_slot", "exchange", "flush"))
+
+
+NO_KEY: Final = object()
 
 
 class RestrictedStore:
@@ -37,13 +42,33 @@ class RestrictedStore:
     Args:
         store: the store.
         refusal: the text of the CommandError that any write raises; empty if the view is writable.
-        server: has the size limit and the cluster's features; None in a message handler.
+        server: has the size limit and the cluster's features.
+        entry, request: the command that uses the view. It was routed by the keys that it declares.
     """
 
-    __slots__ = ("_refusal", "_server", "_store")
+    __slots__ = ("_entry", "_first_key", "_refusal", "_request", "_server", "_store")
 
-    def __init__(self, store: Any, refusal: str, server: ServerContext | None = None) -> None:
-        self._store, self._refusal, self._server = store, refusal, server
+    def __init__(self, store: Any, refusal: str, server: ServerContext, entry: Command, request: list[bytes]) -> None:
+        self._store, self._refusal, self._server, self._entry, self._request = store, refusal, server, entry, request
+        self._first_key: object = NO_KEY  # a key that needs no check
+
+    def _local_key(self, key: bytes) -> bytes:
+        """Return a key as bytes. Raises CommandError if it is undeclared, and its current value may be elsewhere."""
+        key = checked_key(key)
+        entry, request = self._entry, self._request
+        if not (entry.between_nodes or any(request[i] == key for i in key_positions(entry, request)) or self._has_value_of(key)):
+            shown = key[:100].decode(errors="replace")
+            raise CommandError(f"ERR plug-in command '{entry.name}' must declare the key {shown!r}, which this node may not have")
+        return key
+
+    def _has_value_of(self, key: bytes) -> bool:
+        store, router = self._store, self._server.router
+        if router is not None and router.relays:
+            return False
+        if level_of(store) == RAFT:
+            return True
+        owned = None if router is None else router.owned(store)
+        return (owned is None or bool(owned[slot_of(key)])) and not (self._entry.has_keys and needs_declared_keys(store))
 
     @property  # type: ignore[misc]
     def __class__(self) -> type:
@@ -77,24 +102,24 @@ class RestrictedStore:
 
     def get(self, key: bytes) -> Any:
         """Like `Store.get`."""
-        value = self._store.get(key if type(key) is bytes else (key := checked_key(key)))
+        value = self._store.get(key if key is self._first_key else (key := self._local_key(key)))
         return value if value is None or type(value) is bytes else self._lend(key, value, False)
 
     def peek(self, key: bytes) -> Any:
         """Like `Store.peek`."""
-        value = self._store.peek(key if type(key) is bytes else (key := checked_key(key)))
+        value = self._store.peek(key if key is self._first_key else (key := self._local_key(key)))
         return value if value is None or type(value) is bytes else self._lend(key, value, False)
 
     def own(self, key: bytes) -> Any:
         """Like `Store.own`."""
-        store, key = self._store, key if type(key) is bytes else checked_key(key)
+        store, key = self._store, key if key is self._first_key else self._local_key(key)
         # For a missing key, `get` would publish `keymiss`.
         value = store.get(key) if store.events is None or store.contains(key) else store.own(key)
         return value if value is None or type(value) is bytes else self._lend(key, value, True)
 
     def stored(self, key: bytes) -> Any:
         """Like `Store.stored`. The result must not be modified."""
-        return self._store.stored(key if type(key) is bytes else checked_key(key))
+        return self._store.stored(key if key is self._first_key else self._local_key(key))
 
     def current(self, key: bytes, value: Any, *, modifies: bool = False, named: Sequence[bytes] | None = None) -> Any:
         """Like `Store.current`. It removes all expired parts from the stored value, not from the plug-in's."""
@@ -109,7 +134,7 @@ class RestrictedStore:
 
     def deadline(self, key: bytes) -> int | None:
         """Like `Store.deadline`."""
-        deadline: int | None = self._store.deadline(checked_key(key))
+        deadline: int | None = self._store.deadline(self._local_key(key))
         return deadline
 
     def _lend(self, key: bytes, value: Any, modifies: bool) -> Any:
@@ -136,7 +161,7 @@ class RestrictedStore:
 
     def replace(self, key: bytes, value: Any, by: Sequence[bytes] | None = None) -> None:
         """Like `Store.replace`. A plug-in's ``by`` is ignored: if it were wrong, the replicas would get another value."""
-        if self._refusal or self._store.write_refusal or type(key) is not bytes or len(key) > VALUE_MAX_BYTES:
+        if self._refusal or self._store.write_refusal or key is not self._first_key or len(key) > VALUE_MAX_BYTES:
             key = self._writable_key(key)
         if type(value) is Blob:
             self._store.replace(key, self._blob_to_store(key, value), by if type(by) is tuple and by and by[0] is PATCH else None)
@@ -155,7 +180,7 @@ class RestrictedStore:
         self._store.replace(key, self._to_store(key, value))
 
     def _writable_key(self, key: bytes) -> bytes:
-        key = checked_key(key)
+        key = key if key is self._first_key else self._local_key(key)
         self._check_size("a key", len(key))
         require_writable(self._store)
         if self._refusal:
@@ -164,7 +189,7 @@ class RestrictedStore:
 
     def _check_size(self, what: str, size: int) -> None:
         if size > VALUE_MAX_BYTES:
-            check_size(what, size, max(VALUE_MAX_BYTES, 0 if self._server is None else self._server.value_max_bytes))
+            check_size(what, size, max(VALUE_MAX_BYTES, self._server.value_max_bytes))
 
     def _to_store(self, key: bytes, value: Any) -> Any:
         """Check a value, and return it in a form that the plug-in cannot change unnoticed."""
@@ -184,7 +209,7 @@ class RestrictedStore:
 
     def _require_memory(self, size: int) -> None:
         """Raise CommandError if the log and the replicas cannot get a value of this size."""
-        if self._server is not None and is_encoded(self._store):
+        if is_encoded(self._store):
             self._server.admission.memory.require(ENCODED_COPIES_COUNT * size, self._store)
 
     def _blob_to_store(self, key: bytes, blob: Blob) -> Blob:
@@ -217,34 +242,3 @@ def _forwarded(name: str) -> property:
 # With `__getattr__` instead, each access to the view's own attributes would be slower, and JSON.SET by a third.
 for _name in set(dir(Store)) - set(dir(RestrictedStore)):
     setattr(RestrictedStore, _name, _forwarded(_name))
-
-
-class RestrictedKeyspace:
-    """The keyspace of a plug-in's message handlers. Only commands can write to stores of level raft."""
-
-    def __init__(self, keyspace: Any, plugin: str) -> None:
-        self._keyspace = keyspace
-        self._plugin = plugin
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._keyspace, name)
-
-    def by_index(self, index: int) -> Any:
-        """Like `Keyspace.by_index`."""
-        return self._restricted(self._keyspace.by_index(as_integer(index)))
-
-    def by_name(self, name: str, **options: Any) -> Any:
-        """Like `Keyspace.by_name`. Raises ValueError instead of creating a store whose name is invalid."""
-        if options.get("create") and self._keyspace.by_name(name) is None and not is_store_name(name):
-            raise ValueError(f"{name!r} is not a valid store name")
-        return self._restricted(self._keyspace.by_name(name, **options))
-
-    def named(self, name: str) -> Any:
-        """Like `Keyspace.named`."""
-        return self._restricted(self._keyspace.named(name))
-
-    def _restricted(self, store: Any) -> Any:
-        if store is None:
-            return None
-        refusal = f"ERR a handler of the plug-in '{self._plugin}' cannot write to a store of level raft"
-        return RestrictedStore(store, refusal if level_of(store) == RAFT else "")

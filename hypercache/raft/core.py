@@ -42,8 +42,8 @@ if TYPE_CHECKING:
     from hypercache.raft.configuration import Configuration
     from hypercache.raft.progress import Progress
     from hypercache.raft.snapshot import Chunk, SnapshotReader
+    from hypercache.wire.message import Message
     from hypercache.wire.messages import LogEntry
-    from hypercache.wire.schema import Message
 
 
 class State(Enum):

@@ -8,7 +8,7 @@ from hypercache.raft.ready import Outbound
 from hypercache.wire.messages import VoteRequest
 
 if TYPE_CHECKING:
-    from hypercache.wire.schema import Message
+    from hypercache.wire.message import Message
 
 
 class _Unsynced(msgspec.Struct, gc=False):

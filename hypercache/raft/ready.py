@@ -19,8 +19,8 @@ from typing import Final
 import msgspec
 
 from hypercache.raft.snapshot import Chunk, SnapshotMeta
+from hypercache.wire.message import Message
 from hypercache.wire.messages import LogEntry, ProposeResponse
-from hypercache.wire.schema import Message
 
 
 class HardState(msgspec.Struct, frozen=True):

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from hypercache.raft import Chunk, SnapshotMeta
     from hypercache.raft_driver.contracts import Journal, StateMachine, Storage, Transport
     from hypercache.serving import Verdict
-    from hypercache.wire.schema import Message
+    from hypercache.wire.message import Message
 
 _log = Logger()
 

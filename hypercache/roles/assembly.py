@@ -121,6 +121,7 @@ def assemble_node(env: NodeEnvironment) -> NodeParts:
     cluster = _build_cluster(env, data, close_clients, write_from_outside)
     server = _build_server(env, data, cluster)
     outside_writes = OutsideWrites(server.clients)
+    cluster.port.plugin_clients.factory = server.clients
     server.clients.server.cluster.record_import = cluster.consensus.members.record_import
     gateway = serve_external_replicas(env, data.sharding, cluster.port, server.clients)
     remote = RemoteWiring(env, data.sharding, cluster.consensus, cluster.port, server.clients.server)
@@ -190,7 +191,7 @@ def _services(
         # The stores must not change after their files are closed.
         yield Step("loads in progress", stop=server.loading.stop)
     yield Step("tracer", stop=env.tracer.stop)
-    yield Step("plug-ins", port.plugin_host.start, port.plugin_host.stop)
+    yield Step("plug-ins", port.plugin_host.start, port.stop_plugins)
     # Peers see this node only after its stores are read. The port opens first, because the node advertises its address.
     yield Step("cluster port", partial(ports.listen, "cluster", port.port_factory), partial(ports.close, "cluster"))
     yield Step("membership", lambda: port.join(ports.host_of("cluster"), *ports.advertised_addresses()), port.leave)

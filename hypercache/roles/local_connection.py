@@ -20,14 +20,19 @@ class LocalConnection:
 
     def __init__(self, clients: ClientFactory, reactor: IReactor) -> None:
         self.connection = Connection()
-        trusted = _TrustedFactory(clients)
-        ours, theirs = socket.socketpair()
-        with ours, theirs:
-            for end, factory in ((theirs, trusted), (ours, Factory.forProtocol(lambda: self.connection))):
-                end.setblocking(False)
-                reactor.adoptStreamConnection(end.fileno(), socket.AF_UNIX, factory)  # type: ignore[arg-type]
-        self.session = trusted.session  # the server side's session
+        self.session = connect_locally(clients, Factory.forProtocol(lambda: self.connection), reactor)
         self.connection.request("HELLO", 3).addErrback(lambda _: None)
+
+
+def connect_locally(clients: ClientFactory, own: Factory, reactor: IReactor) -> Session:
+    """Connect a protocol to the client port, with all permissions. Return the server side's session."""
+    trusted = _TrustedFactory(clients)
+    ours, theirs = socket.socketpair()
+    with ours, theirs:
+        for end, factory in ((theirs, trusted), (ours, own)):
+            end.setblocking(False)
+            reactor.adoptStreamConnection(end.fileno(), socket.AF_UNIX, factory)  # type: ignore[arg-type]
+    return trusted.session
 
 
 class _TrustedFactory(Factory):

@@ -91,6 +91,7 @@ def assemble_proxy(
     share_clients(env, server, port, lambda: observer.state, has_log_writes=lambda: False)
     data_path.serve(server)
     port.add_handler(OutsideWrites(clients))
+    port.plugin_clients.factory = clients
     LoginGuard(settings, "proxy", port.peers, has_members=lambda: True).follow(server.users)
     former_workers = FormerWorkers(identity.node_id, observer, services["members"], env.reactor)
     paths = CompiledPaths(env.ports, port.peers)
@@ -119,7 +120,7 @@ def _services(env: Environment, parts: ProxyParts) -> Iterator[Service]:
 
     yield from client_access(env, parts.clients)
     yield Step("tracer", stop=env.tracer.stop)
-    yield Step("plug-ins", port.plugin_host.start, port.plugin_host.stop)
+    yield Step("plug-ins", port.plugin_host.start, port.stop_plugins)
     # The ports open first, because the proxy advertises their addresses.
     yield Step("cluster port", partial(ports.listen, "cluster", port.port_factory), partial(ports.close, "cluster"))
     yield Step("users", parts.data_path.start_hold.begin, parts.data_path.start_hold.end)

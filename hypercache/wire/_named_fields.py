@@ -18,7 +18,7 @@ from hypercache.wire.header import BASE_VERSION, frame
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from hypercache.wire.schema import Message
+    from hypercache.wire.message import Message
 
 _EMPTY_MAP: Final = b"\x80"
 _encode: Final = msgspec.msgpack.Encoder().encode

@@ -23,6 +23,7 @@ from hypercache.core._compiled import Layout
 from hypercache.core.checksum import crc32
 from hypercache.errors import MalformedMessageError, MessageTooLargeError
 from hypercache.wire import kinds
+from hypercache.wire.extension import More
 
 MAGIC_BYTES: Final = b"\x48\x43\x52\x41"
 BASE_VERSION: Final = 1
@@ -96,7 +97,7 @@ def compiled_layout(
 ) -> Any:
     """Return the compiled core's layout for a declaration, or None if the core does not support it."""
     try:
-        return Layout(make, parts, trails, attrgetter("LAYOUT"), functions, decode_map)
+        return Layout(make, parts, trails, attrgetter("LAYOUT"), functions | {"More": More}, decode_map)
     except ValueError:
         return None
 
@@ -176,6 +177,11 @@ def _encoder(
     for part_name in checks:
         source.add(f"if len(v_{part_name}) > 255:")
         source.add(f"raise TooLarge('{name}.{part_name} is longer than 255 bytes')", 2)
+    for part in head:
+        if isinstance(part, kinds.Fixed):
+            # `struct` would cut or pad it.
+            source.add(f"if len(m.{part.name}) != {part.size}:")
+            source.add(f"raise TooLarge(f'{name}.{part.name} has {{len(m.{part.name})}} bytes instead of {part.size}')", 2)
     values = []
     for part in head:
         if isinstance(part, kinds.Length):

@@ -25,6 +25,12 @@ class ErrorCode(IntEnum):
     """In response to a NodeJoinRequest: the node is below the cluster's feature level."""
     HANDLER_ERROR = 0x010A
     """The handler of a custom message raised `hypercache.errors.HandlerError`. The text is ``ClassName: text``."""
+    CANCELLED = 0x010B
+    """The handler of a custom request was cancelled, at the request's timeout or by CancelRequest."""
+    UNAVAILABLE = 0x010C
+    """The primary of a message's key has not responded. The handler may have run, so resend it only with the same stamp."""
+    COMMAND_REFUSED = 0x010D
+    """The primary of a message's key has refused it, and nothing has changed. The text is the error of a Redis command."""
 
 
 class Status(IntEnum):

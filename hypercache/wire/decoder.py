@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 from hypercache.core.checksum import crc32
 from hypercache.errors import MalformedMessageError
 from hypercache.limits import ERRORS_MAX_COUNT, HEADER_BYTES, MAX_FRAME_BYTES, RESYNC_MAX_BYTES, SMALL_FRAME_BYTES
+from hypercache.wire._names import NamedMessageError
 from hypercache.wire.events import (
     BadChecksum,
     BadVersion,
@@ -28,7 +29,8 @@ from hypercache.wire.messages import SCHEMA
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from hypercache.wire.schema import Message, Schema
+    from hypercache.wire.message import Message
+    from hypercache.wire.schema import Schema
 
 _NONE: Final = -1
 _HANDSHAKE: Final = range(0x01, 0x05)
@@ -200,7 +202,7 @@ class Decoder:
                     events.append(UnknownType(message_type, payload, version))
                 else:
                     try:
-                        events.append(decoded(cls.decode_payload, payload, message_type))
+                        events.append(decoded(cls, cls.decode_payload, payload))
                     except MalformedMessageError as error:
                         self._malformed(message_type, error, events)
                         break
@@ -287,7 +289,7 @@ class Decoder:
                 events.append(PartArrived(message_type, extension, payload, size))
             else:
                 decode = cls.decode_payload if extension is None else cls.decode_body
-                events.append(decoded(decode, payload, message_type, extension, size))
+                events.append(decoded(cls, decode, payload, extension, size))
         except TraceLoopError as error:
             exchange, stream = error.exchange, error.stream
             events.append(Malformed(message_type, str(error), closes=False, exchange=exchange, stream=stream, size=size))
@@ -342,16 +344,18 @@ class Decoder:
 
 
 def decoded(
-    decode: Callable[[Any], Message], body: Any, message_type: int, extension: Extension | None = None, size: int = 0
+    cls: type[Message], decode: Callable[[Any], Message], body: Any, extension: Extension | None = None, size: int = 0
 ) -> Message | Extended | Undecodable:
     """Return the event for a message's body. Raises MalformedMessageError only for a built-in type."""
     try:
         message = decode(body)
+    except NamedMessageError as error:
+        return Undecodable(cls.TYPE, str(error), extension, size, error.name)
     except Exception as error:
-        if message_type not in CUSTOM_TYPES:
+        if cls.TYPE not in CUSTOM_TYPES:
             raise
         # The class may check its values in `__post_init__`.
-        return Undecodable(message_type, str(error) or type(error).__name__, extension, size)
+        return Undecodable(cls.TYPE, str(error) or type(error).__name__, extension, size, cls.ID)
     return message if extension is None else Extended(message, extension, size)
 
 

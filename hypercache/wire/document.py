@@ -7,7 +7,8 @@ from hypercache.wire._named_fields import named_fields, type_name
 from hypercache.wire.messages import SCHEMA
 
 if TYPE_CHECKING:
-    from hypercache.wire.schema import Message, Schema
+    from hypercache.wire.message import Message
+    from hypercache.wire.schema import Schema
 
 BEGIN: Final = "<!-- messages: begin (made from the declarations) -->"
 END: Final = "<!-- messages: end -->"

@@ -6,7 +6,7 @@ A valid frame of protocol version 0x01 has no event class: the decoder emits the
 import msgspec
 
 from hypercache.wire.extension import Extension
-from hypercache.wire.schema import Message
+from hypercache.wire.message import Message, MessageId
 
 
 class Extended(msgspec.Struct, frozen=True, gc=False):
@@ -54,6 +54,7 @@ class Undecodable(msgspec.Struct, frozen=True):
     reason: str
     extension: Extension | None = None  # None in version 0x01
     size: int = 0  # payload size in bytes
+    id: MessageId = ""  # empty if this side does not know the message
 
 
 class BadVersion(msgspec.Struct, frozen=True):

@@ -13,7 +13,7 @@ from hypercache.wire.header import EXTENDED_VERSION, frame
 from hypercache.wire.leb128 import decode_leb128, encode_leb128
 
 if TYPE_CHECKING:
-    from hypercache.wire.schema import Message
+    from hypercache.wire.message import Message
 
 CORRELATED: Final = 1 << 0
 REPLY: Final = 1 << 1
@@ -29,6 +29,7 @@ TAG_RETRY_AFTER: Final = 3
 TAG_VIEW: Final = 4
 TAG_FOLLOWS: Final = 5
 TAG_PART: Final = 6
+TAG_TIMEOUT: Final = 7
 
 _U16: Final = struct.Struct(">H")
 _U32: Final = struct.Struct(">I")
@@ -81,6 +82,7 @@ class More(msgspec.Struct, frozen=True):
     view: int | None = None  # the ring version of a slot's view; with a Heartbeat, the sender's voter epoch
     follows: int = 0  # the stamp that this change follows; 0 for none
     part: Part | None = None  # set in fragments
+    timeout: int | None = None  # the milliseconds for which the sender of a custom request waits
 
 
 class Extension(msgspec.Struct, frozen=True, gc=False):
@@ -139,6 +141,11 @@ def stream_of(payload: bytes) -> int:
 def request_head(exchange: int) -> bytes:
     """Return the extension of a request that has only a number."""
     return _CORRELATED.pack(CORRELATED, exchange)
+
+
+def timeout_ms(seconds: float) -> int:
+    """Return a request's timeout as it is sent."""
+    return int(min(max(seconds * 1000, 0), (1 << 32) - 1))
 
 
 def reply_head(exchange: int) -> bytes:
@@ -202,6 +209,8 @@ def _encode_more(more: More) -> bytes:
         tagged.append((TAG_FOLLOWS, _TWO_U64.pack(more.follows >> 64, more.follows & (1 << 64) - 1)))
     if more.part is not None:
         tagged.append((TAG_PART, _THREE_U64.pack(more.part.transfer, more.part.offset, more.part.total)))
+    if more.timeout is not None:
+        tagged.append((TAG_TIMEOUT, _U32.pack(more.timeout)))
     return b"".join(encode_leb128(tag) + encode_leb128(len(value)) + value for tag, value in tagged)
 
 
@@ -304,6 +313,7 @@ def _decode_more(data: bytes) -> More:
     part = _sized(fields, TAG_PART, _THREE_U64)
     retry = _sized(fields, TAG_RETRY_AFTER, _U32)
     view = _sized(fields, TAG_VIEW, _U64)
+    timeout = _sized(fields, TAG_TIMEOUT, _U32)
     vector = fields.get(TAG_VERSION_VECTOR)
     return More(
         version_vector=None if vector is None else _decode_vector(vector),
@@ -311,6 +321,7 @@ def _decode_more(data: bytes) -> More:
         view=None if view is None else view[0],
         follows=0 if follows is None else follows[0] << 64 | follows[1],
         part=None if part is None else Part(*part),
+        timeout=None if timeout is None else timeout[0],
     )
 
 

@@ -33,12 +33,15 @@ LONG_TYPES: Final = frozenset(
         0x57,
         *range(0x6B, 0x6E),
         0x73,
-        *range(0x7F, 0xF0),
+        *range(0x7F, 0xF1),
     )
 )
 """Message types that may fill a frame, or exceed one as fragments."""
 
-CUSTOM_TYPES: Final = range(0x80, 0xF0)
+NAMED_TYPE: Final = 0xF0
+"""The type of all custom messages that are sent by name."""
+
+CUSTOM_TYPES: Final = range(0x80, NAMED_TYPE + 1)
 """Message types of plug-ins and applications."""
 
 

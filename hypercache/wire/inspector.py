@@ -11,7 +11,7 @@ from hypercache.core.checksum import crc32
 from hypercache.errors import MalformedMessageError
 from hypercache.limits import HEADER_BYTES, MAX_FRAME_BYTES
 from hypercache.wire.extension import decode_extended
-from hypercache.wire.header import EXTENDED_VERSION, HEADER, MAGIC
+from hypercache.wire.header import EXTENDED_VERSION, HEADER, MAGIC, NAMED_TYPE
 from hypercache.wire.jsonform import extension_fields, fields_of
 from hypercache.wire.messages import SCHEMA
 
@@ -135,7 +135,10 @@ class Inspection:
             if cls is None or is_part:
                 row["fields"] = {"payload": payload.hex()}
             else:
-                row["fields"] = fields_of(cls.decode_body(payload) if extended else cls.decode_payload(payload))
+                message = cls.decode_body(payload) if extended else cls.decode_payload(payload)
+                row["fields"] = fields_of(message)
+                if cls.TYPE == NAMED_TYPE:
+                    row["name"] = message.ID
         except MalformedMessageError as error:
             row |= {"fields": None, "error": str(error)}
 

@@ -9,7 +9,7 @@ from hypercache.wire import kinds
 from hypercache.wire._named_fields import named_fields, named_struct
 from hypercache.wire.compression import Codec
 from hypercache.wire.extension import Extension, More, Part, Trace
-from hypercache.wire.schema import Message
+from hypercache.wire.message import Message
 
 
 def fields_of(message: Message) -> dict[str, Any]:

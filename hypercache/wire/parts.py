@@ -10,6 +10,8 @@ from io import BytesIO
 from itertools import chain
 from typing import Final
 
+from msgspec.structs import replace
+
 from hypercache.errors import MalformedMessageError
 from hypercache.limits import TRANSFER_MAX_BYTES
 from hypercache.wire.extension import Extension, More, Part, encode_extension, read_extension
@@ -77,7 +79,7 @@ def cut(payload: Pieces, transfer: int, stream: int, part_bytes: int) -> Iterato
         if offset:
             head = Extension(stream=stream, more=More(part=part))
         else:
-            more = More(own.version_vector, own.retry_after, own.view, own.follows, part)
+            more = replace(own, part=part)
             head = Extension(extension.exchange, extension.reply, stream, extension.stamp, extension.trace, None, False, more)
         yield b"".join((encode_extension(head, b""), *slices))
         offset += sum(map(len, slices))
@@ -141,7 +143,7 @@ class Assembly:
         assert more.part is not None
         if more.part.offset or not 0 < more.part.total <= TRANSFER_MAX_BYTES:
             raise MalformedMessageError(f"a transfer of {more.part.total} bytes that begins at {more.part.offset}")
-        rest = More(more.version_vector, more.retry_after, more.view, more.follows)
+        rest = replace(more, part=None)
         self.message_type = message_type
         self.is_item = is_stream_item(message_type, first)
         # The message's own extension, without the fragment tag, and without a stream that only carries the fragments.

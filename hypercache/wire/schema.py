@@ -1,18 +1,20 @@
-"""Message declarations, the source of codecs, inspector, documentation and JSON schema (wire-protocol.md, section 5)."""
+"""The messages that a process knows (wire-protocol.md, section 5)."""
 
 import json
-from collections.abc import Iterable, Iterator, Sequence
-from functools import cached_property
-from typing import Any, ClassVar, Final, Self
+from collections.abc import Iterable, Iterator
+from functools import cached_property, partial
+from typing import Any, Final
 
 import msgspec
 import xxhash
 
 from hypercache.errors import SchemaError
 from hypercache.wire import kinds
-from hypercache.wire._named_fields import compile_named_codec, named_fields, type_name
-from hypercache.wire.codegen import compile_codec
-from hypercache.wire.header import CUSTOM_TYPES
+from hypercache.wire._named_fields import named_fields, type_name
+from hypercache.wire._names import decode_named
+from hypercache.wire.codegen import compiled_layout
+from hypercache.wire.header import CUSTOM_TYPES, NAMED_TYPE
+from hypercache.wire.message import Message, MessageId, check_fields, check_type, declare
 
 _KIND_NAMES: Final[dict[type[kinds.Part], str]] = {
     kinds.Number: "u",
@@ -30,234 +32,134 @@ _KIND_NAMES: Final[dict[type[kinds.Part], str]] = {
 }
 
 
-class Message(msgspec.Struct, frozen=True):
-    """Base class of messages and of list entries within them.
+class Ambiguous(Message, frozen=True):
+    """The body of a frame whose type several plug-ins use. The peer's declarations say which message it is."""
 
-    A class's codec is generated on first use or on lookup in a schema, and then replaces the methods here. A process uses few
-    message types, and compiling all would add 10% to a node's startup time.
-
-    A later version may add or remove a named field that has a default, also in a nested value or after ``PARTS``. No field can
-    follow ``rest``, or be added to the class of ``entries``. A later version may also rename a part, or use ``reserved`` bytes.
-
-    Attributes:
-        TYPE: the type byte; -1 for an entry.
-        PARTS: the first fields, with fixed places on the wire. The other fields are sent by name, as their annotations say.
-        ANSWER: the type byte of its response; -1 for none.
-        IDEMPOTENT: whether it is safe to resend if no response arrives.
-        ERRORS: the subclasses of `hypercache.errors.HandlerError` that the caller of this request can tell apart.
-        OPENS_STREAM: whether it is the first message of a stream, which is sent with ``link.stream``.
-        LAYOUT: the compiled core's layout, which decodes runs of frames of this type, or None.
-    """
-
-    TYPE: ClassVar[int] = -1
-    PARTS: ClassVar[tuple[kinds.Part, ...]] = ()
-    ANSWER: ClassVar[int] = -1
-    IDEMPOTENT: ClassVar[bool] = False
-    ERRORS: ClassVar[tuple[type[Exception], ...]] = ()
-    OPENS_STREAM: ClassVar[bool] = False
-    LAYOUT: ClassVar[Any] = None
-
-    def encode_payload(self) -> bytes:
-        """Return the payload.
-
-        Raises:
-            MessageTooLargeError: a value does not fit its field.
-        """
-        declare(type(self))
-        return self.encode_payload()
-
-    def encode_frame(self) -> bytes:
-        """Return a complete version 0x01 frame.
-
-        Raises:
-            MessageTooLargeError: a value does not fit its field.
-        """
-        declare(type(self))
-        return self.encode_frame()
-
-    @classmethod
-    def decode_payload(cls, payload: bytes) -> Self:
-        """Decode a payload, ignoring trailing bytes.
-
-        Raises:
-            MalformedMessageError: the payload does not fit the layout.
-        """
-        declare(cls)
-        return cls.decode_payload(payload)
-
-    def encode_body(self) -> bytes:
-        """Return the body of a version 0x02 frame: the payload and any trailing flag.
-
-        Raises:
-            MessageTooLargeError: a value does not fit its field.
-        """
-        declare(type(self))
-        return self.encode_body()
-
-    @classmethod
-    def decode_body(cls, body: bytes) -> Self:
-        """Decode the body of a version 0x02 frame.
-
-        Raises:
-            MalformedMessageError: the body does not fit the layout.
-        """
-        declare(cls)
-        return cls.decode_body(body)
-
-    def encode_pieces(self) -> tuple[bytes, ...]:
-        """Return the body of a version 0x02 frame as several buffers, without copying large fields.
-
-        Raises:
-            MessageTooLargeError: a value does not fit its field.
-        """
-        declare(type(self))
-        return self.encode_pieces()
-
-    @classmethod
-    def decode_pieces(cls, pieces: Sequence[bytes]) -> Self:
-        """Decode a body from several buffers. A large last field is copied at most once.
-
-        Raises:
-            MalformedMessageError: the body does not fit the layout.
-        """
-        declare(cls)
-        return cls.decode_pieces(pieces)
-
-    @classmethod
-    def read_entry(cls, data: bytes, at: int) -> tuple[Self, int]:
-        """Return the entry at ``at`` and where it ends.
-
-        Raises:
-            MalformedMessageError: the bytes do not fit the layout.
-        """
-        declare(cls)
-        return cls.read_entry(data, at)
-
-
-def check_type(cls: type[Message]) -> None:
-    """Raise SchemaError unless a class has a ``TYPE``."""
-    if not isinstance(cls.TYPE, int):
-        raise SchemaError(f"{cls.__name__}: TYPE must be a number; write TYPE = 0x80, without an annotation")
-    if cls.TYPE == -1:
-        raise SchemaError(f"{cls.__name__} needs a TYPE from 0x80 to 0xEF")
-    if not 0 <= cls.TYPE <= 0xFF:
-        raise SchemaError(f"{cls.__name__}: {cls.TYPE} is not a valid type byte")
-
-
-def _check(cls: type[Message], *, is_entry: bool = False) -> None:
-    """Check the fields of a class and of its list entries against their declarations.
-
-    Raises SchemaError if they differ or a declaration is inconsistent.
-    """
-    parts = [part.name for part in cls.PARTS if part.name]
-    fields = list(cls.__struct_fields__)
-    if parts != (fields if is_entry else fields[: len(parts)]):
-        raise SchemaError(f"{cls.__name__}: the fields {fields} are not the declared {parts}, in that order")
-    if not isinstance(cls.ANSWER, int):
-        raise SchemaError(f"{cls.__name__}: ANSWER must be the TYPE of the response, not {cls.ANSWER!r}")
-    if cls.OPENS_STREAM and cls.ANSWER >= 0:
-        raise SchemaError(f"{cls.__name__}: a message that opens a stream has no ANSWER; its handler sends on the stream")
-    announced = [part.of for part in cls.PARTS if isinstance(part, kinds.Length | kinds.Count)]
-    needed = [part.name for part in cls.PARTS if isinstance(part, kinds.Blob | kinds.Text | kinds.Entries)]
-    if sorted(announced) != sorted(needed):
-        raise SchemaError(f"{cls.__name__}: lengths and counts are given for {announced}, needed for {needed}")
-    seen_variable = False
-    for index, part in enumerate(cls.PARTS):
-        if seen_variable and isinstance(part, kinds.FIXED_KINDS):
-            raise SchemaError(f"{cls.__name__}: parts of a fixed size must stand before all that have none")
-        if isinstance(part, kinds.Rest) and (index + 1 < len(cls.PARTS) or parts != fields):
-            raise SchemaError(f"{cls.__name__}: nothing can follow {part.name!r}, which takes the rest")
-        seen_variable = seen_variable or not isinstance(part, kinds.FIXED_KINDS)
-        if isinstance(part, kinds.Entries):
-            _check(part.entry, is_entry=True)
-
-
-def declare(cls: type[Message]) -> None:
-    """Generate encoders and decoders for a class and its entries. Raises SchemaError if its fields and declaration differ."""
-    if "encode_payload" in vars(cls):
-        return
-    _check(cls)
-    for part in cls.PARTS:
-        if isinstance(part, kinds.Entries):
-            declare(part.entry)
-    if named_fields(cls):
-        functions = compile_named_codec(cls, _only_parts(cls))
-    else:
-        functions = compile_codec(cls.__name__, cls.TYPE, cls.PARTS, cls)
-    if hasattr(cls, "__post_init__"):
-        # It may raise, which must fail one message and not a run of frames.
-        functions["LAYOUT"] = None
-    for name in ("encode_payload", "encode_frame", "encode_body", "encode_pieces", "LAYOUT"):
-        setattr(cls, name, functions[name])
-    for name in ("decode_payload", "decode_body", "decode_pieces", "read_entry"):
-        setattr(cls, name, staticmethod(functions[name]))
-
-
-def _only_parts(cls: type[Message]) -> type[Message] | None:
-    """Return a declared class with the parts of a message and without its named fields; None if it has no parts."""
-    if not cls.PARTS:
-        return None
-    fields: list[Any] = [(part.name, Any, False) for part in cls.PARTS if part.name]
-    parts: Any = msgspec.defstruct(cls.__name__, fields, bases=(Message,), namespace={"PARTS": cls.PARTS}, frozen=True)
-    declare(parts)
-    return parts  # type: ignore[no-any-return]
+    PARTS = (kinds.rest("body"),)
+    body: bytes
 
 
 class Schema:
-    """The supported messages, by type byte and by name.
+    """The supported messages, by id and by type byte.
 
-    Includes those of the schema that it ``extends``. Raises SchemaError for a bad declaration or a duplicate type or name.
+    Includes those of the schema that it ``extends``. Raises SchemaError for a bad declaration, a duplicate name, or a type that
+    is built in or that one owner uses twice.
 
     Attributes:
-        owners: for each custom type, the name and version of the plug-in or program that has declared it: its ``owner``.
+        owners: for the id of each custom message, the name and version of the plug-in or program that handles it, or else has
+            declared it first.
+        responses: for the id of each request, that of its response.
+        ambiguous: the ids of the messages that share their type byte.
     """
 
     def __init__(self, messages: Iterable[type[Message]], *, extends: Schema | None = None, owner: str = "a program") -> None:
-        self.owners: dict[int, str] = dict(extends.owners) if extends else {}
-        self._by_type: dict[int, type[Message]] = dict(extends._by_type) if extends else {}
-        self._by_name: dict[str, type[Message]] = dict(extends._by_name) if extends else {}
+        self.owners: dict[MessageId, str] = dict(extends.owners) if extends else {}
+        self.responses: dict[MessageId, MessageId] = dict(extends.responses) if extends else {}
+        self._by_id: dict[MessageId, type[Message]] = dict(extends._by_id) if extends else {}
+        self._by_type: dict[int, tuple[type[Message], ...]] = dict(extends._by_type) if extends else {}
         self._declared: dict[int, type[Message]] = {}
-        for cls in messages:
-            check_type(cls)
-            if cls.TYPE in self._by_type or cls.__name__ in self._by_name:
-                raise SchemaError(f"{cls.__name__}: the type 0x{cls.TYPE:02x} or the name is taken")
-            _check(cls)
-            if cls.TYPE in CUSTOM_TYPES:
-                # Now, so that a bad annotation fails the start, and a subclass does not send with the codec of its base.
-                declare(cls)
-                self.owners[cls.TYPE] = owner
-            self._by_type[cls.TYPE] = cls
-            self._by_name[cls.__name__] = cls
-        # The types that are responses.
-        self.answer_types = frozenset(cls.ANSWER for cls in self._by_type.values() if cls.ANSWER >= 0)
+        added = [cls for cls in messages if not self._is_shared(cls)]
+        for cls in added:
+            self._add(cls, owner)
+        for cls in (each for each in added if each.ANSWER >= 0):
+            # The owner's own class is the last of its type.
+            response = cls.RESPONSE or next(reversed(self.of_type(cls.ANSWER)), None)
+            self.responses[cls.ID] = cls.ANSWER if response is None else response.ID
+        shared = (classes for message_type, classes in self._by_type.items() if len(classes) > 1 and message_type != NAMED_TYPE)
+        self.ambiguous = frozenset(cls.ID for classes in shared for cls in classes)
+
+    def _is_shared(self, cls: Any) -> bool:
+        """Return whether another owner has the same class."""
+        message_id = getattr(cls, "ID", None)
+        return message_id in self.owners and self._by_id[message_id] is cls
+
+    def _add(self, cls: type[Message], owner: str) -> None:
+        check_type(cls)
+        if cls.TYPE != NAMED_TYPE and any(self.owners.get(each.ID, owner) == owner for each in self.of_type(cls.TYPE)):
+            raise SchemaError(f"{cls.__name__}: the type 0x{cls.TYPE:02x} is taken")
+        if cls.ID in self._by_id:
+            raise SchemaError(f"the name {cls.ID} is taken; set another NAMESPACE in one of the classes")
+        check_fields(cls)
+        if cls.TYPE in CUSTOM_TYPES:
+            # Now, so that a bad annotation fails the start, and a subclass does not send with the codec of its base.
+            declare(cls)
+            self.owners[cls.ID] = owner
+        self._by_id[cls.ID] = cls
+        self._by_type[cls.TYPE] = (*self.of_type(cls.TYPE), cls)
 
     def __iter__(self) -> Iterator[type[Message]]:
-        return iter(sorted(self._by_type.values(), key=lambda cls: cls.TYPE))
+        return iter(sorted(self._by_id.values(), key=lambda cls: (cls.TYPE, cls.PREFIX)))
+
+    def by_id(self, message_id: MessageId) -> type[Message] | None:
+        """Return the class with a `Message.ID`, or None if it is unknown."""
+        return self._by_id.get(message_id)
+
+    def of_type(self, message_type: int) -> tuple[type[Message], ...]:
+        """Return the classes that have a type byte."""
+        return self._by_type.get(message_type, ())
+
+    def id_of(self, message_type: int) -> MessageId:
+        """Return the id of the message that a type byte stands for; the byte itself if that is not just one."""
+        classes = self.of_type(message_type)
+        return classes[0].ID if len(classes) == 1 and message_type != NAMED_TYPE else message_type
 
     def by_type(self, message_type: int) -> type[Message] | None:
-        """Return the class for a type byte, with its codec generated, or None if it is unknown."""
+        """Return the class that decodes the frames of a type, with its codec generated, or None if the type is unknown."""
         return self._declared.get(message_type) or self._declare(message_type)
 
     def _declare(self, message_type: int) -> type[Message] | None:
-        cls = self._by_type.get(message_type)
-        if cls is not None:
+        classes = self.of_type(message_type)
+        cls: type[Message]
+        if message_type == NAMED_TYPE:
+            cls = self._reader_of_names()
+        elif len(classes) > 1:
+            cls = type("Ambiguous", (Ambiguous,), {"TYPE": message_type})
             declare(cls)
-            self._declared[message_type] = cls
+        elif classes:
+            declare(cls := classes[0])
+        else:
+            return None
+        self._declared[message_type] = cls
         return cls
+
+    def _reader_of_names(self) -> Any:
+        """Return a class whose decoders return an instance of the class that a body names."""
+        classes = {cls.PREFIX: cls for cls in self._by_id.values() if cls.PREFIX}
+        decode = partial(decode_named, classes)
+        reader: Any = msgspec.defstruct("NamedMessage", (), bases=(Message,), frozen=True)
+        reader.decode_payload = reader.decode_body = staticmethod(decode)
+        reader.decode_pieces = staticmethod(lambda pieces: decode(b"".join(pieces)))
+        decoders = {cls.PREFIX: msgspec.msgpack.Decoder(cls).decode for cls in self.of_type(NAMED_TYPE)}
+        reader.LAYOUT = compiled_layout(reader, (), {}, trails=False, decode_map=decoders)
+        return reader
 
     def decode_as(self, cls: type[Message]) -> None:
         """Make `by_type` return a class that is the same on the wire as the message of its type, but decodes less of it."""
-        if cls is not self._by_type.get(cls.TYPE, cls):
+        if cls is not self._by_id.get(cls.ID, cls):
             declare(cls)
             self._declared[cls.TYPE] = cls
 
+    def name_of(self, cls: type[Message]) -> str:
+        """Return the name of a class, or its full name if another class has the same."""
+        return str(cls.ID) if cls.PREFIX and len(self._by_name[cls.__name__]) > 1 else cls.__name__
+
     def by_name(self, name: str) -> type[Message] | None:
-        """Return the class with a name, or None if it is unknown."""
-        return self._by_name.get(name)
+        """Return the class with a full name or a `name_of`, or None if it is unknown."""
+        return self._by_id.get(name) or next((cls for cls in self._by_name.get(name, ()) if self.name_of(cls) == name), None)
+
+    @cached_property
+    def _by_name(self) -> dict[str, list[type[Message]]]:
+        found: dict[str, list[type[Message]]] = {}
+        for cls in self._by_id.values():
+            found.setdefault(cls.__name__, []).append(cls)
+        return found
 
     def as_data(self) -> list[dict[str, Any]]:
-        """Return the whole schema as data for JSON, ordered by type."""
-        return [{"type": cls.TYPE, "name": cls.__name__, "parts": parts_as_data(cls)} for cls in self]
+        """Return the whole schema as data for JSON, ordered by type. A message that is sent by name has its full name."""
+        return [
+            {"type": cls.TYPE, "name": cls.ID if cls.TYPE == NAMED_TYPE else self.name_of(cls), "parts": parts_as_data(cls)}
+            for cls in self
+        ]
 
     def extended(self, messages: Iterable[type[Message]], owner: str = "a program") -> Schema:
         """Return a new schema with additional messages. Raises SchemaError for a bad or duplicate declaration."""
@@ -274,6 +176,11 @@ class Schema:
     @cached_property
     def _hash(self) -> int:
         return xxhash.xxh64_intdigest(json.dumps(self.as_data(), sort_keys=True, separators=(",", ":")).encode())
+
+
+def plugin_of(owner: str) -> str:
+    """Return the name of the plug-in or program in one of `Schema.owners`."""
+    return owner.partition(" ")[0]
 
 
 def parts_as_data(cls: type[Message]) -> list[dict[str, Any]]:

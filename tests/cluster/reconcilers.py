@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from hypercache.cluster_state.commands import Command
     from hypercache.cluster_state.state import ControlState, MemberState
     from hypercache.raft import Outbound
-    from hypercache.wire.schema import Message
+    from hypercache.wire.message import Message
 
 CLUSTER = 77
 STEP_SECONDS = 0.01

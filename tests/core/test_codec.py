@@ -7,10 +7,11 @@ import pytest
 
 from hypercache.errors import HyperCacheError
 from hypercache.wire import SCHEMA, Decoder, Extension, codegen, kinds
+from hypercache.wire._named_fields import named_fields
 from hypercache.wire.events import Extended
 from hypercache.wire.header import frame
+from hypercache.wire.message import declare
 from hypercache.wire.messages import AppendEntries, Heartbeat, LogEntry
-from hypercache.wire.schema import declare
 
 
 def in_python(cls: Any, monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
@@ -52,7 +53,7 @@ def entries_of(cls: Any) -> list[Any]:
 
 
 # Messages with named fields have only one codec (tests/wire/test_named_fields.py).
-WITH_PARTS = [cls for cls in SCHEMA if cls.PARTS or not cls.__struct_fields__]
+WITH_PARTS = [cls for cls in SCHEMA if not named_fields(cls)]
 
 
 @pytest.mark.parametrize(

@@ -1,16 +1,31 @@
 """A port and a link to it, for tests of custom messages."""
 
+import re
+import shutil
+
 import msgspec
 
 from hypercache import Message, connect, listen
 
 
-def declared(name, message_type, *parts, answer=-1, module="old", **named):
+def declared(name, message_type, *parts, answer=-1, module="old", namespace="tests", **named):
     """Return a message class of the package ``module``. ``named`` has each field's type, or its type and default."""
     fields = [(part.name, object, False) if type(part).__name__ == "TrailingFlag" else part.name for part in parts if part.name]
     fields += [(field, *kind) if isinstance(kind, tuple) else (field, kind) for field, kind in named.items()]
-    namespace = {"TYPE": message_type, "ANSWER": answer, "PARTS": parts}
-    return msgspec.defstruct(name, fields, bases=(Message,), frozen=True, namespace=namespace, module=module)
+    members = {"TYPE": message_type, "ANSWER": answer, "PARTS": parts, "NAMESPACE": namespace}
+    return msgspec.defstruct(name, fields, bases=(Message,), frozen=True, namespace=members, module=module)
+
+
+def upgraded(example, directory, diff):
+    """Apply a diff to a copy of an example, and return its source directory."""
+    shutil.copytree(example, directory)
+    for name, hunks in re.findall(r"\+\+\+ b/(\S+)\n(.*?)(?=^--- |\Z)", diff, re.DOTALL | re.MULTILINE):
+        for hunk in hunks.split("@@\n"):
+            old, new = ("".join(line[1:] for line in hunk.splitlines(keepends=True) if line[0] != sign) for sign in "+-")
+            text = (directory / name).read_text()
+            assert text.count(old) == 1
+            (directory / name).write_text(text.replace(old, new))
+    return directory / "src"
 
 
 class Links:

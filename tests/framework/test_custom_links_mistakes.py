@@ -109,7 +109,7 @@ async def test_one_way_message_that_cannot_be_decoded_is_skipped(links):
     [
         (None, "the handler of Greet returned None instead of a response"),
         (b"hi", "the handler of Greet returned a bytes instead of a Message"),
-        (declared("Untyped", -1)(), "the handler of Greet returned a Untyped, which has no valid TYPE"),
+        (declared("Untyped", -1, u8("a"))(1), "the handler of Greet returned a Untyped, which has no valid TYPE"),
         (Pong(), "the handler responded with Pong (0xa1), but the request's ANSWER is 0x91"),
     ],
 )
@@ -129,12 +129,12 @@ async def test_response_that_the_caller_has_not_listed_names_itself(links):
 @pytest_twisted.ensureDeferred
 async def test_message_without_an_answer_or_a_type_is_refused_by_the_sender(links):
     link = await opened(links, [Greet, Greeted], {})
-    assert "Greeted declares no ANSWER" in str(await refusal(link, Greeted("hi"), SchemaError))
-    untyped = declared("Untyped", -1, answer=0x91)()
+    assert "Greeted declares no response" in str(await refusal(link, Greeted("hi"), SchemaError))
+    untyped = declared("Untyped", -1, u8("a"), answer=0x91)(1)
     for send in (link.send, lambda message: link.send_on(link.open_stream(), message)):
-        with pytest.raises(SchemaError, match="Untyped needs a TYPE"):
+        with pytest.raises(SchemaError, match="Untyped has PARTS, and so needs a TYPE"):
             send(untyped)
-    assert "Untyped needs a TYPE" in str(await refusal(link, untyped, SchemaError))
+    assert "Untyped has PARTS, and so needs a TYPE" in str(await refusal(link, untyped, SchemaError))
 
 
 @pytest_twisted.ensureDeferred
@@ -190,4 +190,4 @@ async def test_a_class_a_text_a_missing_handler_and_a_wrong_value_name_themselve
     with pytest.raises(SchemaError, match="a str cannot be sent"):
         link.send("hi")
     assert (await refusal(link, Greet("hi"))).text == "there is no handler for Greet"
-    assert (await refusal(link, named(5))).text == "Named of old 1.0 is invalid: Expected `str`, got `int` - at `$.words`"
+    assert (await refusal(link, named(5))).text == "Named is invalid: Expected `str`, got `int` - at `$.words`"

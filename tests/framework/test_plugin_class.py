@@ -253,7 +253,6 @@ def test_a_subclass_inherits_and_overrides_handlers():
 @pytest.mark.parametrize(
     ("members", "reason"),
     [
-        ({"messages": (Answer,), "ask": handles(Ask)(lambda *_: None)}, "handles Ask, which is not among its messages"),
         ({"messages": (Note,), "a": handles(Note)(lambda *_: None), "b": handles(Note)(lambda *_: None)}, "2 handlers of Note"),
         ({"messages": (Ask,)}, "no message has the type 0x91 of its answer"),
         ({"messages": Note}, "must be a tuple"),
@@ -261,7 +260,6 @@ def test_a_subclass_inherits_and_overrides_handlers():
         ({"name": "My-Plugin"}, "lower-case letter"),
         ({"name": "strict"}, "is built in"),
         ({"settings": Greeter.Settings}, "must be named Settings"),
-        ({"messages": (declared("Untyped", -1),)}, "Untyped needs a TYPE"),
         ({"messages": (msgspec.defstruct("Field", [("TYPE", int, 0x90)], bases=(Message,)),)}, "without an annotation"),
     ],
 )

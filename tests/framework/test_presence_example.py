@@ -1,25 +1,25 @@
-"""examples/hypercache-presence on real processes, as docs/guide/messages.md uses it."""
+"""examples/hypercache-presence on real processes, as docs/guide/streams.md uses it."""
 
 import os
 import re
-import shutil
 import subprocess
 import sys
 from itertools import count
 from pathlib import Path
 from urllib.request import urlopen
 
+import msgspec
 import pytest
 import pytest_twisted
 import redis
 from twisted.internet.defer import ensureDeferred, gatherResults
 from twisted.internet.threads import deferToThread
 
-from hypercache import connect
+from hypercache import StreamRequest, connect
 from hypercache.errors import HyperCacheError, LinkLostError, RefusedError
 from hypercache.wire.messages import ReplicateData
 from tests.conftest import wait_until
-from tests.framework.custom_links import declared
+from tests.framework.custom_links import declared, upgraded
 from tests.harness.processes import ProcessCluster
 from tests.net.sockets import turns, until
 from tests.plugins.conftest import ROOT
@@ -33,22 +33,24 @@ from hypercache_presence.auth import Unrevoked  # noqa: E402
 pytestmark = pytest.mark.trial
 pytest_plugins = ["pytester"]
 
-NewJoin = declared("Join", Join.TYPE, answer=Joined.TYPE, user=str, status=str)
-NewChange = declared("Change", Change.TYPE, user=str, is_online=bool, status=(str, "missing"))
+NewJoin = declared("Join", Join.TYPE, answer=Joined.TYPE, namespace="hypercache_presence", user=str, status=str)
+NewChange = declared("Change", Change.TYPE, namespace="hypercache_presence", user=str, is_online=bool, status=(str, "missing"))
+NewWatch = msgspec.defstruct("Watch", (), bases=(StreamRequest,), module="hypercache_presence")
+UPGRADE = '''\
++++ b/src/hypercache_presence/__init__.py
+     """Puts a user online for as long as this link lasts."""
+ 
+     user: str
++    status: str = ""
+@@
+     is_online: bool
++    status: str = ""
+--- a/src/hypercache_presence/service.py
++++ b/src/hypercache_presence/service.py
+-        self.update(context.link, Change(message.user, is_online=True))
++        self.update(context.link, Change(message.user, is_online=True, status=message.status))
+'''  # noqa: W293
 SECURED = {"security.auth": "unrevoked", "plugins.presence.revoked": [7], "plugins.strict": True}
-
-
-def upgraded(directory):
-    """Apply the guide's diff to a copy of the example, and return its source directory."""
-    shutil.copytree(EXAMPLE, directory)
-    [diff] = re.findall(r"```diff\n(.*?)```", (ROOT / "docs" / "guide" / "messages.md").read_text(), re.DOTALL)
-    for name, hunks in re.findall(r"\+\+\+ b/(\S+)\n(.*?)(?=^--- |\Z)", diff, re.DOTALL | re.MULTILINE):
-        for hunk in hunks.split("@@\n"):
-            old, new = ("".join(line[1:] for line in hunk.splitlines(keepends=True) if line[0] != sign) for sign in "+-")
-            text = (directory / name).read_text()
-            assert text.count(old) == 1
-            (directory / name).write_text(text.replace(old, new))
-    return directory / "src"
 
 
 def metrics_of(url):
@@ -59,9 +61,9 @@ def metrics_of(url):
 @pytest.mark.hypercache_node(nodes=3, tls=True, settings=SECURED, plugins=EXAMPLE / "src")
 @pytest_twisted.ensureDeferred
 async def test_three_tls_nodes_are_upgraded_under_load_without_a_failed_request(hypercache_node, tmp_path):
-    new_source, nodes, done, reopened = upgraded(tmp_path / "1.1"), hypercache_node.nodes, [], []
+    new_source, nodes, done, reopened = upgraded(EXAMPLE, tmp_path / "1.1", UPGRADE), hypercache_node.nodes, [], []
     old_links = [await node.connect(MESSAGES, plugins=[Unrevoked()]) for node in nodes]
-    new_links = [await node.connect([NewJoin, Joined, Watch, NewChange], plugins=[Unrevoked()]) for node in nodes]
+    new_links = [await node.connect([NewJoin, Joined, NewWatch, NewChange], plugins=[Unrevoked()]) for node in nodes]
 
     async def load(link, message_for):
         for number in count():
@@ -85,7 +87,7 @@ async def test_three_tls_nodes_are_upgraded_under_load_without_a_failed_request(
 
     async def status_seen_at(node_index, user):
         await new_links[0].request(NewJoin(user, "busy"), timeout=60)
-        async with new_links[node_index].stream(Watch()) as changes:
+        async with new_links[node_index].stream(NewWatch()) as changes:
             return await anext(change.status async for change in changes if change.user == user)
 
     loads = [load(link, Join) for link in old_links * 4] + [

@@ -232,7 +232,7 @@ async def test_a_handler_that_yields_or_returns_messages_is_told_to_send_them(li
     link, _ = await serving(links, handle)
     with pytest.raises(InternalError):
         await anext(link.stream(Open()))
-    assert any("handling type 0x90" in line for line in log_lines)
+    assert any("handling Open from" in line for line in log_lines)
 
 
 @pytest_twisted.ensureDeferred
@@ -242,7 +242,7 @@ async def test_the_wrong_call_for_a_message_names_the_right_one(links):
         link.send(Open())
     with pytest.raises(SchemaError, match=r"send it with link\.stream"):
         await link.request(Open())
-    with pytest.raises(SchemaError, match="OPENS_STREAM = True"):
+    with pytest.raises(SchemaError, match="make it a StreamRequest"):
         link.stream(Ping())
     with pytest.raises(SchemaError, match="has no ANSWER"):
         SCHEMA.extended([type("Both", (Open,), {"ANSWER": 0x91})])

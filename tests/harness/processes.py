@@ -163,6 +163,12 @@ class ProcessCluster(Cluster):
         """Return the id of a member in a cluster with TLS."""
         return self._region * _IDS_PER_REGION + number
 
+    def program_settings(self) -> dict[str, Any]:
+        """Return the settings with which a program connects to a cluster with TLS."""
+        assert self._authority is not None
+        files = self._authority.client()
+        return {"cluster_tls.certificate": files.certificate, "cluster_tls.key": files.key, "cluster_tls.ca": files.ca}
+
     def add(self, *settings: str, role: str = "node") -> Member:
         """Start a member and wait for its ready line. A cache node's seeds are all live nodes; other roles get one seed."""
         number = len(self.members) + 1

@@ -10,9 +10,7 @@ from msgspec.structs import replace
 
 from hypercache.changes.merge import ConflictResolver
 from hypercache.changes.version_vectors import Version
-from hypercache.errors import CommandError
 from hypercache.limits import RAFT_BLOB_MAX_BYTES
-from hypercache.plugin_loader.stores import RestrictedKeyspace
 from hypercache.resp.blobs import Blob, blob_changed
 from hypercache.resp.murmur import murmur64
 from hypercache.resp.replies import simple
@@ -92,20 +90,6 @@ def test_raft_store_refuses_a_blob_that_does_not_fit_into_a_snapshot(all_levels:
     reply = level.run(lambda session, key: blob_changed(session, key, Blob("sheet", RAFT_BLOB_MAX_BYTES + 1)), b"{k}b")
     assert f"the limit is {RAFT_BLOB_MAX_BYTES}" in str(reply)
     assert level.held(b"{k}b") is None
-
-
-def test_handler_gets_the_same_checks() -> None:
-    client = EngineClient()
-    keyspace = RestrictedKeyspace(client.keyspace, "careless")
-    client.run("SET", "k", "old")
-    for call in CALLS:
-        with pytest.raises(CommandError, match="a plug-in "):
-            call(keyspace.by_index(0), b"k")
-    with pytest.raises(TypeError):
-        keyspace.by_index(1.5)  # type: ignore[arg-type]
-    with pytest.raises(ValueError, match="not a valid store name"):
-        keyspace.by_name("x" * 300, create=True)
-    assert (client.run("GET", "k"), list(client.keyspace.stores)) == (b"$3\r\nold\r\n", ["default"])
 
 
 @pytest.mark.parametrize(

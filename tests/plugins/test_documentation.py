@@ -15,7 +15,8 @@ FILE = re.compile(r"^`(\S+)`:\n\n```\w+\n(.*?)^```$", re.MULTILINE | re.DOTALL)
         ("plugins.md", "hypercache-echo"),
         ("index-plugin.md", "hypercache-lookup"),
         ("authentication.md", "hypercache-ldap"),
-        ("messages.md", "hypercache-presence"),
+        ("messages.md", "hypercache-quota"),
+        ("streams.md", "hypercache-presence"),
     ],
 )
 def test_the_page_shows_or_links_each_file_of_the_example(page: str, name: str) -> None:

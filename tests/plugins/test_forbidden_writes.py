@@ -1,17 +1,18 @@
 """A plug-in's write is refused if the reply would not wait until the store has replicated or logged it."""
 
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from hypercache.errors import CommandError
 from hypercache.plugin_loader.commands import checked_command
-from hypercache.plugin_loader.stores import RestrictedKeyspace
 from hypercache.resp import built_in_commands
 from hypercache.resp.pubsub.keyspace_events import notify
 from hypercache.resp.replies import OK, bulk
 from hypercache.resp.table import command
 from hypercache.resp.typed import changed, own
+from hypercache.slots import SLOTS, slot_of
 from hypercache.values.hashes import Hash
 from tests.persistence.stores.durable_node import DurableClient, DurableNode
 from tests.raft_stores.raft_log import RaftNode
@@ -71,15 +72,6 @@ def test_raft_store_accepts_only_the_writes_of_write_commands(raft: RaftNode, na
     assert (raft.run("plug.write", "k", "put", "undeclared"), raft.run("GET", "undeclared")) == (OK, bulk(b"new"))
 
 
-def test_handler_cannot_write_to_a_raft_store(raft: RaftNode) -> None:
-    keyspace = RestrictedKeyspace(raft.client.keyspace, "echo")
-    assert keyspace.named("accounts").contains(b"h")
-    with pytest.raises(CommandError, match="plug-in 'echo' cannot write to a store of level raft"):
-        keyspace.named("accounts").delete(b"h")
-    keyspace.by_index(0).put(b"k", b"v")
-    assert raft.client.keyspace.stores["default"].get(b"k") == b"v"
-
-
 @pytest.mark.medium
 def test_async_store_refuses_a_readonly_write_only_if_replies_wait_for_writes() -> None:
     assert EngineClient(table=TABLE).run("plug.readonly", "k", "put", "other") == OK
@@ -88,3 +80,20 @@ def test_async_store_refuses_a_readonly_write_only_if_replies_wait_for_writes() 
     client = DurableClient(node)
     assert b"'plug.readonly' cannot write" in client.run("plug.readonly", "k", "put", "k")
     assert client.run("plug.write", "k", "put", "other") == OK
+
+
+@pytest.mark.parametrize("action", ["put", "expire", "modify"])
+@pytest.mark.parametrize("relays", [False, True], ids=["at a node", "at a proxy"])
+def test_an_undeclared_key_is_refused_if_its_primary_is_another_node(action: str, relays: bool) -> None:
+    client = EngineClient(table=TABLE)
+    owned = bytes(slot == slot_of(b"k") for slot in range(SLOTS))
+    client.server.router = SimpleNamespace(relays=relays, owned=lambda _: owned)  # type: ignore[assignment]
+
+    def run(key: bytes) -> object:
+        return COMMANDS[0].function(client.session, [b"plug.write", b"k", action.encode(), key])
+
+    for key in (b"other", b"{k}other")[: 1 + relays]:
+        with pytest.raises(CommandError, match="must declare the key"):
+            run(key)
+    if action == "put":
+        assert run(b"k" if relays else b"{k}other") == OK

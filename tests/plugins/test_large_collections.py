@@ -102,7 +102,7 @@ def test_lent_collection_has_the_operations_of_the_stored_one(kind: str, size: i
     for expression in f"{_ALL}; {expressions}".split("; "):
         store.put(b"lent", make(words(size)))
         store.put(b"stored", make(words(size)))
-        lent = CommandStore(store, "", client.server).get(b"lent")
+        lent = CommandStore(store, "", client.server, client.server.table.find(b"get"), [b"GET", b"lent"]).get(b"lent")
         assert size < 600 or isinstance(lent, Overlay)
         # The stored object is of a compiled class if it is large. The Python class counts too, because it depends on settings.
         expected = outcome(expression, make(words(size))) or outcome(expression, store.get(b"stored"))
@@ -116,7 +116,7 @@ def test_lent_collection_has_the_operations_of_the_stored_one(kind: str, size: i
 def test_deque_operations_on_a_large_list_are_stored(expression: str) -> None:
     client, expected = EngineClient(), deque(words(600))
     client.session.store.put(b"k", List(expected))
-    view = CommandStore(client.session.store, "", client.server)
+    view = CommandStore(client.session.store, "", client.server, client.server.table.find(b"get"), [b"GET", b"k"])
     lent = view.own(b"k")
     for value in (lent, expected):
         outcome(expression, value)

@@ -12,10 +12,10 @@ from zope.interface import implementer
 from hypercache import Node, connect, listen
 from hypercache.config import PluginSettings, Settings
 from hypercache.errors import AuthenticationError, HandlerError, InternalError, PluginError
+from hypercache.framework._host import factory_handlers
 from hypercache.interfaces import IMessageHandler
 from hypercache.net.peers.handler_registry import Router
 from hypercache.net.schema_handler import SchemaHandler
-from hypercache.plugin_loader import Plugins, plugin_handlers
 from hypercache.wire import SCHEMA, Message
 from hypercache.wire.kinds import Part, u8
 from hypercache.wire.messages import GenericError, SchemaRequest, SchemaResponse
@@ -58,7 +58,6 @@ class Factory:
 
 class FewServices(msgspec.Struct):
     settings: Settings
-    keyspace: Any = None
 
 
 @pytest.fixture
@@ -77,7 +76,7 @@ def failures() -> Iterator[list[str]]:
 
 def made(*factories: Factory, strict: bool = True) -> list[Any]:
     services: Any = FewServices(Settings(plugins=PluginSettings(strict=strict)))
-    return plugin_handlers(Plugins(handler_factories=factories), services)
+    return [handler for each in factories for handler in factory_handlers(each, services, is_strict=strict)]
 
 
 def test_plugin_handlers_get_the_node_services_and_register_in_the_router() -> None:
@@ -90,7 +89,7 @@ def test_plugin_handlers_get_the_node_services_and_register_in_the_router() -> N
     handlers = made(Factory("ping", make))
     assert given == [Settings()]
     router = Router(SCHEMA.extended((Ping, Pong)), handlers)
-    assert router.handler_for(0x90) is handlers[0]
+    assert router.handler_for(Ping.ID) is handlers[0]
 
 
 @pytest.mark.parametrize(

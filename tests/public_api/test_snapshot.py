@@ -70,7 +70,7 @@ def test_example_plugins_use_only_declared_members() -> None:
 
 
 def test_undeclared_uses_are_found() -> None:
-    code = "import hypercache.limits\nfrom hypercache.store import (\n    Store,\n    Inner,\n)\n"
+    code = "import hypercache.limits\nfrom hypercache.commands import (\n    Store,\n    Inner,\n)\n"
     code += "def run(session: Session):\n    return session.store, session.server\n"
-    assert undeclared_imports(code) == {"hypercache.limits", "hypercache.store.Inner"}
+    assert undeclared_imports(code) == {"hypercache.limits", "hypercache.commands.Inner"}
     assert undeclared_members(code) == {"Session.server"}

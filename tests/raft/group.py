@@ -22,7 +22,7 @@ from hypercache.wire.messages import LogEntry, ProposeResponse
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
-    from hypercache.wire.schema import Message
+    from hypercache.wire.message import Message
 
 PLAIN = Options(pre_vote=False, check_quorum=False)
 

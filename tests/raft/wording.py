@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from hypercache.raft import Raft
-    from hypercache.wire.schema import Message
+    from hypercache.wire.message import Message
 
 _SESSION_BYTES = 24
 _TERMS_SHOWN = 15

@@ -13,7 +13,7 @@ from hypercache.wire.messages import AppendResponse, InstallSnapshot, LogEntry, 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from hypercache.wire.schema import Message
+    from hypercache.wire.message import Message
 
 THREE = Configuration((1, 2, 3))
 

@@ -15,8 +15,8 @@ from hypercache.wire.document import BEGIN, END, message_table
 from hypercache.wire.inspector import Inspection
 from hypercache.wire.jsonform import fields_of, message_of
 from hypercache.wire.kinds import length, text, u64
+from hypercache.wire.message import Message
 from hypercache.wire.messages import RETIRED_TYPES, GenericError, HashRingQuery, Heartbeat
-from hypercache.wire.schema import Message
 
 VECTORS = [json.loads(line) for line in (Path(__file__).parent / "vectors.jsonl").read_text().splitlines()]
 

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime
 
     from hypercache.cluster_state.state import ControlState
-    from hypercache.wire.schema import Message
+    from hypercache.wire.message import Message
 
 _Kind = type[Suspicion | ClosedPorts]
 

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IReactorTime
 
     from hypercache.cluster_state.state import ControlState
-    from hypercache.wire.schema import Message
+    from hypercache.wire.message import Message
 
     PlanStats = tuple[int, int, int, int]
     """Slots done, slots gained, records received for them, and the bytes of those records."""

@@ -54,7 +54,7 @@ if TYPE_CHECKING:
 
     from hypercache.cluster_state.commands import Outcome
     from hypercache.cluster_state.feature_level import Announcement
-    from hypercache.wire.schema import Message
+    from hypercache.wire.message import Message
 
 
 _log = Logger()

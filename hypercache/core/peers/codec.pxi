@@ -16,6 +16,11 @@ cdef enum:
     LONG_FIELD_BYTES = 1 << 16
     PARTS_MAX_COUNT = 64
     MESSAGE_FIRST_BYTES = 1000
+    # The size of an extension with a request number and a timeout.
+    TIMED_BYTES = 12
+
+# The length of the tagged fields, and the tag and the length of a timeout.
+cdef const char* TIMEOUT_TAG = b"\x06\x07\x04"
 
 cdef dict _PART_KINDS = {
     "Number": NUMBER_PART, "Flag": FLAG_PART, "Reserved": RESERVED_PART, "Fixed": FIXED_PART, "Length": ANNOUNCING_PART,
@@ -40,11 +45,13 @@ cdef class Layout:
         parts: its fields, without a trailing flag.
         trails: whether it has a trailing flag; Python then handles its version 0x02 frames.
         entries: returns the layout of an entry class, or None.
-        in_python: the Python fallbacks by function name.
+        in_python: the Python fallbacks by function name, and the class `More`.
         decode_map: for a message that has only named fields, decodes its whole body. The layout then encodes nothing.
+            For the messages that are sent by name, it is a dict of such functions by the bytes of the name.
     """
 
-    cdef object make, decode_map
+    cdef object make, decode_map, last_more
+    cdef uint32_t last_timeout_ms
     cdef dict in_python
     cdef int type, count
     cdef bint trails
@@ -210,7 +217,7 @@ cdef class Layout:
         cdef int i
         if self.decode_map is not None:
             try:
-                return self.decode_map(PyBytes_FromStringAndSize(<const char*>data + cursor[0], end - cursor[0]))
+                return self.read_map(fixed, end - cursor[0])
             except Exception:
                 return None
         if end - cursor[0] < self.fixed_bytes:
@@ -254,8 +261,19 @@ cdef class Layout:
                 cursor[0] += size
         return self.make(*fields)
 
+    cdef object read_map(self, const uint8_t* body, size_t size):
+        """Decode a body that has only named fields. Return None, or raise, if it is invalid."""
+        cdef size_t name_size = 0
+        decode = self.decode_map
+        if type(decode) is dict:
+            if not size or body[0] >= size:
+                return None
+            name_size = 1 + body[0]
+            decode = (<dict>decode)[PyBytes_FromStringAndSize(<const char*>body, name_size)]
+        return decode(PyBytes_FromStringAndSize(<const char*>body + name_size, size - name_size))
+
     cdef object read_extended(self, const uint8_t* payload, size_t size, extended, extension):
-        """Decode a version 0x02 payload with a request number and an optional stamp into an event. Return None for any other."""
+        """Decode a version 0x02 payload with a request number, and a stamp, a timeout or neither. Return None for any other."""
         cdef size_t pos = NUMBERED_BYTES
         if size < NUMBERED_BYTES or self.trails:
             return None
@@ -264,10 +282,19 @@ cdef class Layout:
         elif payload[0] == IS_NUMBERED | IS_STAMPED and size >= pos + 16:
             head = extension(hc_u32(payload + 1), False, 0, stamp_from(hc_u64(payload + pos), hc_u64(payload + pos + 8)))
             pos += 16
+        elif payload[0] == IS_NUMBERED | HAS_TAGGED_FIELDS and size >= TIMED_BYTES and not memcmp(payload + pos, TIMEOUT_TAG, 3):
+            head = extension(hc_u32(payload + 1), False, 0, 0, None, None, False, self.more_with(hc_u32(payload + pos + 3)))
+            pos = TIMED_BYTES
         else:
             return None
         message = self.read(payload, &pos, size)
         return None if message is None else extended(message, head, size)
+
+    cdef object more_with(self, uint32_t timeout_ms):
+        """Return the tagged fields that have only a timeout. Most requests have the timeout of the previous one."""
+        if self.last_more is None or timeout_ms != self.last_timeout_ms:
+            self.last_more, self.last_timeout_ms = self.in_python["More"](timeout=timeout_ms), timeout_ms
+        return self.last_more
 
     # Batches of frames
 

@@ -72,6 +72,8 @@ cdef class Sender:
     cdef bint is_reading
     # Whether Python will send the ack if nothing else is written.
     cdef public bint is_watched
+    # Whether the peer takes the timeout of a custom request.
+    cdef bint sends_timeouts
 
     def __cinit__(self, link, *_):
         cdef int type
@@ -83,6 +85,7 @@ cdef class Sender:
         self.numbers, self.seconds, self.make_pending = factory.numbers, factory.clock.seconds, link.RUN
         self.meters = [None] * 256
         self.fd, self.tls = -1, link.tls
+        self.sends_timeouts = self.peer.peer_cancels_handlers
         for type in range(256):
             self.max_payload[type] = min(<uint64_t>self.peer.longest[type], <uint64_t>0xFFFFFFFF)
 
@@ -110,23 +113,28 @@ cdef class Sender:
         return self.put(message, 0, 0)
 
     def begin_request(self, message, sink, double timeout):
-        """Register a request, and return its payload for the caller to queue. Return None if the Python link must send it."""
+        """Register a custom request, and return its payload for the caller to queue; None if the Python link must send it."""
         cdef uint32_t number = self.next_number() if message.ANSWER >= 0 else 0
         cdef uint8_t type = message.TYPE
         cdef uint8_t* ptr
         if not number:
             return None
         cdef bytes body = message.encode_body()
-        cdef size_t size = PyBytes_GET_SIZE(body)
-        if NUMBERED_BYTES + size > self.max_payload[type]:
+        cdef size_t size = PyBytes_GET_SIZE(body), head_size = TIMED_BYTES if self.sends_timeouts else NUMBERED_BYTES
+        if head_size + size > self.max_payload[type]:
             return None
-        payload = PyBytes_FromStringAndSize(NULL, NUMBERED_BYTES + size)
+        payload = PyBytes_FromStringAndSize(NULL, head_size + size)
         ptr = <uint8_t*>PyBytes_AS_STRING(payload)
         ptr[0] = IS_NUMBERED
         hc_put32(ptr + 1, number)
-        memcpy(ptr + NUMBERED_BYTES, PyBytes_AS_STRING(body), size)
-        self.expect(number, type, message.ANSWER, sink, timeout)
-        self.meter(type).sent += 1
+        if self.sends_timeouts:
+            ptr[0] |= HAS_TAGGED_FIELDS
+            memcpy(ptr + NUMBERED_BYTES, TIMEOUT_TAG, 3)
+            hc_put32(ptr + NUMBERED_BYTES + 3, <uint32_t>min(max(timeout * 1000, 0.0), 4294967295.0))
+        memcpy(ptr + head_size, PyBytes_AS_STRING(body), size)
+        meter = self.peer.meters.meter(message.ID)
+        self.expect_with(number, meter, message.ANSWER, sink, timeout)
+        meter.sent += 1
         return payload
 
     def flush(self):
@@ -245,9 +253,12 @@ cdef class Sender:
 
     cdef int expect(self, uint32_t number, uint8_t type, uint8_t answer_type, sink, double timeout) except -1:
         """Register the sink for a request's response."""
+        return self.expect_with(number, self.meter(type), answer_type, sink, timeout)
+
+    cdef inline int expect_with(self, uint32_t number, meter, uint8_t answer_type, sink, double timeout) except -1:
         now = self.seconds()
         cdef double deadline = <double>now + timeout
-        self.awaited[number] = self.make_pending(answer_type, sink, deadline, number, 1, self.meter(type).round_trips, now)
+        self.awaited[number] = self.make_pending(answer_type, sink, deadline, number, 1, meter.round_trips, now)
         if deadline < <double>self.exchanges.earliest:
             self.exchanges.earliest = deadline
         return 0

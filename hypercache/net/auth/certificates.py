@@ -30,14 +30,19 @@ def user_in(certificate: Certificate, *, by: str) -> str:
         if identity_in(certificate) is not None or _is_for_remote_port(certificate):
             return ""
         if by == "common-name":
-            names = [str(each.value) for each in certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)]
-        else:
-            found = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-            kinds = (x509.RFC822Name, x509.DNSName, x509.UniformResourceIdentifier)
-            names = [name for kind in kinds for name in found.get_values_for_type(kind)]
+            return common_name(certificate)
+        found = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        kinds = (x509.RFC822Name, x509.DNSName, x509.UniformResourceIdentifier)
+        names = [name for kind in kinds for name in found.get_values_for_type(kind)]
     except x509.ExtensionNotFound, x509.DuplicateExtension, x509.UnsupportedGeneralNameType, ValueError:
         return ""
     return names[0] if len(names) == 1 else ""
+
+
+def common_name(certificate: Certificate) -> str:
+    """Return the common name of a certificate's subject; empty if it has none or several."""
+    names = certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
+    return str(names[0].value) if len(names) == 1 else ""
 
 
 def _is_for_remote_port(certificate: Certificate) -> bool:

@@ -42,10 +42,10 @@ _REVOKED_KEY_SECONDS: Final = 3.0
 class SharedKeyAuthentication:
     """The proofs and session keys of one link."""
 
-    __slots__ = ("_binding", "_expiry", "_peer_role", "_session", "is_program", "keys", "proof")
+    __slots__ = ("_binding", "_expiry", "_peer_role", "_session", "is_program", "keys", "name", "proof")
 
     def __init__(
-        self, session: SessionKeys, *, dialled: bool, binding: bytes, signing: bool, expiry: Callable[[], float], is_program: bool
+        self, session: SessionKeys, *, dialled: bool, binding: bytes, signing: bool, expiry: Callable[[], float], program: str
     ) -> None:
         own_role, self._peer_role = (DIALLER, LISTENER) if dialled else (LISTENER, DIALLER)
         sends, receives = (session.dialler, session.listener) if dialled else (session.listener, session.dialler)
@@ -54,7 +54,8 @@ class SharedKeyAuthentication:
         self.proof = proof(session, own_role, binding)
         self.keys = (sends, receives) if signing else None  # signing key and verification key, or None
         self._expiry = expiry
-        self.is_program = is_program  # whether the key is a program's
+        self.name = program  # empty for a member's key
+        self.is_program = bool(program)
 
     @property
     def expires(self) -> float:
@@ -122,7 +123,7 @@ class SharedKeyProvider:
             binding=handshake.binding,
             signing=signing,
             expiry=self._watch(credential, self._expiry(credential, handshake)),
-            is_program=bool(credential.program),
+            program=credential.program,
         )
 
     def _watch(self, credential: NodeCredential, expires: float) -> Callable[[], float]:

@@ -9,10 +9,12 @@ from twisted.logger import Logger
 from zope.interface import implementer
 
 from hypercache.config.choices import choose
+from hypercache.errors import MalformedMessageError
 from hypercache.interfaces import IFrameLayerFactory
 from hypercache.net.layers.stack import Frame, FrameLayer, LinkView
 from hypercache.wire import Decoder, Extension, Message, events
-from hypercache.wire.header import BASE_VERSION, CUSTOM_TYPES, EXTENDED_VERSION
+from hypercache.wire.extension import read_extension
+from hypercache.wire.header import BASE_VERSION, CUSTOM_TYPES, EXTENDED_VERSION, NAMED_TYPE
 from hypercache.wire.messages import GenericError, StreamReset
 
 if TYPE_CHECKING:
@@ -36,7 +38,9 @@ class FrameLogFactory:
 
     def __init__(self, names: Iterable[str], schema: Schema) -> None:
         groups = {"all": range(256), "plugins": (*CUSTOM_TYPES, GenericError.TYPE, StreamReset.TYPE)}
-        choices: dict[str, Iterable[int]] = {**groups, **{cls.__name__: (cls.TYPE,) for cls in schema}}
+        choices: dict[str, Iterable[int | bytes]] = dict(groups)
+        choices |= {schema.name_of(cls): (cls.PREFIX if cls.TYPE == NAMED_TYPE else cls.TYPE,) for cls in schema}
+        # The type bytes, and the prefixes of the messages that are sent by name.
         self._types = frozenset(each for name in names for each in choose("log.frames", name, choices))
         self._schema = schema
 
@@ -46,7 +50,7 @@ class FrameLogFactory:
 
 
 class _FrameLog(FrameLayer):
-    def __init__(self, link: LinkView, types: frozenset[int], schema: Schema) -> None:
+    def __init__(self, link: LinkView, types: frozenset[int | bytes], schema: Schema) -> None:
         self._link = link
         self._types = types
         self._schema = schema
@@ -62,9 +66,18 @@ class _FrameLog(FrameLayer):
 
     def _log(self, direction: str, frames: list[Any]) -> None:
         for frame in frames:
-            if type(frame) is tuple and frame[0] in self._types:
+            if type(frame) is tuple and (frame[0] in self._types or self._has_chosen_name(*frame)):
                 text = self._describe(*frame)
                 _log.info("{direction} {address}: {text}", direction=direction, address=self._link.address, text=text)
+
+    def _has_chosen_name(self, message_type: int, payload: bytes) -> bool:
+        if message_type != NAMED_TYPE:
+            return False
+        try:
+            start = read_extension(payload)[1] if self._link.extended else 0
+        except MalformedMessageError:
+            return False
+        return any(type(each) is bytes and payload.startswith(each, start) for each in self._types)
 
     def _describe(self, message_type: int, payload: bytes) -> str:
         decoded: list[Any] = []

@@ -7,10 +7,12 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from hypercache.errors import ConfigurationError
+from hypercache.wire.header import NAMED_TYPE
 from hypercache.wire.messages import (
     AppendEntries,
     AuthProof,
     AuthResult,
+    CancelRequest,
     Declaration,
     GenericError,
     Goodbye,
@@ -45,7 +47,7 @@ _BUILT_IN_COSTS: Final = {
 
 _RAFT: Final = range(0x10, 0x1D)
 _FREE_IN_ORDER: Final = frozenset(
-    each.TYPE for each in (Hello, HelloReply, AuthProof, AuthResult, Declaration, Goodbye, StreamReset)
+    each.TYPE for each in (Hello, HelloReply, AuthProof, AuthResult, CancelRequest, Declaration, Goodbye, StreamReset)
 )
 _FREE_OVERTAKING: Final = frozenset(each.TYPE for each in (KeepAlive, WindowUpdate, LanePause, GenericError))
 _ENTRY: Final = re.compile(r"(0[xX][0-9a-fA-F]{1,2}|[A-Za-z]\w*)=([0-9]{1,9})")
@@ -89,7 +91,7 @@ def cost_table(entries: Iterable[str], schema: Schema, burst: int) -> CostTable:
             raise ConfigurationError(f"rate.costs: {entry!r}: more than rate.burst = {burst} can never be admitted")
         given[message_type] = entry
         tokens[message_type] = cost
-    responses = frozenset(cls.ANSWER for cls in schema if cls.ANSWER >= 0) - _FREE_IN_ORDER
+    responses = frozenset(cls.ANSWER for cls in schema if cls.ANSWER >= 0) - _FREE_IN_ORDER - {NAMED_TYPE}
     raft = frozenset(_RAFT)
 
     def costs(overtaking: frozenset[int]) -> Costs:
@@ -116,4 +118,6 @@ def _parsed(entry: str, schema: Schema) -> tuple[int, int]:
         close = difflib.get_close_matches(name, [each.__name__ for each in schema], 1, 0.5)
         hint = f"; did you mean {close[0]}?" if close else ""
         raise ConfigurationError(f"rate.costs: {entry!r} names no message{hint}")
+    if cls.TYPE == NAMED_TYPE:
+        raise ConfigurationError(f"rate.costs: {entry!r}: all messages without a TYPE have one cost; write 0x{NAMED_TYPE:X}={cost}")
     return cls.TYPE, cost

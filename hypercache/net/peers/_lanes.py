@@ -12,6 +12,8 @@ from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from msgspec.structs import replace
+
 from hypercache.errors import BusyError
 from hypercache.limits import HEADER_BYTES, REQUESTS_MAX_COUNT
 from hypercache.net.peers._limits import LANE_FRAMES_MAX_BYTES, LANE_LARGE_MAX_BYTES, LANE_RUNNING_MAX_BYTES
@@ -24,6 +26,7 @@ if TYPE_CHECKING:
     from hypercache.net.peers.pending_requests import Sink
     from hypercache.net.peers.sender import SendingLink
     from hypercache.wire import Message
+    from hypercache.wire.message import MessageId
 
 
 class Lane:
@@ -36,7 +39,7 @@ class Lane:
         pending_count: the plug-in's requests that await a response.
         running_count, running_bytes: the peer's messages whose handlers have not finished.
         is_paused: whether the peer has paused this side's messages.
-        paused_type: the type with which this side has paused the peer's messages; 0 if it has not.
+        pause: the message with which this side has paused the peer's messages; None if it has not.
     """
 
     __slots__ = (
@@ -45,7 +48,7 @@ class Lane:
         "is_paused",
         "large_bytes",
         "link",
-        "paused_type",
+        "pause",
         "pending_count",
         "queue",
         "running_bytes",
@@ -56,7 +59,8 @@ class Lane:
         self.link = link
         self.queue: deque[tuple[int, Payload]] = deque()
         self.fragmenter = Fragmenter(link)
-        self.frame_bytes = self.large_bytes = self.paused_type = 0
+        self.frame_bytes = self.large_bytes = 0
+        self.pause: LanePause | None = None
         self.is_paused = False
         self.pending_count = self.running_count = self.running_bytes = 0
 
@@ -87,22 +91,25 @@ class Lanes:
         pending_count, running_count: the totals of all lanes. They do not count towards the link's own limits.
     """
 
-    __slots__ = ("_by_owner", "_by_type", "_link", "is_in_use", "large_responses", "pending_count", "queued_bytes", "running_count")
+    __slots__ = ("_by_id", "_by_owner", "_link", "is_in_use", "large_responses", "pending_count", "queued_bytes", "running_count")
 
     def __init__(self, link: SendingLink) -> None:
         self._link = link
         # The lane of None has the responses that overtake a lane that waits.
         self._by_owner: dict[str | None, Lane] = {}
-        self._by_type: dict[int, Lane] = {}
+        self._by_id: dict[MessageId, Lane] = {}
         self.queued_bytes = self.pending_count = self.running_count = 0
         self.is_in_use = False
         self.large_responses = Fragmenter(link)
 
-    def of(self, message_type: int) -> Lane:
-        """Return the lane of the plug-in that has declared a type."""
-        lane = self._by_type.get(message_type)
+    def of(self, message_id: MessageId) -> Lane:
+        """Return the lane of the plug-in that has declared a message."""
+        lane = self._by_id.get(message_id)
         if lane is None:
-            lane = self._by_type[message_type] = self._lane(self._link.factory.router.schema.owners.get(message_type, ""))
+            owner = self._link.factory.router.schema.owners.get(message_id)
+            if owner is None:
+                return self._lane("")
+            lane = self._by_id[message_id] = self._lane(owner)
         return lane
 
     def _lane(self, owner: str | None) -> Lane:
@@ -136,7 +143,7 @@ class Lanes:
     def ask(self, conn: Any, message: Message, sink: Sink, timeout: float) -> bool:
         """Queue a request through the compiled sender. Return False, with nothing done, at a limit or if it involves fragments."""
         message_type = message.TYPE
-        lane = self._by_type.get(message_type) or self.of(message_type)
+        lane = self._by_id.get(message.ID) or self.of(message.ID)
         if lane.large_bytes or lane.fragmenter.open_streams or lane.frame_bytes >= LANE_FRAMES_MAX_BYTES:
             return False
         is_counted = self._link.member
@@ -153,26 +160,30 @@ class Lanes:
             self._link.outgoing.put((message_type, payload))
         return True
 
-    def count_running(self, message_type: int, change: int, size: int) -> None:
+    def count_running(self, message_id: str, change: int, size: int) -> None:
         """Count a handler that waits (1) or has finished (-1), with its message's size. Pause or resume the peer."""
-        lane = self.of(message_type)
+        lane = self.of(message_id)
         lane.running_count += change
         lane.running_bytes += change * size
         self.running_count += change
-        if lane.paused_type and lane.load <= 0.5:
-            self._link.streams.send_urgent(LanePause(lane.paused_type, is_paused=False))
-            lane.paused_type = 0
-        elif not lane.paused_type and lane.load >= 1 and self._link.peer_has_lanes:
-            self._link.streams.send_urgent(LanePause(message_type, is_paused=True))
-            lane.paused_type = message_type
+        if lane.pause is not None and lane.load <= 0.5:
+            self._link.streams.send_urgent(replace(lane.pause, is_paused=False))
+            lane.pause = None
+        elif lane.pause is None and lane.load >= 1 and self._link.peer_has_lanes:
+            cls: Any = self._link.factory.router.schema.by_id(message_id)
+            lane.pause = LanePause(cls.TYPE, is_paused=True, id=message_id)
+            self._link.streams.send_urgent(lane.pause)
 
-    def must_refuse(self, message_type: int) -> bool:
+    def must_refuse(self, message: Message) -> bool:
         """Return whether a message would exceed its lane's limit, and comes from a release that cannot be paused."""
-        return message_type in CUSTOM_TYPES and not self._link.peer_has_lanes and self.of(message_type).load >= 1
+        return message.TYPE in CUSTOM_TYPES and not self._link.peer_has_lanes and self.of(message.ID).load >= 1
 
     def pause_received(self, pause: LanePause) -> None:
         """Pause or resume a lane. The end of the read flushes it."""
-        self.of(pause.type).is_paused = pause.is_paused and self._link.member
+        schema = self._link.factory.router.schema
+        self.of(pause.id if pause.id in schema.owners else schema.id_of(pause.type)).is_paused = (
+            pause.is_paused and self._link.member
+        )
 
     def put(self, lane: Lane, message_type: int, payload: Payload) -> None:
         """Send a message after the earlier ones of its lane. Raises BusyError if the lane is full."""
@@ -203,12 +214,12 @@ class Lanes:
         if not outgoing.batching:
             outgoing.lanes_changed()
 
-    def put_response(self, request_type: int, message_type: int, payload: bytes) -> None:
+    def put_response(self, request_id: MessageId, message_type: int, payload: bytes) -> None:
         """Like `put`, for a response that fits into a frame. It overtakes a lane that waits, or its caller would time out."""
         if not (self._link.member or self.is_in_use):
             self._link.outgoing.put((message_type, payload))
             return
-        lane = self.of(request_type)
+        lane = self.of(request_id)
         self.put(self._lane(None) if lane.has_large or lane.is_paused else lane, message_type, payload)
 
     def take(self, max_bytes: float) -> list[tuple[int, Payload]]:

@@ -21,6 +21,8 @@ PEER_OUTPUT_MAX_BYTES: Final = 256 * MIB
 LANE_FRAMES_MAX_BYTES: Final = 256 * MIB
 LANE_LARGE_MAX_BYTES: Final = 1024 * MIB
 LANE_RUNNING_MAX_BYTES: Final = 1024 * MIB
+# About the memory of a handler that waits, without its message.
+WAITING_HANDLER_BYTES: Final = 4 * KIB
 # A plug-in's response up to this size is sent whatever the free memory is.
 RESPONSE_UNCHECKED_BYTES: Final = KIB
 # How long the primary may refer to a value that a replica has forwarded and kept, and how much a replica keeps per link.

@@ -1,5 +1,6 @@
 """Context that is passed to a message handler with each message."""
 
+from math import inf
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -36,6 +37,20 @@ class PeerContext(msgspec.Struct):
     def trace(self) -> Trace | None:
         """The request's trace context; None if it is not traced."""
         return self.extension.trace if self.extension is not None else None
+
+    @property
+    def time_left(self) -> float:
+        """The seconds for which the caller still waits; infinite if it has not said. The handler is cancelled after them."""
+        more = self.extension.more if self.extension is not None else None
+        if more is None or more.timeout is None:
+            return inf
+        left: float = (self.now_ms + more.timeout) / 1000 - self.link.factory.wall()
+        return max(left, 0.0)
+
+    @property
+    def caller(self) -> str:
+        """The sender's verified name: the common name in its certificate, or else the program of its key. Empty if it has none."""
+        return next(iter(self.link.verified_names), "")
 
     @property
     def member(self) -> bool:

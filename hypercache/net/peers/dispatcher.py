@@ -18,6 +18,8 @@ from hypercache.errors import (
     SignatureError,
     WireError,
 )
+from hypercache.net.peers._declarations import ambiguity
+from hypercache.net.peers.handler_errors import shortened
 from hypercache.net.peers.handshake import HANDSHAKE_TYPES, HelloUnsupportedError
 from hypercache.net.peers.lifecycle import LinkState
 from hypercache.net.peers.protocol_errors import FRAME_ERRORS, FrameError, unknown_type
@@ -28,6 +30,7 @@ from hypercache.wire import ErrorCode, events
 from hypercache.wire.extension import TraceLoopError
 from hypercache.wire.header import BASE_VERSION, CUSTOM_TYPES, EXTENDED_VERSION
 from hypercache.wire.messages import (
+    CancelRequest,
     Declaration,
     GenericError,
     Goodbye,
@@ -41,13 +44,16 @@ from hypercache.wire.messages import (
     WindowUpdate,
 )
 from hypercache.wire.parts import is_stream_item
+from hypercache.wire.schema import Ambiguous, plugin_of
 
 if TYPE_CHECKING:
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.net.streams.multiplexer import Stream
     from hypercache.wire import Extension, Message
 
-_CONTROL: Final = frozenset((Goodbye.TYPE, WindowUpdate.TYPE, StreamReset.TYPE, Declaration.TYPE, LanePause.TYPE))
+_CONTROL: Final = frozenset(
+    (Goodbye.TYPE, WindowUpdate.TYPE, StreamReset.TYPE, Declaration.TYPE, LanePause.TYPE, CancelRequest.TYPE)
+)
 """Flow control, shutdown and declaration messages, which the link handles itself."""
 
 _LINK_TYPES: Final = _CONTROL | HANDSHAKE_TYPES | {KeepAlive.TYPE}
@@ -128,13 +134,14 @@ class Dispatcher:
             self.responder.refuse(FrameError(event.type, ErrorCode.MALFORMED_MESSAGE, "malformed message"))
             link.close_after_pending("it sent a malformed message before it had authenticated")
             return
-        text = link.declarations.explain(event.type, event.reason)
+        text = link.declarations.explain(event.id, event.reason)
         self._factory.reports.warn("a message from {address} is refused: {reason}", address=link.address, reason=text)
-        error = FrameError(event.type, ErrorCode.MALFORMED_MESSAGE, text)
-        if extension is None and (event.type in self._factory.router.answers or link.exchanges.awaits(event.type)):
+        is_unknown_request = not event.id and not (extension is not None and extension.reply)
+        error = FrameError(event.type, ErrorCode.UNKNOWN_MESSAGE_TYPE if is_unknown_request else ErrorCode.MALFORMED_MESSAGE, text)
+        if extension is None and (event.id in self._factory.router.answers or link.exchanges.awaits(event.type)):
             link.exchanges.deliver_in_order(error.error(extended=True), event.type)
             return
-        self.responder.refuse(error, extension)
+        self.responder.refuse(error, extension, event.id)
         if extension is None:
             return
         if extension.reply and extension.exchange is not None:
@@ -201,13 +208,15 @@ class Dispatcher:
         if link.extended and message_type in _CONTROL:
             self._control(message)
             return index + 1
-        exchanges = link.exchanges
-        if message_type in self._factory.router.answers or exchanges.awaits(message_type):
+        if isinstance(message, Ambiguous):
+            self._refuse_undecodable(ambiguity(message_type))
+            return index + 1
+        if message.ID in self._factory.router.answers or link.exchanges.awaits(message_type):
             if message_type in (GenericError.TYPE, HashRingUpdate.TYPE):
                 self._deliver_response(message)
                 return index + 1
             return self._dispatch_responses(received, index, message.__class__)
-        handler = self._handler(message_type, None)
+        handler = self._handler(message.__class__, None)
         if handler is None:
             return index + 1
         return self._dispatch_requests(received, index, message.__class__, handler)
@@ -231,7 +240,7 @@ class Dispatcher:
             link.become_base()
             return True
         else:
-            handler = self._factory.router.handler_for(message.TYPE)
+            handler = self._factory.router.handler_for(message.ID)
             if handler is not None and not handler.requires_auth:
                 # Serve the unauthenticated request. The Hello timeout still applies.
                 self._served_unauthenticated = True
@@ -271,17 +280,17 @@ class Dispatcher:
                     repeated = responder.count_repeated(repeated)
                     if response.__class__ is Deferred:
                         deferred += 1
-                    responder.answer(response, cls.TYPE)
+                    responder.answer(response, cls.ID)
             except Exception, SystemExit:  # noqa: BLE001 - a handler bug must not close the link; the peer gets an error
                 repeated = responder.count_repeated(repeated)
-                responder.answer(responder.internal_error(cls.TYPE), cls.TYPE)
+                responder.answer(responder.internal_error(cls.ID), cls.ID)
         responder.count_repeated(repeated)
-        self._link.meters.meter(cls.TYPE).handled(index - start, time.perf_counter() - started, deferred)
+        self._link.meters.meter(cls.ID).handled(index - start, time.perf_counter() - started, deferred)
         return index
 
-    def _handler(self, message_type: int, extension: Extension | None) -> Any | None:
-        """Return the handler for a type. If there is none or the peer is not authorized, send an error and return None."""
-        handler = self._factory.router.handler_for(message_type)
+    def _handler(self, cls: type[Message], extension: Extension | None, stream: Stream | None = None) -> Any | None:
+        """Return the handler for a class. If there is none or the peer is not authorized, send an error and return None."""
+        message_type, handler = cls.TYPE, self._factory.router.handler_for(cls.ID)
         error: FrameError | None = None
         if self._link.shutdown.is_declined:
             if extension is None or extension.exchange is None:
@@ -290,19 +299,26 @@ class Dispatcher:
             error = FrameError(message_type, ErrorCode.SHUTTING_DOWN, self._link.ending)
         elif message_type in _RAFT and not self._link.member:
             error = FrameError(message_type, ErrorCode.NOT_AUTHORIZED, "only members take part in Raft")
+        elif (owner := self._factory.router.schema.owners.get(cls.ID)) and not self._link.may_use(plugin := plugin_of(owner)):
+            caller = next(iter(self._link.verified_names), "a program without a name")
+            text = f"security.programs does not let {caller} use the plug-in {plugin}"
+            self._factory.reports.warn("a message from {address} is refused: {reason}", address=self._link.address, reason=text)
+            error = FrameError(message_type, ErrorCode.NOT_AUTHORIZED, shortened(text))
         elif handler is None:
             error = unknown_type(message_type)
-            if message_type in self._factory.router.schema.owners and self._link.decoder.authenticated:
-                error = replace(error, text=f"there is no handler for {self._factory.metrics.name_of(message_type)}")
+            if message_type in CUSTOM_TYPES and self._link.decoder.authenticated:
+                error = replace(error, text=f"there is no handler for {cls.__name__}")
         elif handler.requires_auth and not self._link.decoder.authenticated:
             error = FrameError(message_type, ErrorCode.NOT_AUTHORIZED, "authentication is required")
         elif not self._link.is_trusted and message_type not in _FOR_PROGRAMS:
-            text = f"{self._factory.metrics.name_of(message_type)} requires a member's certificate or key, and not a program's"
+            text = f"{cls.__name__} requires a member's certificate or key, and not a program's"
             self._factory.reports.warn("a message from {address} is refused: {reason}", address=self._link.address, reason=text)
             error = FrameError(message_type, ErrorCode.NOT_AUTHORIZED, text)
         if error is not None:
-            self._link.meters.meter(message_type).received += 1
-            self.responder.refuse(error, extension)
+            self._link.meters.meter(cls.ID).received += 1
+            self.responder.refuse(error, extension, cls.ID)
+            if stream is not None and cls.OPENS_STREAM:
+                stream.reset(REFUSED, error.text)
             return None
         return handler
 
@@ -320,7 +336,7 @@ class Dispatcher:
             if not response(message, message_type):
                 dropped += 1
         metrics = self._factory.metrics
-        self._link.meters.meter(message_type).received += index - start
+        self._link.meters.meter(cls.ID).received += index - start
         metrics.unexpected_answers += dropped
         return index
 
@@ -350,6 +366,9 @@ class Dispatcher:
             link.negotiation.fail(LinkLostError("a version 0x02 frame arrived before the end of the handshake"))
             return index + 1
         cls = received[index].message.__class__
+        if issubclass(cls, Ambiguous):
+            self.dispatch([link.declarations.resolve(received[index])], self._now_ms)
+            return index + 1
         # `start` advances for each message that is counted elsewhere.
         start = index
         handler: Any = None
@@ -365,7 +384,7 @@ class Dispatcher:
             index += 1
             extension = event.extension
             if conflicts and (refusal := link.declarations.refusal(event.message, extension)):
-                self._refuse_undecodable(events.Undecodable(cls.TYPE, refusal, extension, event.size))
+                self._refuse_undecodable(events.Undecodable(cls.TYPE, refusal, extension, event.size, cls.ID))
                 continue
             if extension.reply:
                 self._deliver_numbered(event.message, extension)
@@ -375,19 +394,17 @@ class Dispatcher:
                 stream = self._receive_on_stream(event)
                 if stream is None:
                     continue
-            if handler is None and (cls.TYPE in _LINK_TYPES or cls.TYPE in self._factory.router.answers):
+            if handler is None and (cls.TYPE in _LINK_TYPES or cls.ID in self._factory.router.answers):
                 self._handle_link_message(event.message)
                 start += cls is GenericError
-            elif handler is None and (handler := self._handler(cls.TYPE, extension)) is None:
+            elif handler is None and (handler := self._handler(cls, extension, stream)) is None:
                 start += 1
             elif self._serve(handler, event, stream):
                 deferred += 1
                 continue
             if stream is not None:
                 stream.consumed(event.size)
-                if handler is None and cls.OPENS_STREAM:
-                    stream.reset(REFUSED, f"there is no handler for {cls.__name__}")
-        self._link.meters.meter(cls.TYPE).handled(index - start, time.perf_counter() - started, deferred)
+        self._link.meters.meter(cls.ID).handled(index - start, time.perf_counter() - started, deferred)
         return index
 
     def _deliver_numbered(self, response: Message, extension: Extension) -> None:
@@ -407,10 +424,10 @@ class Dispatcher:
         """Pass a request to its handler and respond. Return True if the response is deferred; it releases the stream credit."""
         message, extension, responder, tracer = event.message, event.extension, self.responder, self._factory.tracer
         link = self._link
-        if link.lanes.running_count and stream is None and link.lanes.must_refuse(message.TYPE):
+        if link.lanes.running_count and stream is None and link.lanes.must_refuse(message):
             text = f"too many {type(message).__name__} and other messages of its plug-in wait in their handlers"
             self._factory.reports.warn("a message from {address} is refused: {reason}", address=link.address, reason=text)
-            responder.refuse(FrameError(message.TYPE, ErrorCode.RATE_LIMITED, text), extension)
+            responder.refuse(FrameError(message.TYPE, ErrorCode.RATE_LIMITED, text), extension, message.ID)
             return False
         if tracer is not None and tracer.sample and extension.trace is None and message.TYPE in CUSTOM_TYPES and not link.member:
             # Like a client's command, a program's message enters the cluster here.
@@ -426,15 +443,15 @@ class Dispatcher:
             responder.refuse(FrameError(message.TYPE, loop.code, f"malformed message: {loop}"), extension)
             return False
         except Exception, SystemExit:  # noqa: BLE001 - a handler bug must not close the link; the peer gets an error
-            response = responder.internal_error(message.TYPE, extension=extension)
+            response = responder.internal_error(message.ID, extension=extension)
         if response.__class__ is Deferred:
             done = None if stream is None else partial(stream.consumed, event.size)
-            responder.reply_later(response, message.TYPE, extension, done, event.size)
+            responder.reply_later(response, message.ID, extension, done, event.size)
             return True
         if response is responder.last_payload_of:
             responder.repeat(extension.exchange)
         else:
-            responder.reply(response, message.TYPE, extension)
+            responder.reply(response, message.ID, extension)
         return False
 
     def _fragment_received(self, event: events.PartArrived) -> None:
@@ -505,7 +522,7 @@ class Dispatcher:
             self._deliver_response(message)
         elif message_type in _CONTROL:
             self._control(message)
-        elif message_type in self._factory.router.answers:
+        elif message.ID in self._factory.router.answers:
             self._factory.metrics.unexpected_answers += 1
         elif message_type != KeepAlive.TYPE:
             self.responder.refuse(FrameError(message_type, ErrorCode.NOT_AUTHORIZED, "the handshake is already complete"))
@@ -520,5 +537,7 @@ class Dispatcher:
             self._link.declarations.received(message)
         elif isinstance(message, LanePause):
             self._link.lanes.pause_received(message)
+        elif isinstance(message, CancelRequest):
+            self.responder.running.cancel(message.number)
         elif isinstance(message, Goodbye):
             self._link.shutdown.on_goodbye(message)

@@ -23,6 +23,7 @@ from hypercache.limits import (
 from hypercache.listeners import Listeners
 from hypercache.memory_share import MemoryShare
 from hypercache.net.auth.gate import Access
+from hypercache.net.auth.permissions import Permissions
 from hypercache.net.log_limiter import LogLimiter
 from hypercache.net.peers.context import PeerContext
 from hypercache.net.peers.lifecycle import LinkState
@@ -30,6 +31,7 @@ from hypercache.net.peers.pending_requests import RequestNumbers
 from hypercache.net.peers.protocol import PeerLink
 from hypercache.net.peers.receive_budget import ReceiveBudget
 from hypercache.net.peers.write_queue import BatchLimits
+from hypercache.net.reactor.asyncio_reactor import deferred_class
 from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.net.streams.fragments import ReassemblyBudget
 from hypercache.wire import Decoder
@@ -126,6 +128,8 @@ class PeerFactory(Factory):
         self.layers = sorted(layers, key=lambda layer: layer.order)
         self.terms: HandshakePolicy | None = None
         self.gate: Gate | None = None
+        self.permissions = Permissions()
+        self.deferred_class = deferred_class(clock)
         self.accepting = True
         self.tracer = tracer
         self.numbers = RequestNumbers()

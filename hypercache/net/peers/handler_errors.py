@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING
 
-from hypercache.errors import HandlerError, InternalError, RefusedError
+from hypercache.errors import DeadlineError, HandlerError, InternalError, RefusedError
 from hypercache.net.peers._limits import HANDLER_ERROR_MAX_BYTES
 from hypercache.net.peers.protocol_errors import FrameError
 from hypercache.wire import ErrorCode
@@ -28,6 +28,8 @@ def exception_for(response: GenericError, declared: tuple[type[Exception], ...])
     """Return the exception for an error response. The peer can select only a class in ``declared``."""
     if response.error_code == ErrorCode.INTERNAL_ERROR:
         return InternalError(response.error_code, response.message)
+    if response.error_code == ErrorCode.CANCELLED:
+        return DeadlineError("the request timed out")
     if response.error_code != ErrorCode.HANDLER_ERROR:
         return RefusedError(response.error_code, response.message)
     name, _, text = response.message.partition(": ")

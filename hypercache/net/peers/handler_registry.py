@@ -11,6 +11,7 @@ from hypercache.wire.messages import GenericError
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
+    from hypercache.wire.message import MessageId
     from hypercache.wire.schema import Schema
 
 
@@ -21,7 +22,7 @@ class Router:
         handlers: objects that provide `IMessageHandler`. One with an attribute ``decoded_as`` gets its messages as that class.
 
     Attributes:
-        answers: the response-only types. They have no handler and are delivered to the pending request.
+        answers: the ids of the messages that are only responses. They have no handler and are delivered to the pending request.
         decoding: the schema with those classes, for the links.
 
     Raises:
@@ -31,8 +32,8 @@ class Router:
     def __init__(self, schema: Schema, handlers: Iterable[Any] = ()) -> None:
         self.schema = schema
         self.decoding = schema.extended(())
-        self._handlers: dict[int, Any] = {}
-        self.answers = schema.answer_types | {GenericError.TYPE}
+        self._handlers: dict[MessageId, Any] = {}
+        self.answers = frozenset((*schema.responses.values(), GenericError.TYPE))
         for handler in handlers:
             self.add(handler)
 
@@ -43,13 +44,14 @@ class Router:
             SchemaError: its type already has a handler.
         """
         verifyObject(IMessageHandler, handler)
-        if handler.message_type in self._handlers:
-            raise SchemaError(f"the type 0x{handler.message_type:02x} already has a handler")
-        self._handlers[handler.message_type] = handler
-        self.answers -= {handler.message_type}
+        message_id = handler.message_type if type(handler.message_type) is str else self.schema.id_of(handler.message_type)
+        if message_id in self._handlers:
+            raise SchemaError(f"{message_id if type(message_id) is str else f'the type 0x{message_id:02x}'} already has a handler")
+        self._handlers[message_id] = handler
+        self.answers -= {message_id}
         if hasattr(handler, "decoded_as"):
             self.decoding.decode_as(handler.decoded_as)
 
-    def handler_for(self, message_type: int) -> Any | None:
-        """Return the handler for a type, or None."""
-        return self._handlers.get(message_type)
+    def handler_for(self, message_id: MessageId) -> Any | None:
+        """Return the handler for a `Message.ID`, or None."""
+        return self._handlers.get(message_id)

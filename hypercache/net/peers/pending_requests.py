@@ -17,10 +17,10 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 from twisted.logger import Logger
 
-from hypercache.errors import BusyError, DeadlineError, LinkLostError, RefusedError, RequestError
+from hypercache.errors import BusyError, DeadlineError, InternalError, LinkLostError, RefusedError, RequestError
 from hypercache.net.histogram import Latency
 from hypercache.net.peers.handler_errors import exception_for
-from hypercache.wire import Message
+from hypercache.wire import ErrorCode, Message
 from hypercache.wire.messages import GenericError
 
 if TYPE_CHECKING:
@@ -262,17 +262,21 @@ class PendingRequests:
                 _deliver(batch.sink, number, error)
 
 
-def sink_of(deferred: Deferred[Any], errors: tuple[type[Exception], ...] = ()) -> Sink:
+def sink_of(deferred: Deferred[Any], request: Message) -> Sink:
     """Return a callback that fires a Deferred with the response or the RequestError.
 
-    GenericError becomes RefusedError or a subclass, such as one of the request's ``errors``.
+    GenericError becomes RefusedError or a subclass, such as one of the request's ``ERRORS``.
     """
+    errors, expected = request.ERRORS, request.RESPONSE or Message
 
     def sink(number: int, received: Message | RequestError) -> None:
         if type(received) is GenericError:
             deferred.errback(exception_for(received, errors))
-        elif isinstance(received, Message):
+        elif isinstance(received, expected):
             deferred.callback(received)
+        elif isinstance(received, Message):
+            text = f"the handler responded with {type(received).__name__} instead of {expected.__name__}"
+            deferred.errback(InternalError(ErrorCode.INTERNAL_ERROR, text))
         else:
             deferred.errback(received)
 

@@ -20,6 +20,7 @@ from hypercache.errors import LinkLostError
 from hypercache.limits import BUSY_RECENT_SECONDS, PENDING_ANSWERS_MAX_COUNT, REQUESTS_MAX_COUNT, SIGNATURE_BYTES
 from hypercache.listeners import Listeners
 from hypercache.net.addresses import RelayedAddress
+from hypercache.net.auth.certificates import common_name
 from hypercache.net.auth.gate import Access
 from hypercache.net.layers.pipeline import LayerPipeline
 from hypercache.net.peers._declarations import PeerDeclarations
@@ -88,6 +89,7 @@ class PeerLink(SendingLink):
         greeting: the peer's Hello or HelloReply; None for a base peer.
         own_greeting: this node's Hello or HelloReply; None for a base peer.
         key_id: the id of the key that authenticated the link; empty if keys are not used.
+        verified_names: the names in the peer's certificate and key.
         last_received: reactor time of the last read.
         max_gap, after_gap: the listeners are called before data is handled that follows a silence of more than so many seconds.
         dropped: the listeners are called with the type of a message of the peer that is refused, or whose fragments are dropped.
@@ -100,7 +102,6 @@ class PeerLink(SendingLink):
         layering: the pipeline of frame layers.
         shutdown: the graceful shutdown of the link.
         reassembler: reassembles fragmented messages.
-        declarations: the peer's versions of the custom messages.
         sealer, unsealer: sign each write, and verify received bytes before they are decoded; None without seals.
         held_count: the pending requests that are throttled or await a commit. They do not pause reading, which would delay acks.
         held_bytes: the size of the responses that await a commit.
@@ -122,6 +123,7 @@ class PeerLink(SendingLink):
         self.greeting: Hello | HelloReply | None = None
         self.own_greeting: Hello | HelloReply | None = None
         self.key_id = ""
+        self.verified_names: tuple[str, ...] = ()
         self._authentication: Any = None
         self.last_received = factory.clock.seconds()
         self.max_gap = inf
@@ -231,6 +233,15 @@ class PeerLink(SendingLink):
         """Decide once what the peer may send. ``authentication`` is the link's verified `IAuthentication`; None for a base peer."""
         self.access = self._access_with(authentication)
         self.is_trusted = self.access in (Access.MEMBER, Access.UNPROVEN)
+        certificate = peer_certificate(self.transport)
+        # The attribute is optional.
+        names = ("" if certificate is None else common_name(certificate), getattr(authentication, "name", ""))
+        self.verified_names = tuple(filter(None, names))
+
+    def may_use(self, plugin: str) -> bool:
+        """Return whether the peer may exchange messages with a plug-in. The setting ``security.programs`` limits only programs."""
+        is_member = self.member or (self.factory.gate is not None and self.access is Access.MEMBER)
+        return is_member or self.dialled or self.factory.permissions.allows(self.verified_names, plugin)
 
     def become_base(self) -> None:
         """Treat the peer as a base peer for the rest of the connection."""
@@ -278,6 +289,7 @@ class PeerLink(SendingLink):
             self.outgoing.seal_by(self.sealer.seal)
         self.peer_has_lanes = self.greeting is not None and self.greeting.has_lanes
         self.peer_keeps_replies = self.greeting is not None and self.greeting.keeps_replies
+        self.peer_cancels_handlers = self.greeting is not None and self.greeting.cancels_handlers
         if self.peer_has_lanes:
             self.declarations.announce()
         self._enable_fast_path()
@@ -347,7 +359,7 @@ class PeerLink(SendingLink):
 
     def when_lost(self) -> Deferred[None]:
         """Return a Deferred that fires when the link is lost."""
-        lost: Deferred[None] = Deferred()
+        lost: Deferred[None] = self.factory.deferred_class()
         if self.connected_now:
             self._lost_waiters.append(lost)
         else:
@@ -376,6 +388,7 @@ class PeerLink(SendingLink):
         if self.negotiation is not None:
             self.negotiation.lost(self.ending)
         self.exchanges.fail(LinkLostError(f"the link to {self.address} was lost before it answered"))
+        self.responder.running.cancel_all()
         self.streams.lost()
         self.reassembler.lost()
         self._stop_producers()
@@ -563,7 +576,7 @@ class PeerLink(SendingLink):
         if not self.connected_now or self.ended:
             return
         limit = PENDING_ANSWERS_MAX_COUNT if self.reading else PENDING_ANSWERS_MAX_COUNT // 2
-        limit += min(self.held_count, REQUESTS_MAX_COUNT)
+        limit += min(self.held_count + self.responder.cancellable, REQUESTS_MAX_COUNT)
         is_backlogged = self.outgoing.is_backlogged and not self.reads_when_backlogged
         should_read = not self._pauses and self._dispatcher.pending < limit and not is_backlogged
         if should_read != self.reading:
@@ -646,6 +659,7 @@ class PeerLink(SendingLink):
             return
         self.reassembler.check_time(now)
         self.reply_keeper.check_time(now)
+        self.responder.running.expire(now)
         late = self.exchanges.expire(now)
         if late:
             self.factory.metrics.deadlines_missed += late

@@ -122,7 +122,7 @@ class Retrying:
         if link is None:
             raise LinkLostError("there is no link to send it over")
         response: Deferred[Any] = Deferred()
-        link.ask(message, sink_of(response, message.ERRORS), timeout=timeout, extension=extension)
+        link.ask(message, sink_of(response, message), timeout=timeout, extension=extension)
         return response
 
     def _wait_seconds(self, failures: int, error: RequestError) -> float:

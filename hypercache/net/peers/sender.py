@@ -1,9 +1,12 @@
 """Sending half of a link: one-way messages, requests and streams."""
 
-from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from __future__ import annotations
 
-from twisted.internet.defer import Deferred, fail
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, overload
+
+from msgspec.structs import replace
+from twisted.internet.defer import CancelledError, Deferred, fail
 from twisted.internet.protocol import Protocol
 
 from hypercache.errors import BusyError, LinkLostError, MessageTooLargeError, RequestError, SchemaError
@@ -14,23 +17,27 @@ from hypercache.net.peers.lifecycle import LinkState
 from hypercache.net.peers.pending_requests import PendingRequests, Sink, sink_of
 from hypercache.net.peers.value_references import RetainedCommands
 from hypercache.net.peers.write_queue import WriteQueue
+from hypercache.net.reactor.asyncio_reactor import for_program
 from hypercache.net.streams._limits import CUSTOM_STREAMS_SHARE
 from hypercache.net.streams.fragments import Fragmenter, fragment_bytes, transfer_seconds
 from hypercache.net.streams.message_stream import MessageStream
 from hypercache.net.streams.multiplexer import Stream, Streams
 from hypercache.net.tracing.marking import current_trace
-from hypercache.wire import Capability, Extension, Message
-from hypercache.wire.extension import PLAIN_HEAD, encode_extension, request_head
+from hypercache.wire import Capability, Extension, Message, More
+from hypercache.wire.extension import PLAIN, PLAIN_HEAD, encode_extension, request_head, timeout_ms
 from hypercache.wire.header import CUSTOM_TYPES, LONG_TYPES, length_limits
-from hypercache.wire.messages import Busy, Heartbeat, HeartbeatResponse
+from hypercache.wire.message import check_type
+from hypercache.wire.messages import Busy, CancelRequest, Heartbeat, HeartbeatResponse
 from hypercache.wire.parts import FragmentedItem, Payload, Pieces, joined, needs_fragments
-from hypercache.wire.schema import check_type
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from hypercache.net.peers._declarations import PeerDeclarations
     from hypercache.net.peers.factory import PeerFactory
     from hypercache.wire.extension import Trace
+    from hypercache.wire.message import MessageId
+    from hypercache.wire.requests import Request, StreamRequest
 
 URGENT_TYPES: Final = frozenset(
     (*range(0x10, 0x14), *range(0x15, 0x19), 0x1B, 0x1C, Heartbeat.TYPE, HeartbeatResponse.TYPE, Busy.TYPE)
@@ -46,7 +53,8 @@ class SendingLink(Protocol):
         usable: requests may be sent, because the link is connected and not closing.
         extended: the handshake negotiated version 0x02.
         member: the peer is a member of the cluster.
-        peer_has_lanes: `Hello.has_lanes` of the peer.
+        peer_has_lanes, peer_cancels_handlers: `Hello.has_lanes` and `Hello.cancels_handlers` of the peer.
+        declarations: the peer's versions of the custom messages.
         capabilities: the capabilities that both sides have.
         address: the remote address.
         connected_now: whether the connection is open.
@@ -63,6 +71,7 @@ class SendingLink(Protocol):
 
     transport: Any
     outgoing: WriteQueue
+    declarations: PeerDeclarations
 
     def __init__(self, factory: PeerFactory, *, dialled: bool) -> None:
         self.factory = factory
@@ -71,7 +80,7 @@ class SendingLink(Protocol):
         self.state = LinkState.DISCONNECTED
         self.usable = False
         self.extended = False
-        self.member = self.peer_has_lanes = False
+        self.member = self.peer_has_lanes = self.peer_cancels_handlers = False
         self.capabilities = Capability(0)
         self.address = "?"
         self.connected_now = False
@@ -112,15 +121,17 @@ class SendingLink(Protocol):
         if self.extended:
             if extension is None and (trace := self._begin_trace(message)) is not None:
                 extension = Extension(trace=trace)
+            if self.declarations.by_name:
+                message = self.declarations.as_sent(message)
             body = message.encode_body()
             payload = PLAIN_HEAD + body if extension is None else encode_extension(extension, body)
             self.check_size(message.TYPE, len(payload))
-            self._put_on(None, message.TYPE, payload)
+            self._put_on(None, message.TYPE, payload, message.ID)
         else:
             frame = message.encode_frame()
             self.check_size(message.TYPE, len(frame) - HEADER_BYTES)
             self.put(frame)
-        self.meters.meter(message.TYPE).sent += 1
+        self.meters.meter(message.ID).sent += 1
 
     def carries(self, message_type: int) -> int:
         """Return the maximum payload size for a type in bytes, with fragmentation if the peer supports streams."""
@@ -146,8 +157,14 @@ class SendingLink(Protocol):
         self.meters.meter(message_type).sent += 1
         self.put(frame)
 
+    @overload
+    def request[ResponseT: Message](
+        self, message: Request[ResponseT], *, timeout: float | None = None, extension: Extension | None = None
+    ) -> Deferred[ResponseT]: ...
+    @overload
+    def request(self, message: Message, *, timeout: float | None = None, extension: Extension | None = None) -> Deferred[Any]: ...
     def request(self, message: Message, *, timeout: float | None = None, extension: Extension | None = None) -> Deferred[Any]:
-        """Send a request.
+        """Send a request. Its handler is cancelled at the timeout, if the link is lost, or if the Deferred is cancelled.
 
         Args:
             message: the request. Its class defines the response type.
@@ -159,22 +176,33 @@ class SendingLink(Protocol):
             too many requests are pending (nothing was sent), or with DeadlineError, LinkLostError, MessageTooLargeError
             or SchemaError.
         """
-        response: Deferred[Any] = Deferred()
         try:
             if not isinstance(message, Message):
                 _check_type(message)
-            sink = sink_of(response, message.ERRORS)
-            if extension is not None or not self._ask_compiled(message, sink, timeout):
-                self.ask(message, sink, timeout=timeout, extension=extension)
+            number = 0
+            is_cancellable = self.peer_cancels_handlers and message.TYPE in CUSTOM_TYPES
+            response: Deferred[Any] = self.factory.deferred_class((lambda _: self._cancel(number)) if is_cancellable else None)
+            sink = sink_of(response, message)
+            if extension is None and self._ask_compiled(message, sink, timeout):
+                number = self.factory.numbers.next - 1
+            else:
+                number = self.ask(message, sink, timeout=timeout, extension=extension)
         except (RequestError, MessageTooLargeError, SchemaError) as error:
-            return fail(error)
+            return for_program(self.factory.clock, fail(error))
         return response
+
+    def _cancel(self, number: int) -> None:
+        if self.exchanges.expects(number):
+            self.send(CancelRequest(number))
+            self.exchanges.refuse(number, CancelledError())  # type: ignore[arg-type]
 
     def _ask_compiled(self, message: Message, sink: Sink, timeout: float | None) -> bool:
         """Do what `ask` does for an untraced custom request that fits into a frame. Return False, with nothing done, for others."""
         factory, conn, lanes, message_type = self.factory, self.conn, self.lanes, message.TYPE
         tracer = factory.tracer
         if conn is None or message_type not in CUSTOM_TYPES or (tracer is not None and (tracer.sample or current_trace())):
+            return False
+        if self.declarations.by_name:
             return False
         if timeout is None:
             timeout = factory.settings.request_timeout
@@ -222,12 +250,17 @@ class SendingLink(Protocol):
         if not self.extended:
             frame = message.encode_frame()
             self.check_size(message.TYPE, len(frame) - HEADER_BYTES)
-            self._expect(message.TYPE, number, message.ANSWER, sink, timeout)
+            self._expect(message.ID, number, message.ANSWER, sink, timeout)
             self.put(frame)
             return number
         if extension is None and factory.tracer is not None and (trace := self._begin_trace(message)) is not None:
             trace, sink = factory.tracer.request(trace, self, message, sink)
             extension = Extension(trace=trace)
+        if self.peer_cancels_handlers and message.TYPE in CUSTOM_TYPES:
+            given = extension or PLAIN
+            extension = replace(given, more=replace(given.more or More(), timeout=timeout_ms(timeout)))
+        if self.declarations.by_name:
+            message = self.declarations.as_sent(message)
         if extension is None and stream is None:
             head = request_head(number)
         else:
@@ -252,12 +285,12 @@ class SendingLink(Protocol):
             timeout += transfer_seconds(lane.unsent_large_bytes)
         if lane is not None and self.member:
             sink = partial(self.lanes.deliver_counted, lane, sink)
-        self._expect(message.TYPE, number, message.ANSWER, sink, timeout)
+        self._expect(message.ID, number, message.ANSWER, sink, timeout)
         if lane is None and stream is None and not is_large:
             self.put_frame(message.TYPE, payload)
             return
         try:
-            self._put_on(stream, message.TYPE, payload)
+            self._put_on(stream, message.TYPE, payload, message.ID)
         except RequestError:
             self.exchanges.forget(number)
             raise
@@ -276,8 +309,8 @@ class SendingLink(Protocol):
         if message.TYPE not in CUSTOM_TYPES:
             return None
         if message.ANSWER < 0:
-            raise SchemaError(f"{type(message).__name__} declares no ANSWER: add the TYPE of its response, or use send")
-        return self.lanes.of(message.TYPE) if self.member or self.lanes.is_in_use else None
+            raise SchemaError(f"{type(message).__name__} declares no response: make it a Request, or use send")
+        return self.lanes.of(message.ID) if self.member or self.lanes.is_in_use else None
 
     def request_batch(
         self,
@@ -317,7 +350,7 @@ class SendingLink(Protocol):
         if stream is not None or is_large:
             for index, payload in enumerate(payloads):
                 try:
-                    self._put_on(stream, message_type, payload)
+                    self._put_on(stream, message_type, payload, message_type)
                 except RequestError:
                     for number in range(first + index, first + count):
                         self.exchanges.forget(number)
@@ -342,8 +375,12 @@ class SendingLink(Protocol):
             self.factory.metrics.refused_requests += 1
             raise BusyError(f"{REQUESTS_MAX_COUNT} requests to {self.address} are not answered yet")
 
+    @overload
+    def stream[DownT: Message, UpT: Message](self, message: StreamRequest[DownT, UpT]) -> MessageStream[DownT, UpT]: ...
+    @overload
+    def stream(self, message: Message) -> MessageStream: ...
     def stream(self, message: Message) -> MessageStream:
-        """Open a stream to the handler of a message that has ``OPENS_STREAM``.
+        """Open a stream to the handler of a `hypercache.StreamRequest`.
 
         Raises:
             LinkLostError: the link is closed, or the peer does not support streams.
@@ -353,7 +390,7 @@ class SendingLink(Protocol):
         """
         _check_type(message)
         if not message.OPENS_STREAM:
-            raise SchemaError(f"{type(message).__name__} cannot open a stream: declare OPENS_STREAM = True")
+            raise SchemaError(f"{type(message).__name__} cannot open a stream: make it a StreamRequest")
         stream, trace = self.open_stream(CUSTOM_STREAMS_SHARE), self._begin_trace(message)
         try:
             self.send_on(stream, message, Extension(trace=trace))
@@ -385,10 +422,12 @@ class SendingLink(Protocol):
         _check_type(message)
         given = extension or Extension()
         full = Extension(None, False, stream.stream_id, given.stamp, given.trace, None, False, given.more)
+        if self.declarations.by_name:
+            message = self.declarations.as_sent(message)
         payload = encode_extension(full, message.encode_body())
         self.check_size(message.TYPE, len(payload))
-        self._put_on(stream, message.TYPE, payload)
-        self.meters.meter(message.TYPE).sent += 1
+        self._put_on(stream, message.TYPE, payload, message.ID)
+        self.meters.meter(message.ID).sent += 1
 
     def register_producer(self, producer: Any) -> None:
         """Register an `IPushProducer`. It is paused while the peer is not reading, and stopped when the link is lost."""
@@ -422,7 +461,7 @@ class SendingLink(Protocol):
         else:
             self.outgoing.put((message_type, payload))
 
-    def _put_on(self, stream: Stream | None, message_type: int, payload: Payload) -> None:
+    def _put_on(self, stream: Stream | None, message_type: int, payload: Payload, message_id: MessageId) -> None:
         """Queue a version 0x02 payload on ``stream``, if that is not None. Only a custom message is fragmented on it."""
         frame_bytes = self.longest[message_type]
         if stream is not None and not needs_fragments(payload, frame_bytes):
@@ -432,20 +471,20 @@ class SendingLink(Protocol):
         elif stream is not None and self.peer_has_lanes:
             stream.put(message_type, FragmentedItem(payload, stream.stream_id, fragment_bytes(frame_bytes)))
         elif self.connected_now:
-            self.lanes.put(self.lanes.of(message_type), message_type, payload)
+            self.lanes.put(self.lanes.of(message_id), message_type, payload)
 
     def _send_urgent(self, message: Message) -> None:
         if self.connected_now and self.extended:
-            self.meters.meter(message.TYPE).sent += 1
+            self.meters.meter(message.ID).sent += 1
             self.outgoing.put_urgent((message.TYPE, PLAIN_HEAD + message.encode_body()))
 
     def _schedule_flush(self) -> None:
         if self.connected_now:
             self.outgoing.schedule_flush()
 
-    def _expect(self, message_type: int, number: int, response_type: int, sink: Sink, timeout: float, count: int = 1) -> None:
+    def _expect(self, message_id: MessageId, number: int, response_type: int, sink: Sink, timeout: float, count: int = 1) -> None:
         """Register ``sink`` for the responses, and count and time the requests."""
-        meter = self.meters.meter(message_type)
+        meter = self.meters.meter(message_id)
         meter.sent += count
         now = self.factory.clock.seconds()
         self.exchanges.expect(number, response_type, sink, now + timeout, count, round_trips=meter.round_trips, started=now)

@@ -213,7 +213,7 @@ class Reassembler:
         assert cls is not None
         # A message of a stream holds the credit of its last fragment.
         size = event.size if assembly.is_item else assembly.total
-        complete: Any = decoded(cls.decode_pieces, body, event.type, assembly.extension, size)
+        complete: Any = decoded(cls, cls.decode_pieces, body, assembly.extension, size)
         return complete  # type: ignore[no-any-return]
 
     def is_receiving(self, stream_id: int) -> bool:

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 @implementer(IPushProducer)
-class MessageStream:
+class MessageStream[ReadT: Message = Any, SentT: Message = Any]:
     """One end of a stream: messages in both directions, in order and with back pressure.
 
     The caller gets it from ``link.stream(message)``, and the handler of that message as its first argument. ``async for`` reads the
@@ -48,7 +48,7 @@ class MessageStream:
         self._name = f"the {type(opening).__name__} stream"
         self._on_abort = on_abort  # called if the stream is aborted, or the link is lost
         # The unread messages, each with the function that returns its credit. The window limits their number.
-        self._unread: deque[tuple[Message, Callable[[], None]]] = deque()
+        self._unread: deque[tuple[Any, Callable[[], None]]] = deque()
         self._is_complete = self._has_sent_last = self._is_discarding = False
         self._error: Exception | None = None
         self._readers: list[Deferred[None]] = []
@@ -57,7 +57,7 @@ class MessageStream:
         stream.is_custom = True
         stream.register_producer(self)
 
-    async def send(self, message: Message) -> None:
+    async def send(self, message: SentT) -> None:
         """Send a message, after waiting while the other end is behind.
 
         The reader may be behind by about 130 messages or 4 MiB, or by 128 KiB if the link's streams are behind by 32 MiB together.
@@ -69,7 +69,7 @@ class MessageStream:
             MessageTooLargeError: the message exceeds the peer's limit. The stream stays open.
         """
         if (self._senders or self._stream.full) and not self._stream.finished:
-            await _wait_in(self._senders)
+            await self._wait_in(self._senders)
         if self._error is not None or self._stream.finished:
             raise self._error or StreamError(f"{self._name} has ended")
         before = self._stream.queued_bytes
@@ -107,14 +107,15 @@ class MessageStream:
         """Return the stream, which iterates over the messages of the other side."""
         return self
 
-    async def __anext__(self) -> Any:
+    async def __anext__(self) -> ReadT:
         """Wait for the next message. If the stream has failed, its error is raised after the messages that have arrived."""
         while not self._unread:
             if self._is_complete:
                 raise StopAsyncIteration
             if self._error is not None:
                 raise self._error
-            await _wait_in(self._readers)
+            await self._wait_in(self._readers)
+        message: ReadT
         message, consumed = self._unread.popleft()
         self._has_sent_last = False
         consumed()
@@ -137,7 +138,7 @@ class MessageStream:
         finally:
             self.abort()
 
-    async def end_handling(self, error: Message | None) -> None:
+    async def end_handling(self, error: Any) -> None:
         """End the stream after its handler, with a last message if that has failed. The caller's further messages are dropped."""
         self._is_discarding = True
         while self._unread:
@@ -147,6 +148,14 @@ class MessageStream:
                 await self.send(error)
         self._stream.finish()
         _wake(self._senders)
+
+    def _wait_in(self, waiters: list[Deferred[None]]) -> Deferred[None]:
+        def cancel(waiter: Deferred[None]) -> None:
+            if waiter in waiters:
+                waiters.remove(waiter)
+
+        waiters.append(self.link.factory.deferred_class(cancel))
+        return waiters[-1]
 
     def _received(self, message: Message, consumed: Callable[[], None]) -> None:
         if isinstance(message, GenericError):
@@ -194,15 +203,6 @@ class MessageStream:
 
     def stopProducing(self) -> None:
         """Do nothing: the stream reports its end with the reason."""
-
-
-def _wait_in(waiters: list[Deferred[None]]) -> Deferred[None]:
-    def cancel(waiter: Deferred[None]) -> None:
-        if waiter in waiters:
-            waiters.remove(waiter)
-
-    waiters.append(Deferred(cancel))
-    return waiters[-1]
 
 
 def _wake(waiters: list[Deferred[None]]) -> None:

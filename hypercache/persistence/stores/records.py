@@ -35,8 +35,8 @@ from hypercache.wire import Operation
 from hypercache.wire.events import Extended
 from hypercache.wire.extension import Extension, More, Part, decode_extended, encode_extension
 from hypercache.wire.header import BASE_VERSION, EXTENDED_VERSION, HEADER, MAGIC_NUMBER
+from hypercache.wire.message import declare
 from hypercache.wire.messages import LogBatch, ReplicateData, StoreFile
-from hypercache.wire.schema import declare
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

@@ -20,6 +20,7 @@ from hypercache.config import ClusterSettings, Reading, Settings, names_in
 from hypercache.config.choices import choose
 from hypercache.errors import ConfigurationError
 from hypercache.net.addresses import advertised_address, parse_address
+from hypercache.net.auth.permissions import Permissions
 from hypercache.net.auth.providers import check_provider
 from hypercache.net.auth.users_file import UsersFile
 from hypercache.net.endpoints import endpoint_string, is_same_address, make_endpoint
@@ -112,6 +113,7 @@ def _checks(settings: Settings, role: str, plugins: Plugins, reactor: IReactor) 
     yield partial(check_credentials, settings, role)
     yield partial(check_plugin_settings, plugins, settings.plugins)
     yield partial(check_provider, settings, plugins.auth_providers.values())
+    yield partial(Permissions, settings.security.programs)
     yield partial(built_in_layers, settings, schema=plugins.schema, count_limited=lambda _: None)
     yield partial(make_exporter, settings.tracing, reactor=reactor, node_id=0)
     for address in settings.cluster.join:

@@ -24,6 +24,7 @@ from hypercache.net.peers.function_handler import FunctionHandler
 from hypercache.net.reactor._loop_monitor import loop_monitor_of
 from hypercache.net.resp_server.factory import ClientFactory, ClientLimits
 from hypercache.net.resp_server.migrate_pool import TargetConnections
+from hypercache.plugin_loader import key_command
 from hypercache.plugin_loader.commands import checked_command
 from hypercache.releases import FEATURE_LEVEL
 from hypercache.resp import ServerContext, built_in_commands
@@ -76,7 +77,12 @@ def make_client_factory(
     """Return the client port's factory. If configured, a client certificate determines the user. A worker passes the others."""
     settings = context.settings.resp
     table = built_in_commands(
-        [*VERSIONED_WRITES, *debugging(settings, context.block), *map(checked_command, context.plugins.commands)]
+        [
+            *VERSIONED_WRITES,
+            key_command.handle,
+            *debugging(settings, context.block),
+            *map(checked_command, context.plugins.commands),
+        ]
     )
     if workers is None:
         extend_to_members(table)

@@ -26,6 +26,7 @@ from hypercache.listeners import Listeners
 from hypercache.net.addresses import ANYWHERE, advertised_address, format_address
 from hypercache.net.auth.gate import Gate
 from hypercache.net.auth.hmac import SharedKeyProvider
+from hypercache.net.auth.permissions import Permissions
 from hypercache.net.auth.providers import provider_named
 from hypercache.net.dialer import Dialer
 from hypercache.net.heartbeat_handler import HeartbeatHandler
@@ -44,8 +45,8 @@ from hypercache.net.schema_handler import SchemaHandler
 from hypercache.net.services import Services
 from hypercache.net.tls.port import port_tls
 from hypercache.plugin_loader import Plugins
-from hypercache.plugin_loader.handlers import restricted
 from hypercache.roles._limits import LINK_OVERDUE_SECONDS
+from hypercache.roles.wiring.plugin_clients import PluginClients
 from hypercache.wire import Capability, Message, NodeType
 from hypercache.wire.messages import BranchEnded, Relay
 
@@ -110,7 +111,6 @@ class ClusterPort:
         self._identity = identity
         self._name = name
         self._plugins = plugins
-        self._keyspace = keyspace
         self._replication = replication
         self._reactor = reactor
         self._rng = rng
@@ -154,6 +154,8 @@ class ClusterPort:
         self.peers.gate = Gate(self._provider, self._own_identity, asks_certificates=asks_certificates)
         # Peers cannot be authenticated until `join` sets the handshake policy.
         self.peers.accepting = False
+        self.peers.permissions = Permissions(settings.security.programs)
+        self.plugin_clients = PluginClients(reactor)
         self.plugin_host = PluginHost(plugins.classes, self.peers, self._services, is_strict=settings.plugins.strict)
         self.port_factory = self.peers if self._tls is None else self._tls.server(self.peers)  # the factory to listen with
         self.membership: Membership | None = None  # None until `join`
@@ -348,6 +350,11 @@ class ClusterPort:
             if watcher is not None:
                 watcher.link_down(link)
 
+    async def stop_plugins(self) -> None:
+        """Stop the plug-ins, and close their clients."""
+        await self.plugin_host.stop()
+        await self.plugin_clients.close()
+
     def link_moved(self, old: PeerLink, new: PeerLink) -> None:
         """Notify the observers of a replaced link."""
         self._read_urgently(new)
@@ -360,17 +367,17 @@ class ClusterPort:
         if socket is not None and isinstance(socket.reactor, EpollReactor):
             socket.reactor.read_urgently(socket, lambda: link.silence(self._reactor.seconds()) > LINK_OVERDUE_SECONDS)
 
-    def _services(self, plugin_name: str) -> Services:
+    def _services(self) -> Services:
         cluster = self._settings.cluster
         retrying = Retrying(self._reactor, self._rng, attempts=cluster.request_attempts, timeout=cluster.request_timeout)
 
         def request(node_id: int, message: Message) -> Deferred[Any]:
             return ensureDeferred(retrying.request(message, lambda: self.link_to(node_id)))
 
-        services = Services(
+        return Services(
             settings=self._settings,
             node_id=self._identity.node_id,
-            keyspace=self._keyspace,
+            client=self.plugin_clients.client,
             metrics=self.metrics,
             clock=self._reactor,
             wall=self._wall,
@@ -378,7 +385,6 @@ class ClusterPort:
             request=request,
             tracer=self._tracer,
         )
-        return restricted(services, plugin_name)
 
     def _capabilities(self) -> int:
         capabilities = configured_capabilities(int(CAPABILITIES), self._settings)

@@ -10,8 +10,8 @@ from twisted.logger import globalLogBeginner
 
 from hypercache.testing.raft.simulation import simulate
 from hypercache.testing.sim._reports import Outcome, SimulationError
+from hypercache.wire.message import declare
 from hypercache.wire.messages import SCHEMA
-from hypercache.wire.schema import declare
 
 
 def run_seeds(

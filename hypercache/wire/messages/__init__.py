@@ -2,6 +2,8 @@
 
 from typing import Final
 
+from hypercache.wire.header import NAMED_TYPE
+from hypercache.wire.message import Message
 from hypercache.wire.messages import _waits, data, disk, links, members, raft
 from hypercache.wire.messages._waits import *  # noqa: F403
 from hypercache.wire.messages.data import *  # noqa: F403
@@ -9,13 +11,13 @@ from hypercache.wire.messages.disk import *  # noqa: F403
 from hypercache.wire.messages.links import *  # noqa: F403
 from hypercache.wire.messages.members import *  # noqa: F403
 from hypercache.wire.messages.raft import *  # noqa: F403
-from hypercache.wire.schema import Message, Schema
+from hypercache.wire.schema import Schema
 
 SCHEMA: Final = Schema(
     each
     for module in (data, disk, links, members, raft, _waits)
     for each in vars(module).values()
-    if isinstance(each, type) and issubclass(each, Message) and each.TYPE >= 0
+    if isinstance(each, type) and issubclass(each, Message) and each.TYPE not in (-1, NAMED_TYPE)
 )
 """The schema of all messages. List entries have no type and are not included."""
 

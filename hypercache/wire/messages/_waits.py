@@ -1,7 +1,7 @@
 """Messages by which a member of release 0.7.0 lets a client wait at the primary (`hypercache.routing._old_waits`)."""
 
 from hypercache.wire.kinds import blob, count, entries, length, rest, text, u8, u32, u64
-from hypercache.wire.schema import Message
+from hypercache.wire.message import Message
 
 
 class StartWait(Message, frozen=True, gc=False):

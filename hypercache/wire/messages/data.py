@@ -4,8 +4,8 @@ from typing import Final
 
 from hypercache.wire.codes import Status
 from hypercache.wire.kinds import blob, count, entries, fixed, flag, length, reserved, rest, text, u8, u16, u32, u64
+from hypercache.wire.message import Message
 from hypercache.wire.messages.links import NONCE_BYTES
-from hypercache.wire.schema import Message
 
 
 class ReplicateData(Message, frozen=True, gc=False):

@@ -1,7 +1,7 @@
 """Message types used only on disk: file headers, Raft hard state and batch markers."""
 
 from hypercache.wire.kinds import u8, u16, u64
-from hypercache.wire.schema import Message
+from hypercache.wire.message import Message
 
 
 class LogSegment(Message, frozen=True, gc=False):

@@ -2,10 +2,12 @@
 
 from typing import Final
 
+import msgspec
+
 from hypercache.limits import SIGNATURE_BYTES
 from hypercache.wire.codes import Capability, ErrorCode
 from hypercache.wire.kinds import count, entries, fixed, flag, length, short_text, text, u8, u16, u32, u64
-from hypercache.wire.schema import Message
+from hypercache.wire.message import Message
 
 NONCE_BYTES: Final = 32
 
@@ -22,6 +24,7 @@ class KeepAlive(Message, frozen=True, gc=False):
 _CUSTOM_FRAGMENTS_LEVEL: Final = 4
 _LANES_LEVEL: Final = 7
 _KEPT_REPLIES_LEVEL: Final = 8
+_CANCEL_LEVEL: Final = 8
 _HELLO: Final = (
     u8("lowest_version"),
     u8("highest_version"),
@@ -62,6 +65,11 @@ class _Greeting(Message, frozen=True, gc=False):
     def has_lanes(self) -> bool:
         """Whether the peer's release knows Declaration, LanePause and the fragments of a stream's own messages."""
         return self.clock >> 8 & 0xFF >= _LANES_LEVEL
+
+    @property
+    def cancels_handlers(self) -> bool:
+        """Whether the peer's release knows CancelRequest and the timeout of a request. Release 0.7.0 does not."""
+        return self.clock >> 8 & 0xFF >= _CANCEL_LEVEL
 
     @property
     def keeps_replies(self) -> bool:
@@ -182,6 +190,16 @@ class FieldPlace(Message, frozen=True, gc=False):
     place: str
 
 
+class FieldFacts(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """How one named field of a custom message is sent (`hypercache.wire._field_facts`)."""
+
+    name: str
+    kind: str  # its type, without constraints
+    default: str  # a hash; empty if it has none
+    is_positional: bool  # whether it is sent without its name
+    omits_default: bool  # whether it is left out if it has its default
+
+
 class Declaration(Message, frozen=True):
     """How the sender has declared a custom message; never answered."""
 
@@ -199,6 +217,10 @@ class Declaration(Message, frozen=True):
     name: str
     owner: str
     places: tuple[FieldPlace, ...]
+    # 0.7.0 sends none of these.
+    id: str = ""  # the full name
+    package: str = ""  # the top-level package of its namespace; empty if a script has declared it
+    fields: dict[str, FieldFacts] | None = None  # by path
 
 
 class LanePause(Message, frozen=True, gc=False):
@@ -208,6 +230,15 @@ class LanePause(Message, frozen=True, gc=False):
     PARTS = (u8("type"), flag("is_paused"))
     type: int
     is_paused: bool
+    id: str = ""  # the full name of that message; 0.7.0 sends none
+
+
+class CancelRequest(Message, frozen=True, gc=False):
+    """The sender no longer waits for the response to a custom request; never answered."""
+
+    TYPE = 0x0E
+    PARTS = (u32("number"),)
+    number: int
 
 
 class GenericError(Message, frozen=True, gc=False):

@@ -3,7 +3,7 @@
 import msgspec
 
 from hypercache.wire.kinds import count, entries, flag, length, reserved, rest, short_text, text, u8, u16, u32, u64
-from hypercache.wire.schema import Message
+from hypercache.wire.message import Message
 
 
 class NodeJoinRequest(Message, frozen=True, gc=False):

@@ -3,7 +3,7 @@
 from typing import Final
 
 from hypercache.wire.kinds import blob, count, entries, flag, length, reserved, rest, trailing_flag, u8, u64
-from hypercache.wire.schema import Message
+from hypercache.wire.message import Message
 
 _VOTE: Final = (u64("term"), u64("candidate_id"), u64("last_log_index"), u64("last_log_term"))
 

@@ -184,7 +184,7 @@ async def test_no_built_in_handler_is_open_to_a_program(nodes: Nodes, authority:
     closed = {each for each in range(256) if router.handler_for(each)} - {*CUSTOM_TYPES, Heartbeat.TYPE, SchemaRequest.TYPE}
     assert ReplicateData.TYPE in closed
     (link,) = node.peers.links
-    assert [each for each in closed if link._dispatcher._handler(each, None)] == []
+    assert [each for each in closed if link._dispatcher._handler(router.schema.by_id(each), None)] == []
     messages = rng.choices([WRITE, HashRingQuery(50), NodeJoinRequest(50, 1, 1, 0, "")], k=40)
     data = b"".join(
         rng.choice([each.encode_frame(), peer.frame(each), peer.frame(each, Extension(i, stream=2 * i + 1))])
