@@ -12,10 +12,8 @@ import math
 import struct
 from typing import Final, NamedTuple
 
-from hypercache.errors import CommandError
+from hypercache.commands import Blob, CommandError, murmur64
 from hypercache.filters.shared import COUNTER_MAX, DAMAGED, EXPANSION_MAX, FORMAT, Extent, Reserve
-from hypercache.resp.blobs import Blob
-from hypercache.resp.murmur import murmur64
 
 TYPE_NAME: Final = "MBbloom--"
 BAD_DATA: Final = "ERR received bad data"

@@ -6,7 +6,25 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from hypercache.errors import CommandError
+from hypercache.commands import (
+    LITTLE,
+    OK,
+    CommandError,
+    Needs,
+    array,
+    blob_changed,
+    boolean,
+    bulk,
+    bulks,
+    command,
+    error,
+    integer,
+    look_up_blob,
+    mapping,
+    nil,
+    own_blob,
+    simple,
+)
 from hypercache.filters.bloom import BAD_DATA, TYPE_NAME, BloomFilter
 from hypercache.filters.shared import (
     CAPACITY_MAX,
@@ -21,13 +39,9 @@ from hypercache.filters.shared import (
     read_or_none,
     reserve_for,
 )
-from hypercache.resp.blobs import blob_changed, look_up_blob, own_blob
-from hypercache.resp.metadata.allocations import LITTLE
-from hypercache.resp.replies import OK, array, boolean, bulk, bulks, error, integer, mapping, nil, simple
-from hypercache.resp.table import Needs, command
 
 if TYPE_CHECKING:
-    from hypercache.resp.session import Session
+    from hypercache.commands import Session
 
 _CAPACITIES: Final = range(1, CAPACITY_MAX + 1)
 _EXPANSIONS: Final = range(EXPANSION_MAX + 1)

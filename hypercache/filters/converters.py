@@ -9,10 +9,9 @@ from typing import Any, Final
 from twisted.plugin import IPlugin
 from zope.interface import implementer
 
-from hypercache.errors import CommandError
+from hypercache.commands import Blob, CommandError
 from hypercache.filters import bloom, cuckoo
 from hypercache.interfaces import IRDBConverter
-from hypercache.resp.blobs import Blob
 
 _ENCODING: Final = 4
 """Of both types, since RedisBloom 2.2."""

@@ -12,10 +12,8 @@ import re
 import struct
 from typing import Final
 
-from hypercache.errors import CommandError
+from hypercache.commands import Blob, CommandError, murmur64
 from hypercache.filters.shared import COUNTER_MAX, DAMAGED, FORMAT, Extent, Reserve
-from hypercache.resp.blobs import Blob
-from hypercache.resp.murmur import murmur64
 
 TYPE_NAME: Final = "MBbloomCF"
 BUCKET_SIZE_MAX: Final = 255

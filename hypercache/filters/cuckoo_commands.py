@@ -3,7 +3,23 @@
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from hypercache.errors import CommandError
+from hypercache.commands import (
+    LITTLE,
+    OK,
+    CommandError,
+    Needs,
+    array,
+    blob_changed,
+    boolean,
+    bulk,
+    bulk_or_nil,
+    command,
+    integer,
+    look_up_blob,
+    mapping,
+    own_blob,
+    simple,
+)
 from hypercache.filters.cuckoo import BUCKET_SIZE_MAX, SUB_FILTERS_MAX, TYPE_NAME, CuckooFilter
 from hypercache.filters.shared import (
     CAPACITY_MAX,
@@ -19,13 +35,9 @@ from hypercache.filters.shared import (
     read_or_none,
     reserve_for,
 )
-from hypercache.resp.blobs import blob_changed, look_up_blob, own_blob
-from hypercache.resp.metadata.allocations import LITTLE
-from hypercache.resp.replies import OK, array, boolean, bulk, bulk_or_nil, integer, mapping, simple
-from hypercache.resp.table import Needs, command
 
 if TYPE_CHECKING:
-    from hypercache.resp.session import Session
+    from hypercache.commands import Session
 
 _CAPACITY: Final = 1024
 _BUCKET_SIZE: Final = 2

@@ -6,13 +6,11 @@ from typing import TYPE_CHECKING, Final
 from twisted.plugin import IPlugin
 from zope.interface import implementer
 
-from hypercache.errors import CommandError
+from hypercache.commands import Blob, CommandError, is_integer, memory_refusal
 from hypercache.interfaces import IModuleDeclaration
-from hypercache.resp.arguments import is_integer
-from hypercache.resp.blobs import Blob, memory_refusal
 
 if TYPE_CHECKING:
-    from hypercache.resp.session import Session
+    from hypercache.commands import Session
 
 FORMAT: Final = b"\x01"
 """The first byte of a stored filter: the version of its layout."""

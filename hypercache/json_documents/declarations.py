@@ -6,11 +6,10 @@ from typing import Final
 from twisted.plugin import IPlugin
 from zope.interface import implementer
 
-from hypercache.errors import CommandError
+from hypercache.commands import Blob, CommandError
 from hypercache.interfaces import IModuleDeclaration, IRDBConverter
 from hypercache.json_documents.binary import text_of
 from hypercache.json_documents.text import TYPE_NAME, compact
-from hypercache.resp.blobs import Blob
 
 _BINARY_ENCODING: Final = 4
 _TEXT_ENCODING: Final = 3

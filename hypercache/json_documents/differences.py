@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import Final
 
-from hypercache.resp.blobs import Blob
+from hypercache.commands import Blob
 
 RANGES_MAX: Final = 16
 """Further changes are joined, together with the text between them."""

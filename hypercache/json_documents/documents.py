@@ -6,18 +6,15 @@ from typing import TYPE_CHECKING, Any, Final
 
 from msgspec import Raw
 
-from hypercache.errors import CommandError
+from hypercache.commands import Blob, CommandError, Needs, array, blob_changed, command, look_up_blob, memory_refusal, nil, own_blob
 from hypercache.json_documents.differences import write_differences
 from hypercache.json_documents.memory import declaration
 from hypercache.json_documents.paths import Path, check_path_length, compile_path
 from hypercache.json_documents.selectors import Deadline, Match
 from hypercache.json_documents.text import DAMAGED, TYPE_NAME, check_depth, check_syntax, compact, encode_value, least_size
-from hypercache.resp.blobs import Blob, blob_changed, look_up_blob, memory_refusal, own_blob
-from hypercache.resp.replies import array, nil
-from hypercache.resp.table import Needs, command
 
 if TYPE_CHECKING:
-    from hypercache.resp.session import Session
+    from hypercache.commands import Session
 
 ROOT: Final = Path(".")
 """The default of an optional path."""

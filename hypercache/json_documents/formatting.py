@@ -4,14 +4,12 @@ import re
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.errors import CommandError
+from hypercache.commands import CommandError, array, boolean, bulk, check_reply_size, integer, mapping, nil, simple
 from hypercache.json_documents.selectors import Deadline
 from hypercache.json_documents.text import encode_value
-from hypercache.resp.replies import array, boolean, bulk, integer, mapping, nil, simple
-from hypercache.resp.reply_limit import check_reply_size
 
 if TYPE_CHECKING:
-    from hypercache.resp.session import Session
+    from hypercache.commands import Session
 
 _TOKEN: Final = re.compile(rb'"(?:[^"\\]++|\\.)*+"|\[\]|\{\}|[\[\]{},:]')
 _SIGNED_MAX: Final = (1 << 63) - 1

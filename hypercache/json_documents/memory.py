@@ -3,8 +3,7 @@
 import re
 from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.resp.blobs import Blob
-from hypercache.resp.metadata.allocations import Allocates, Extent
+from hypercache.commands import Allocates, Blob, Extent
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -3,7 +3,18 @@
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.errors import CommandError
+from hypercache.commands import (
+    CommandError,
+    array,
+    bulk,
+    bulk_or_nil,
+    bulks,
+    in_their_places,
+    integer,
+    look_up_blob,
+    nil,
+    parse_int,
+)
 from hypercache.json_documents.conditions import equal
 from hypercache.json_documents.documents import (
     NO_KEY,
@@ -32,13 +43,9 @@ from hypercache.json_documents.formatting import (
 from hypercache.json_documents.paths import Path, check_path_length
 from hypercache.json_documents.selectors import Match
 from hypercache.json_documents.text import TYPE_NAME, decode_document, encode_value
-from hypercache.resp.arguments import parse_int
-from hypercache.resp.blobs import look_up_blob
-from hypercache.resp.placement import in_their_places
-from hypercache.resp.replies import array, bulk, bulk_or_nil, bulks, integer, nil
 
 if TYPE_CHECKING:
-    from hypercache.resp.session import Session
+    from hypercache.commands import Session
 
 _WHITESPACE_OPTIONS: Final = (b"INDENT", b"NEWLINE", b"SPACE")
 _WHITESPACE_BYTES_MAX: Final = 1024

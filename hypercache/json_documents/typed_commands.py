@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from msgspec import Raw
 
-from hypercache.errors import CommandError
+from hypercache.commands import CommandError, array, bulk, integer, is_integer, nil, parse_int
 from hypercache.json_documents.documents import ROOT, Edit, arity_error, compact_argument, json_command, path_argument, update_reply
 from hypercache.json_documents.formatting import (
     EXPAND,
@@ -21,11 +21,9 @@ from hypercache.json_documents.formatting import (
 )
 from hypercache.json_documents.selectors import Match
 from hypercache.json_documents.text import INTEGERS, compact, decode_document, encode_value
-from hypercache.resp.arguments import is_integer, parse_int
-from hypercache.resp.replies import array, bulk, integer, nil
 
 if TYPE_CHECKING:
-    from hypercache.resp.session import Session
+    from hypercache.commands import Session
 
 _NOT_A_NUMBER: Final = "ERR result is not a number"
 _STRINGS: Final = b"STRINGS"

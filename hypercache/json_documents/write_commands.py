@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from msgspec import Raw
 
-from hypercache.errors import CommandError
+from hypercache.commands import OK, CommandError, all_ok, blob_changed, integer, nil, own_blob
 from hypercache.json_documents.documents import (
     ROOT,
     SMALL_BYTES,
@@ -24,12 +24,9 @@ from hypercache.json_documents.documents import (
 from hypercache.json_documents.paths import Path
 from hypercache.json_documents.selectors import Deadline, Match
 from hypercache.json_documents.text import TYPE_NAME, compact, decode_document, encode_value
-from hypercache.resp.blobs import blob_changed, own_blob
-from hypercache.resp.placement import all_ok
-from hypercache.resp.replies import OK, integer, nil
 
 if TYPE_CHECKING:
-    from hypercache.resp.session import Session
+    from hypercache.commands import Session
 
 _SYNTAX_ERROR: Final = "ERR syntax error"
 

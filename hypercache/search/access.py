@@ -4,8 +4,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from hypercache.errors import CommandError
-from hypercache.resp.shares import Shares, has_key_access, require_key_access
+from hypercache.commands import CommandError, Shares, has_key_access, require_key_access
 from hypercache.search.catalog import catalog_of, no_such_index
 from hypercache.search.limits import NAME_MAX_BYTES
 from hypercache.search.request import Request
@@ -15,7 +14,7 @@ from hypercache.search.shard_queries import Answer, decode_answers, find_matches
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from hypercache.resp.session import Session
+    from hypercache.commands import Session
 
 
 def with_read_access(session: Session, name: bytes, proceed: Callable[[tuple[bytes, ...] | None], Shares]) -> Shares:

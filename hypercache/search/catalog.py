@@ -6,7 +6,7 @@ from twisted.logger import Logger
 from twisted.plugin import IPlugin
 from zope.interface import implementer
 
-from hypercache.errors import CommandError
+from hypercache.commands import CommandError
 from hypercache.interfaces import IKeyObserver, IMemoryReporter, IMetadataObserver, IModuleDeclaration, IStorePluginFactory
 from hypercache.search.aggregation.workspace import Workspace
 from hypercache.search.arguments import quoted
@@ -14,12 +14,12 @@ from hypercache.search.documents import read_content
 from hypercache.search.index import Index
 from hypercache.search.schema import ALL_KEYS, Schema, decode_definition
 from hypercache.search.vector_support import require_numpy
-from hypercache.store_plugins import StoreView, state_of
+from hypercache.stores import StoreView, state_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
-    from hypercache.resp.session import Session
+    from hypercache.commands import Session
 
 PLUGIN_NAME: Final = "search"
 STORAGE_TIER_ERROR: Final = "ERR a store with a storage tier cannot have indexes, because its keys may not be in memory"

@@ -9,11 +9,19 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from hypercache.errors import CommandError
-from hypercache.resp.replies import OK, bulks
-from hypercache.resp.reply_limit import check_reply_size
-from hypercache.resp.shares import Shares, call, decode_reply, gather_command, has_key_access, require_key_access
-from hypercache.resp.table import command
+from hypercache.commands import (
+    OK,
+    CommandError,
+    Shares,
+    bulks,
+    call,
+    check_reply_size,
+    command,
+    decode_reply,
+    gather_command,
+    has_key_access,
+    require_key_access,
+)
 from hypercache.search.access import permitted_answers, with_read_access
 from hypercache.search.arguments import Arguments, unsupported
 from hypercache.search.catalog import STORAGE_TIER_ERROR, catalog_of, no_such_index
@@ -36,7 +44,7 @@ from hypercache.search.shard_queries import (
 if TYPE_CHECKING:
     from collections.abc import Generator
 
-    from hypercache.resp.session import Session
+    from hypercache.commands import Session
 
 # Without ERR, as in Redis: programs compare the whole text.
 _ALREADY_EXISTS: Final = "Index already exists"

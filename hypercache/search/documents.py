@@ -36,7 +36,7 @@ from hypercache.search.text import count_words, fold_case, join_words, list_word
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterable, Mapping
 
-    from hypercache.store_plugins import StoreView
+    from hypercache.stores import StoreView
 
 WHOLE_DOCUMENT: Final = b"$"
 KEY_FIELD: Final = b"__key"

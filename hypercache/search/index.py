@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any, Final
 from pyroaring import BitMap
 from sortedcontainers import SortedList
 
+from hypercache.commands import key_slot
 from hypercache.json_documents.paths import Meter
-from hypercache.resp.shares import key_slot
 from hypercache.search._split_dict import SplitDict
 from hypercache.search.documents import Content, Document, extract
 from hypercache.search.large_documents import Extraction, distinct_terms

@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from hypercache.resp.replies import array, bulk, bulks, double, integer, mapping, simple
+from hypercache.commands import array, bulk, bulks, double, integer, mapping, simple
 from hypercache.search.aggregation.limits import CURSORS_MAX_COUNT
 from hypercache.search.arguments import encode
 from hypercache.search.limits import STEP_READ_BYTES

@@ -6,10 +6,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from hypercache.errors import CommandError
-from hypercache.resp.replies import OK, bulk
-from hypercache.resp.reply_limit import check_reply_size
-from hypercache.resp.shares import owned_slots, share_query
+from hypercache.commands import OK, CommandError, bulk, check_reply_size, owned_slots, share_query
 from hypercache.search.arguments import encode
 from hypercache.search.catalog import Indexer, catalog_of, no_such_index
 from hypercache.search.documents import Content, Document, Projection, read_content
@@ -27,7 +24,7 @@ from hypercache.search.vector_support import require_numpy
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator
 
-    from hypercache.resp.session import Session
+    from hypercache.commands import Session
 
 
 # Returning a field costs about as much as reading this many bytes.

@@ -7,9 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from hypercache.errors import CommandError
-from hypercache.resp.replies import OK
-from hypercache.resp.shares import Shares, gather_command, require_key_access, user_name
+from hypercache.commands import OK, CommandError, Shares, gather_command, require_key_access, user_name
 from hypercache.search.access import with_read_access
 from hypercache.search.aggregation.cursors import (
     Address,
@@ -42,7 +40,7 @@ from hypercache.search.shard_queries import decode_answers, within
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator
 
-    from hypercache.resp.session import Session
+    from hypercache.commands import Session
 
     Reply = Generator[None, None, bytes | Shares]
 

@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from hypercache.resp.shares import Shares, key_slot, owned_slots, share_query
+from hypercache.commands import Shares, key_slot, owned_slots, share_query
 from hypercache.search.aggregation.workspace import Cursor, Progress, Workspace
 from hypercache.search.shard_queries import encode_answer, permitted_indexer
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from hypercache.resp.session import Session
+    from hypercache.commands import Session
 
 
 class Address(msgspec.Struct):

@@ -4,8 +4,7 @@ from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, Final
 
-from hypercache.resp.replies import array, bulk, integer, nil
-from hypercache.resp.reply_limit import check_reply_size
+from hypercache.commands import array, bulk, check_reply_size, integer, nil
 from hypercache.search.aggregation.values import Properties, Value, format_number
 from hypercache.search.limits import STEP_READ_BYTES
 from hypercache.search.replies import search_reply
@@ -13,7 +12,7 @@ from hypercache.search.replies import search_reply
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterable
 
-    from hypercache.resp.session import Session
+    from hypercache.commands import Session
 
 # Encoding a value takes about as long as copying this many bytes.
 _VALUE_COST_BYTES: Final = 32

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 from pyroaring import BitMap
 
-from hypercache.resp.shares import owned_slots, share_query
+from hypercache.commands import owned_slots, share_query
 from hypercache.search.aggregation.grouping import Groups
 from hypercache.search.aggregation.limits import AGGREGATION_TIMEOUT_SECONDS, CHUNK_BYTES
 from hypercache.search.aggregation.loading import Loader
@@ -24,7 +24,7 @@ from hypercache.search.shard_queries import encode_answer, permitted_indexer, wi
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 
-    from hypercache.resp.session import Session
+    from hypercache.commands import Session
     from hypercache.search.aggregation.workspace import Budget
     from hypercache.search.catalog import Indexer
     from hypercache.search.index import Slots

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import msgspec
 
-from hypercache.errors import CommandError
+from hypercache.commands import CommandError
 from hypercache.search.aggregation.limits import (
     AGGREGATION_MAX_BYTES,
     AGGREGATIONS_MAX_BYTES,
@@ -24,7 +24,7 @@ from hypercache.search.postings import clear_in_steps
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator
 
-    from hypercache.resp.session import Session
+    from hypercache.commands import Session
 
 _T = TypeVar("_T")
 

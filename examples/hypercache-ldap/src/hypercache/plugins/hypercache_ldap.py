@@ -15,7 +15,7 @@ from twisted.plugin import IPlugin
 from twisted.python.threadpool import ThreadPool
 from zope.interface import implementer
 
-from hypercache.access import Credentials, Login
+from hypercache.auth import Credentials, Login
 from hypercache.config import Settings
 from hypercache.errors import AuthenticationError, ConfigurationError
 from hypercache.interfaces import IClientAuthenticator, IClientAuthenticatorFactory
