@@ -1,0 +1,5 @@
+"""What HyperCache discovers."""
+
+from hypercache_quota import Quota
+
+__all__ = ["Quota"]
