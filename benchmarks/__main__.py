@@ -38,6 +38,7 @@ NAMES = (
     "metrics",
     "links",
     "messages",
+    "quota",
     "consensus",
     "ring",
     "filters",

@@ -7,7 +7,9 @@ selects the gRPC API, and the second is as for `benchmarks.amp_peer`.
 import asyncio
 import sys
 import time
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from itertools import repeat
 from pathlib import Path
 from threading import Semaphore
 from typing import Any
@@ -52,42 +54,45 @@ def _channel(api: Any, certificates: str, port: str) -> Any:
     return api.secure_channel(f"127.0.0.1:{port}", grpc.ssl_channel_credentials(*_files(certificates, 2)))
 
 
-def _answer_by_threads(certificates: str) -> None:
-    server = grpc.server(ThreadPoolExecutor(_THREADS), handlers=_handlers(_echo))
+def answer_by_threads(certificates: str, handle: Any = _echo) -> None:
+    """Serve with the API of threads."""
+    server = grpc.server(ThreadPoolExecutor(_THREADS), handlers=_handlers(handle))
     port = _listen(server, certificates)
     server.start()
     say(f"ready {port}")
     server.wait_for_termination()
 
 
-async def _answer_by_aio(certificates: str) -> None:
-    server = grpc.aio.server(handlers=_handlers(_echo_later))
+async def answer_by_aio(certificates: str, handle: Any = _echo_later) -> None:
+    """Serve with the asyncio API."""
+    server = grpc.aio.server(handlers=_handlers(handle))
     port = _listen(server, certificates)
     await server.start()
     say(f"ready {port}")
     await server.wait_for_termination()
 
 
-def _ask_by_futures(call: Any, task: Task) -> None:
+def _ask_by_futures(call: Any, task: Task, contents: Iterator[bytes]) -> None:
     if task.in_flight == 1:
         for _ in range(task.count):
-            call(CONTENT)
+            call(next(contents))
         return
     room = Semaphore(task.in_flight)
     for _ in range(task.count):
         room.acquire()
-        call.future(CONTENT).add_done_callback(lambda _: room.release())
+        call.future(next(contents)).add_done_callback(lambda _: room.release())
     for _ in range(task.in_flight):
         room.acquire()
 
 
-async def _ask_by_aio(certificates: str, port: str) -> None:
+async def ask_by_aio(certificates: str, port: str, contents: Iterator[bytes]) -> None:
+    """Run tasks with the asyncio API."""
     async with _channel(grpc.aio, certificates, port) as channel:
         call = channel.unary_unary(_METHOD)
 
         async def ask(count: int) -> None:
             for _ in range(count):
-                await call(CONTENT)
+                await call(next(contents))
 
         say("ready")
         while line := await asyncio.to_thread(sys.stdin.readline):
@@ -97,14 +102,15 @@ async def _ask_by_aio(certificates: str, port: str) -> None:
             _report(started, started_cpu)
 
 
-def _take_orders(certificates: str, port: str) -> None:
+def take_orders(certificates: str, port: str, contents: Iterator[bytes]) -> None:
+    """Run tasks with the API of threads."""
     with _channel(grpc, certificates, port) as channel:
         call = channel.unary_unary(_METHOD)
         say("ready")
         for line in sys.stdin:
             task = msgspec.json.decode(line, type=Task)
             started, started_cpu = time.perf_counter(), time.process_time()
-            _ask_by_futures(call, task)
+            _ask_by_futures(call, task, contents)
             _report(started, started_cpu)
 
 
@@ -116,13 +122,13 @@ def main() -> None:
     """Run until killed."""
     match sys.argv[1:]:
         case ["threads", certificates]:
-            _answer_by_threads(certificates)
+            answer_by_threads(certificates)
         case ["aio", certificates]:
-            asyncio.run(_answer_by_aio(certificates))
+            asyncio.run(answer_by_aio(certificates))
         case ["threads", certificates, port]:
-            _take_orders(certificates, port)
+            take_orders(certificates, port, repeat(CONTENT))
         case ["aio", certificates, port]:
-            asyncio.run(_ask_by_aio(certificates, port))
+            asyncio.run(ask_by_aio(certificates, port, repeat(CONTENT)))
         case _:
             raise SystemExit(__doc__)
 

@@ -15,23 +15,21 @@ from twisted.internet.task import react
 import hypercache
 import hypercache.plugins
 from benchmarks.asking import Asking, listen_to_orders, run_requests, say
-from hypercache import Message, Plugin, connect, handles, listen
+from hypercache import Message, Plugin, Request, connect, handles, listen
 from hypercache.wire.kinds import rest
 
 CONTENT = bytes(100)
 
 
-class Echo(Message, frozen=True):
-    """A request with a named field."""
+class Echoed(Message, frozen=True):
+    """A response with a named field."""
 
-    TYPE, ANSWER = 0x90, 0x91
     data: bytes
 
 
-class Echoed(Message, frozen=True):
-    """Its response."""
+class Echo(Request[Echoed], frozen=True):
+    """Its request."""
 
-    TYPE = 0x91
     data: bytes
 
 

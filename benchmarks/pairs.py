@@ -13,26 +13,26 @@ from benchmarks.asking import Task, Took
 from benchmarks.processes import CLIENT_CORE, SERVER_CORE, pinned
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
 
 class Pair:
     """A client process and its server."""
 
-    def __init__(self, client: subprocess.Popen[str], server_pid: int) -> None:
+    def __init__(self, client: subprocess.Popen[str], server_cpu_seconds: Callable[[], float]) -> None:
         self._client = client
-        self._server_pid = server_pid
+        self._server_cpu_seconds = server_cpu_seconds
         self._server_seconds: dict[Task, list[float]] = {}
         self.took: dict[Task, list[Took]] = {}
 
     def ask(self, task: Task) -> None:
         """Run a task and record its cost."""
         assert self._client.stdin
-        before = _cpu_seconds(self._server_pid)
+        before = self._server_cpu_seconds()
         self._client.stdin.write(msgspec.json.encode(task).decode() + "\n")
         self._client.stdin.flush()
         self.took.setdefault(task, []).append(msgspec.json.decode(_line(self._client), type=Took))
-        self._server_seconds.setdefault(task, []).append(_cpu_seconds(self._server_pid) - before)
+        self._server_seconds.setdefault(task, []).append(self._server_cpu_seconds() - before)
 
     def per_second(self, task: Task) -> float:
         """Return the requests per second."""
@@ -59,11 +59,26 @@ def module_command(name: str, *arguments: str) -> list[str]:
 @contextlib.contextmanager
 def running_pair(server_command: list[str], client_command: list[str], joining: str = "") -> Iterator[Pair]:
     """Run a server and a client. The client's last argument is ``joining`` followed by the server's port."""
-    with _process(pinned(SERVER_CORE, server_command)) as server:
-        port = _line(server).rpartition(" ")[2]
-        with _process(pinned(CLIENT_CORE, [*client_command, joining + port])) as client:
-            _line(client)
-            yield Pair(client, server.pid)
+    with (
+        running_server(pinned(SERVER_CORE, server_command)) as (port, cpu_seconds),
+        running_client(pinned(CLIENT_CORE, [*client_command, joining + port]), cpu_seconds) as pair,
+    ):
+        yield pair
+
+
+@contextlib.contextmanager
+def running_server(command: list[str]) -> Iterator[tuple[str, Callable[[], float]]]:
+    """Run a server. Yield its port, and the function that returns its CPU time."""
+    with _process(command) as server:
+        yield _line(server).rpartition(" ")[2], lambda: _cpu_seconds(server.pid)
+
+
+@contextlib.contextmanager
+def running_client(command: list[str], server_cpu_seconds: Callable[[], float]) -> Iterator[Pair]:
+    """Run the client of a server that is running."""
+    with _process(command) as client:
+        _line(client)
+        yield Pair(client, server_cpu_seconds)
 
 
 @contextlib.contextmanager
