@@ -72,17 +72,6 @@ async def test_a_link_with_many_waiting_handlers_still_reads_their_end(links, is
     await until(lambda: waiting.cancelled == count)
 
 
-@pytest_twisted.ensureDeferred
-async def test_waiting_handlers_pause_a_link_if_memory_is_short(links, monkeypatch):
-    monkeypatch.setattr("hypercache.net.peers.responder.LANE_RUNNING_MAX_BYTES", MIB)
-    link, accepted = await Waiting().open(links)
-    for _ in range(PENDING_ANSWERS_MAX_COUNT):
-        link.request(Wait(), timeout=600).addErrback(lambda _: None)
-    await until(lambda: not accepted.reading)
-    link.cut("the test has ended")
-    accepted.cut("the test has ended")
-
-
 @pytest.mark.parametrize("options", [{}, {"extension": Extension(stamp=1)}], ids=["compiled", "in Python"])
 @pytest_twisted.ensureDeferred
 async def test_cancelling_a_request_cancels_only_its_handler(links, options):

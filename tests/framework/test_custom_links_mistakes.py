@@ -160,7 +160,7 @@ async def test_heartbeat_of_a_program_keeps_its_link_to_a_node(tmp_path):
         link = await connect(node.address, [Ping, Pong])
         connection, heartbeats = link._connector.link, []
         request = connection.request
-        connection.request = lambda message: heartbeats.append(request(message)) or Deferred()
+        connection.request = lambda message, timeout: heartbeats.append(request(message)) or Deferred()
         for _ in range(2):
             link._connector._send_heartbeat()
             assert (await heartbeats.pop()).status == 0

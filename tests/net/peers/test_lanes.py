@@ -54,7 +54,8 @@ class Member:
 
 
 @pytest.mark.parametrize("is_member", [True, False])
-def test_waiting_handlers_stop_the_reading_only_of_a_non_members_link(is_member):
+def test_waiting_handlers_stop_the_reading_only_of_a_non_members_link(is_member, monkeypatch):
+    monkeypatch.setattr("hypercache.net.peers.responder.LANE_RUNNING_MAX_BYTES", KIB)
     member = Member(is_member=is_member)
     member.receive(Slow(), 1500)
     assert (member.link.reading, member.link.responses_pending) == (is_member, 1500)
@@ -81,12 +82,12 @@ def test_receiver_pauses_a_plugin_from_its_limit_to_half_of_it_and_refuses_nothi
     member = Member()
     member.link.peer_has_lanes = True
     member.receive(Slow(), 5)
-    assert (member.sent(), len(member.waiting)) == ([LanePause(Slow.TYPE, True)], 5)
+    assert (member.sent(), len(member.waiting)) == ([LanePause(Slow.TYPE, True, id=Slow.ID)], 5)
     for waiter in member.waiting[:2]:
         waiter.callback(SlowDone())
     assert member.sent() == [SlowDone()] * 2
     member.waiting[2].callback(SlowDone())
-    assert member.sent() == [LanePause(Slow.TYPE, False), SlowDone()]
+    assert member.sent() == [LanePause(Slow.TYPE, False, id=Slow.ID), SlowDone()]
 
 
 def test_paused_lane_holds_its_messages_but_not_its_responses():

@@ -122,8 +122,8 @@ class LinkedNode:
         """Listen and join the configured nodes."""
         self._port = await serverFromString(self._lean, f"tcp:{port}:interface=127.0.0.1").listen(self.cluster_port.port_factory)
         self.cluster_port.join(self._port.getHost(), "")
-        for message_type in range(256):
-            handler = self.peers.router.handler_for(message_type)
+        for cls in self.peers.router.schema:
+            handler = self.peers.router.handler_for(cls.ID)
             if handler is not None:
                 handler.handle = self._noting(handler.handle)
         return self
