@@ -15,6 +15,7 @@ import select
 import threading
 import time
 from collections import deque
+from socket import AF_UNIX
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from twisted.internet import tcp, unix
@@ -241,6 +242,12 @@ class EpollReactor:
     def adoptStreamPort(self, *args: Any, **kw: Any) -> Any:
         """Listen on an inherited socket (systemd socket activation), with `DirectSend` transports."""
         return _with_direct_transports(_POSIX.adoptStreamPort(self, *args, **kw))
+
+    def adoptStreamConnection(self, fileDescriptor: int, addressFamily: int, factory: ServerFactory) -> Any:  # noqa: N803 - IReactorSocket's names
+        """Serve a connected socket, with a `DirectSend` transport. One of the wrapped reactor would shorten all iterations."""
+        if addressFamily == AF_UNIX:
+            return DirectUnixServer._fromConnectedSocket(fileDescriptor, factory, self)
+        return DirectServer._fromConnectedSocket(fileDescriptor, addressFamily, factory, self)
 
     # IReactorTime, IReactorFromThreads
 
