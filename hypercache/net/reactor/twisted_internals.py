@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING, Final
 
-from twisted.internet import tcp
+from twisted.internet import tcp, unix
 from twisted.protocols.tls import TLSMemoryBIOProtocol
 
 from hypercache.errors import ConfigurationError
@@ -42,7 +42,7 @@ def internal_readers(reactor: IReactor) -> Collection[object] | None:
 def check_internals(reactor: IReactor) -> None:
     """Raise ConfigurationError if the installed Twisted lacks one of the attributes."""
     required: list[tuple[object, str]] = [(TLSMemoryBIOProtocol, name) for name in _TLS_ATTRIBUTES]
-    required.append((tcp.Connector, "_makeTransport"))
+    required += [(tcp.Connector, "_makeTransport"), (tcp.Server, "_fromConnectedSocket"), (unix.Server, "_fromConnectedSocket")]
     if type(reactor).__module__ in _SELF_CONTAINED_REACTORS:
         required += [(reactor, "_internalReaders"), (reactor, "waker")]
     if missing := [name for owner, name in required if not hasattr(owner, name)]:

@@ -12,6 +12,7 @@ from twisted.protocols.tls import TLSMemoryBIOProtocol
 
 from hypercache.errors import ConfigurationError
 from hypercache.net.reactor.epoll import DirectServer, EpollReactor
+from hypercache.roles.local_connection import LocalConnection
 from tests.net.client_port import bulk, client_factory
 from tests.net.sockets import Sockets
 from tests.resp.exchange import request
@@ -71,3 +72,11 @@ async def test_unix_and_inherited_sockets_are_served_by_the_loop(
         assert await remote.take(7) == b"+PONG\r\n"
     assert set(epoll_loop.getReaders()) == {port, remote.transport, next(iter(factory)).transport}
     await port.stopListening()
+
+
+@pytest_twisted.ensureDeferred
+async def test_in_process_connections_are_served_by_the_loop(epoll_loop: EpollReactor) -> None:
+    factory = client_factory()
+    connection = LocalConnection(factory, epoll_loop).connection
+    assert await connection.request("PING") == b"PONG"
+    assert set(epoll_loop.getReaders()) == {connection.transport, next(iter(factory)).transport}
