@@ -43,7 +43,7 @@ _HANDLES: Final = "hypercache_handles"
 
 
 @overload
-def handles[M, R](message: KeyRequestClass[M, R], *, requires_auth: bool = True) -> SynchronousHandler[KeyContext, M, R]: ...  # type: ignore[overload-overlap]
+def handles[M, R](message: KeyRequestClass[M, R], *, requires_auth: bool = True) -> SynchronousHandler[KeyContext, M, R]: ...
 @overload
 def handles[M, R](message: RequestClass[M, R], *, requires_auth: bool = True) -> Handler[PeerContext, M, R]: ...
 @overload
