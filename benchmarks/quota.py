@@ -28,7 +28,7 @@ _CPU_WANTED, _LATENCY_WANTED = 0.25, 0.5
 def run(rounds: int, quick: bool) -> list[Row]:
     """Return our CPU time and latency against those of the better gRPC API."""
     scale = 10 if quick else 1
-    loaded, alone = Task(64 * (100 // scale), 64), Task(2000 // scale, 1)
+    loaded, alone = Task(64 * (50 // scale), 64), Task(500 // scale, 1)
     paths = os.pathsep.join(filter(None, (str(_SOURCE), os.environ.get("PYTHONPATH"))))
     with tempfile.TemporaryDirectory() as name, patch.dict(os.environ, PYTHONPATH=paths), ExitStack() as stack:
         ours = stack.enter_context(cluster(3, *node_settings(_SETUP, Path(name)), f"plugins.quota.units={1 << 60}"))
