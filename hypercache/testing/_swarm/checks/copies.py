@@ -188,6 +188,9 @@ class CopyWatch:
             copies = self._remaining(group)
             if destroyed in copies.values():
                 continue
+            holders = self._holders(group)
+            if 2 * sum(group in self._unrestored.get(each, ()) for each in holders) >= len(holders):
+                self._stage.losses.half_destroyed.add(group)
             complete = [number] if group.exact_until() < inf else group.complete_among({**copies, number: destroyed}, now)
             if number in complete:
                 self._note_loss(group, copies, now, is_lost=complete == [number])

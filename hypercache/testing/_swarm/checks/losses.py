@@ -11,6 +11,7 @@ if TYPE_CHECKING:
 
     from hypercache.testing._swarm.history import Request
     from hypercache.testing._swarm.scenario import StoreSpec, SwarmScenario
+    from hypercache.testing._swarm.workloads.base import Workload
 
 
 class Reason(StrEnum):
@@ -37,6 +38,8 @@ class Losses:
         self.flushes: list[Request] = []  # each FLUSHALL
         self.acceptances: list[tuple[StoreSpec, Request]] = []  # each RECOVER ACCEPT-LOSS
         self.destroyed_at: dict[Request, float] = {}  # when a write has lost its last copy
+        # The groups whose copies were lost at half of their holders, which may have committed a write whose reply never arrived.
+        self.half_destroyed: set[Workload] = set()
         self.tails: dict[Request, float] = {}  # the last writes of failed primaries of async stores, and from when they may be lost
         self.async_at: dict[StoreSpec, float] = {}  # if a store's level may change, when it was last async at some node
 

@@ -80,7 +80,8 @@ class KeyspaceEvents(Check):
             if not counts or read is None or not read.is_acknowledged or group.store not in stage.load.stores:
                 continue
             writes_count = len(group.elements(read)) if isinstance(group, Appends) else int(read.reply or 0)
-            if max(counts.values()) > writes_count and not stage.losses.may_be_async(group.store) and group.exact_until() == inf:
+            may_lose = stage.losses.may_be_async(group.store) or group.exact_until() < inf or group in stage.losses.half_destroyed
+            if max(counts.values()) > writes_count and not may_lose:
                 yield group.violation("an event without a write", f"{dict(counts)} events by node, {writes_count} writes", read)
 
 
