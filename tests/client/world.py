@@ -86,7 +86,7 @@ class World:
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.clock = Clock()
         self.servers = {(name, 6379): Server(name) for name in "abc"}
-        monkeypatch.setattr(module, "Connector", lambda *_: self)
+        monkeypatch.setattr(module.Client, "_connector_class", lambda *_: self)
         self.a, self.b, self.c = self.servers.values()
         told = array([command_info(3, entry) for entry in built_in_commands().commands.values()])
         for server in self.servers.values():

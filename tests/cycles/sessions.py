@@ -91,6 +91,7 @@ SESSIONS: Final = {
         hypercache.script load 'return 1'; hypercache.script flush; hypercache.script kill script
         hypercache.as u '+@all ~*' 1 K get K; hypercache.batch x x; hypercache.marks K; hypercache.await list K
         hypercache.dryrun 1 K 0 2 del K; hypercache.putback K -x blpop K 0
+        hypercache.handle K K 0 plugin message caller x
         hypercache.setversion V '{{"stamp":1}}' v; hypercache.expireversion V '{{"stamp":2}}'
         hypercache.delversion V '{{"stamp":3}}'
         hypercache.enqueue list K 1; hypercache.continuity; hypercache.report; hypercache.copied 0

@@ -143,10 +143,9 @@ def test_schema_over_the_frame_limit_is_refused() -> None:
     assert (answer.error_code, answer.extra_data) == (4, 64 * 1024)
 
 
-def test_answer_types_include_plugin_messages() -> None:
-    assert 0x91 in SCHEMA.extended((Ping, Pong)).answer_types
-    assert 0x91 not in SCHEMA.answer_types
-    assert 0x33 in SCHEMA.answer_types
+def test_responses_include_plugin_messages() -> None:
+    assert SCHEMA.extended((Ping, Pong)).responses == SCHEMA.responses | {Ping.ID: Pong.ID}
+    assert 0x33 in SCHEMA.responses.values()
 
 
 @pytest_twisted.ensureDeferred
