@@ -72,6 +72,8 @@ class LostDirectory(LostFiles):
         """Return whether the other nodes are a majority, and none of them is affected by a fault."""
         health, voters = self._stage.health, set(self._world.log.state.voters)
         is_calm = health.has_majority and not health.failed and health.recovering <= {self.host.number}
+        if self._world.log.is_changing_voters:
+            return False
         return self.host.alive and is_calm and 2 * len(voters - {self.host.number}) > len(voters)
 
     def begin(self) -> None:

@@ -77,6 +77,12 @@ class ObservedLog:
         hosts, wires = self._world.hosts, self._world.wires
         return hosts[one].is_running and hosts[other].is_running and not (wires.is_cut(one, other) or wires.is_cut(other, one))
 
+    @property
+    def is_changing_voters(self) -> bool:
+        """Whether a node has appended other voters than the committed ones. They count before their commit."""
+        latest = (each.consensus.raft.configuration for each in self._controls())
+        return any({*each.voters, *each.outgoing} != set(self.state.voters) for each in latest)
+
     def _controls(self) -> list[ControlPlane]:
         return [host.node.control for host in self._world.hosts.values() if host.node is not None and host.is_running]
 
