@@ -130,7 +130,9 @@ def apply_put(store: Store, key: bytes, value: Any, deadline: int, stamp: int, *
 
 
 def apply_reload(store: Store, key: bytes, value: Any, deadline: int, stamp: int) -> bool:
-    """Apply a record loaded from the storage tier and replicate it. Returns whether it was applied.
+    """Apply a record loaded from the storage tier. Returns whether it was applied.
+
+    Only the slot's primary replicates it. The slot may have moved while the record was being read.
 
     It never replaces a record, a deletion or a floor (consistency.md, rule 11), but an eviction does not count as a deletion.
     An expired record is ignored, and one with a tag that was invalidated after it was written is deleted.
@@ -144,11 +146,12 @@ def apply_reload(store: Store, key: bytes, value: Any, deadline: int, stamp: int
             stamp = mark + 1
     if is_same_write(stamp, store.table.stamp_of(key)) or not store.is_later(key, stamp):
         return False
+    is_primary = store.owned is None or bool(store.owned[slot_of(key)])
     if (invalidated := last_invalidation(store, value)) > stamp:
-        store.apply_delete(key, invalidated, relay=True)
+        store.apply_delete(key, invalidated, relay=is_primary)
         return False
     put_received(store, key, value, deadline, stamp)
-    if store.dirty is not None:
+    if store.dirty is not None and is_primary:
         store.dirty[key] = 0
     return True
 

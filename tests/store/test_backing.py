@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from hypercache.changes.apply import Applier
 from hypercache.changes.message_builder import RequestBuilder
 from hypercache.changes.outbox import Change
-from hypercache.slots import slot_of
+from hypercache.slots import SLOTS, slot_of
 from hypercache.store import Keyspace, Store, maintenance
 from hypercache.store.replica import REVISIONS_COUNT, is_same_write
 from hypercache.store.tombstones import Tombstones
@@ -161,6 +161,12 @@ def test_stale_reload_does_not_override_a_record_deletion_or_floor(store: Store)
     assert store.apply_reload(b"written", b"newer", 0, stamp_at(10**6)), "the tier may know of a write that this node does not"
     store.flush()
     assert not store.apply_reload(b"flushed", b"old", 0, old)
+
+
+def test_record_that_arrives_after_its_slot_has_moved_is_not_replicated(store: Store) -> None:
+    store.owned = bytes(SLOTS)
+    assert store.apply_reload(b"k", b"v", 0, stamp_at(-5))
+    assert drained(store) == []
 
 
 def test_later_write_clears_the_eviction_marker(store: Store) -> None:
