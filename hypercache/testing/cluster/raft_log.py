@@ -210,6 +210,11 @@ class SimulatedLog:
         self._timeout = 0.0
 
     @property
+    def is_changing_voters(self) -> bool:
+        """Whether the latest voters are not the committed ones."""
+        return set(self.configuration.voters) != set(self.state.voters)
+
+    @property
     def state(self) -> ControlState:
         """The latest committed state."""
         return self.machine.state

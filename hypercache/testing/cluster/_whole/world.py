@@ -80,7 +80,7 @@ class ObservedLog:
     @property
     def is_changing_voters(self) -> bool:
         """Whether a node has appended other voters than the committed ones. They count before their commit."""
-        latest = (each.consensus.raft.configuration for each in self._controls())
+        latest = (each.consensus.raft.configuration for each in self._controls() if each.consensus is not None)
         return any({*each.voters, *each.outgoing} != set(self.state.voters) for each in latest)
 
     def _controls(self) -> list[ControlPlane]:
