@@ -57,6 +57,7 @@ class TombstoneRetention:
         self._keyspace = keyspace
         self._replicator = replicator
         self._wall = wall
+        self._started = self._aged(0)
         self._state = state
         self._is_current = is_current
         self._is_pulling = is_pulling
@@ -97,7 +98,9 @@ class TombstoneRetention:
         view, count = self._replicator.ring.view.of(store.name), self._replicator.replicas_of(store)
         others = view.by_primary(view.slots_of(count), count).keys() - {view.own_id}
         reports = [self.report(store), *(self._stored.get((node_id, store.name), 0) for node_id in others)]
-        return max(expired, min(self._aged(TOMBSTONE_SETTLE_SECONDS), *reports))
+        stored = min(self._aged(TOMBSTONE_SETTLE_SECONDS), *reports)
+        # A deletion that was queued before a long downtime has had no time to reach the tier.
+        return max(expired, stored) if expired >= self._started else stored
 
     def _stored_in_slot(self, store: Store, slot: int) -> int:
         primaries = self._replicator.ring.view.of(store.name).primaries_by(self._replicator.replicas_of(store))
