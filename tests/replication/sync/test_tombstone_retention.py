@@ -105,6 +105,16 @@ def test_replicas_keep_them_until_the_storage_tier_has_the_deletion_from_the_pri
     trio.wait(lambda: not any(trio.tombstones()), 3.0, step=0.1)
 
 
+def test_a_deletion_from_before_the_start_gets_the_whole_limit_to_reach_the_storage_tier():
+    trio = Trio("replication.tombstone_ttl=10")
+    store = trio.store(trio.first)
+    store.backing = Tier()
+    store.apply_delete(b"{t}old", store.stamp - (3_600_000 << 80))
+    trio.run(3)
+    assert store.tombstones == 1
+    trio.wait(lambda: not store.tombstones, 15.0, step=0.1)
+
+
 @pytest.mark.parametrize("is_needed", [False, True])
 def test_a_slot_with_equal_records_is_pulled_only_if_the_store_needs_its_tombstones(is_needed):
     trio = Trio()
