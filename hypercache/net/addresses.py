@@ -9,6 +9,7 @@ from hypercache.limits import MEMBER_TEXT_MAX_BYTES
 ANYWHERE: Final = ("0.0.0.0", "::")  # noqa: S104 - compared, not bound
 """The wildcard addresses, which listen on all interfaces."""
 
+_IPV4_MAPPED: Final = "::ffff:"
 _NOT_IN_HOSTS: Final = frozenset(" /@,=")
 
 
@@ -85,5 +86,7 @@ def _is_ipv6(host: str) -> bool:
 
 
 def format_address(host: str, port: int) -> str:
-    """Return ``host:port``, with an IPv6 host in brackets."""
+    """Return ``host:port``, with an IPv6 host in brackets. An IPv4 peer of a port on ``[::]`` gets its IPv4 address."""
+    if "." in host:
+        host = host.removeprefix(_IPV4_MAPPED)
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

@@ -2,6 +2,7 @@
 
 import ipaddress
 import re
+import socket
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -42,7 +43,10 @@ def endpoint_string(setting: str, what: str) -> str | None:
 
 
 def _tcp(text: str, host: str, port: str, error_prefix: str) -> str:
-    """Convert a port number (loopback) or HOST:PORT to an endpoint string. An empty host or ``*`` means all interfaces."""
+    """Convert a port number (loopback) or HOST:PORT to an endpoint string. An empty host or ``*`` means all IPv4 addresses.
+
+    ``[::]`` means all addresses, also on a kernel without IPv6.
+    """
     if text.isdecimal():
         text = f"127.0.0.1:{text}"
     elif port and host in ("", "*"):
@@ -53,6 +57,8 @@ def _tcp(text: str, host: str, port: str, error_prefix: str) -> str:
         port = text.rpartition(":")[2]
         reason = "a port is at most 65535" if port.isdecimal() and int(port) > 65535 else _USAGE
         raise ConfigurationError(f"{error_prefix}; {reason}") from None
+    if host == "::" and not socket.has_dualstack_ipv6():
+        host = ANYWHERE[0]
     escaped = host.replace(":", "\\:")
     return f"{'tcp6' if ':' in host else 'tcp'}:{number}:interface={escaped}"
 

@@ -11,6 +11,7 @@ import msgspec
 
 from hypercache.admin.dashboard._limits import DASHBOARD_LOGIN_SECONDS, DASHBOARD_LOGINS_MAX_COUNT
 from hypercache.errors import CommandError, HyperCacheError
+from hypercache.net.addresses import format_address
 from hypercache.net.exposure import is_other_machine
 from hypercache.resp import Session
 from hypercache.resp.acl.rules import User, hashed
@@ -153,7 +154,7 @@ class Logins:
 def peer_address(request: Request) -> str:
     """Return the sender of a request, for the ACL log."""
     address = request.getClientAddress()
-    return f"{getattr(address, 'host', 'unix')}:{getattr(address, 'port', 0)}"
+    return format_address(getattr(address, "host", "unix"), getattr(address, "port", 0))
 
 
 def _token(request: Request) -> str:

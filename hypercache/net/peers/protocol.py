@@ -19,7 +19,7 @@ from zope.interface import implementer
 from hypercache.errors import LinkLostError
 from hypercache.limits import BUSY_RECENT_SECONDS, PENDING_ANSWERS_MAX_COUNT, REQUESTS_MAX_COUNT, SIGNATURE_BYTES
 from hypercache.listeners import Listeners
-from hypercache.net.addresses import RelayedAddress
+from hypercache.net.addresses import RelayedAddress, format_address
 from hypercache.net.auth.certificates import common_name
 from hypercache.net.auth.gate import Access
 from hypercache.net.layers.pipeline import LayerPipeline
@@ -689,4 +689,4 @@ def _format_address(address: Any) -> str:
     host = getattr(address, "host", None)
     if host is None:
         return str(address)
-    return f"[{host}]:{address.port}" if ":" in host else f"{host}:{address.port}"
+    return format_address(host, address.port)

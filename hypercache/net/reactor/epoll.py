@@ -12,6 +12,7 @@ cost an iteration of the wrapped reactor and its system calls. Buffering, produc
 import math
 import os
 import select
+import socket
 import threading
 import time
 from collections import deque
@@ -100,6 +101,13 @@ class DirectPort(tcp.Port):
     """A listening port whose connections are `DirectServer`s."""
 
     transport = DirectServer
+
+    def createInternetSocket(self) -> socket.socket:
+        """Return the socket. On ``[::]`` it accepts IPv4 too, regardless of ``net.ipv6.bindv6only``."""
+        created: socket.socket = super().createInternetSocket()  # type: ignore[no-untyped-call]
+        if created.family == socket.AF_INET6:
+            created.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+        return created
 
     def doRead(self) -> None:
         """Accept a limited batch. A rejected client holds a descriptor until the next iteration, so some must stay free.

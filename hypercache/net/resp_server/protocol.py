@@ -10,6 +10,7 @@ from twisted.python.failure import Failure
 
 from hypercache.limits import CLOSED_CLIENT_SECONDS
 from hypercache.net._limits import LAST_REPLIES_SECONDS, READ_CHUNK_BYTES
+from hypercache.net.addresses import format_address
 from hypercache.net.reactor._socket_wait import seconds_since_data
 from hypercache.net.reactor.close import hang_up
 from hypercache.net.reactor.direct_send import event_loop_of, socket_under
@@ -721,4 +722,4 @@ def _format_address(address: Any) -> str:
     host = getattr(address, "host", None)
     if host is None:
         return f"{getattr(address, 'name', None) or 'unix'}:0"
-    return f"[{host}]:{address.port}" if ":" in host else f"{host}:{address.port}"
+    return format_address(host, address.port)

@@ -6,6 +6,7 @@ from twisted.internet.interfaces import ISSLTransport
 from twisted.internet.protocol import Factory
 from twisted.logger import Logger
 
+from hypercache.net.addresses import format_address
 from hypercache.net.log_limiter import LogLimiter
 from hypercache.net.tls.errors import looks_like_tls
 
@@ -79,4 +80,4 @@ def shown(address: Any) -> str:
     host = getattr(address, "host", None)
     if host is None:
         return str(getattr(address, "name", None) or address)
-    return f"[{host}]:{address.port}" if ":" in host else f"{host}:{address.port}"
+    return format_address(host, address.port)

@@ -12,7 +12,7 @@ from twisted.internet.error import CannotListenError
 from twisted.logger import Logger
 
 from hypercache.errors import ConfigurationError
-from hypercache.net.addresses import advertised_address, format_address, names_port
+from hypercache.net.addresses import ANYWHERE, advertised_address, format_address, names_port
 from hypercache.net.endpoints import endpoint_string, has_own_tls, make_endpoint, requested_port
 from hypercache.net.optional_port import offer_port, request_port
 from hypercache.net.tls.plaintext_port import PlainPort
@@ -202,8 +202,8 @@ class Ports:
             return ""
         cluster = f"; for clients of Redis Cluster {self.address_of(CLUSTER_CLIENTS)}" if self.port_of(CLUSTER_CLIENTS) else ""
         if hasattr(host, "port"):
-            # 0.0.0.0 includes redis-cli's default host.
-            target = ["-h", host.host] if host.host not in ("127.0.0.1", "0.0.0.0") else []  # noqa: S104 - compared, not bound
+            # A wildcard includes redis-cli's default host.
+            target = ["-h", host.host] if host.host not in ("127.0.0.1", *ANYWHERE) else []
             target += ["-p", str(host.port)]
         else:
             target = ["-s", os.fsdecode(host.name)]
