@@ -3,13 +3,14 @@
 import re
 import ssl
 from hashlib import sha256
+from ipaddress import ip_address
 from pathlib import Path
 from typing import Any, Final, NamedTuple, NoReturn
 
 from twisted.internet.endpoints import quoteStringArgument
 
 from hypercache.errors import CommandError, ConfigurationError
-from hypercache.net.addresses import format_address
+from hypercache.net.addresses import ANYWHERE, format_address, is_ip_address
 from hypercache.net.auth.users_file import UsersFile
 from hypercache.net.tls.context import CIPHERS
 from hypercache.private_files import private_opener
@@ -23,9 +24,9 @@ ACCESS_DIRECTIVES: Final = frozenset(
     )
 )
 
-_LOOPBACK: Final = ("127.0.0.1", "::1", "localhost")
-_ALL_IPV4: Final = "0.0.0.0"  # noqa: S104 - only if Redis listens there
-_ALL_IPV6: Final = ("::*", "::")
+_LOOPBACK: Final = ("127.0.0.1", "::1")
+_ALL_IPV4, _ALL_IPV6 = ANYWHERE
+_HOST_SPELLINGS: Final = {"*": _ALL_IPV4, "::*": _ALL_IPV6, "localhost": _LOOPBACK[0]}
 _PROTOCOLS: Final = frozenset(("tlsv1", "tlsv1.1", "tlsv1.2", "tlsv1.3"))
 _TLS_13_SUITES: Final = ("TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256", "TLS_AES_128_GCM_SHA256")
 _HASH_MARKS: Final = {">": "#", "<": "!"}
@@ -62,7 +63,7 @@ class Access:
         if tls_port:
             self._convert_tls()
         has_login = self._convert_users()
-        hosts = [host.removeprefix("-").lower() for host in self._value("bind", "*").split()]
+        hosts = _hosts(self._value("bind", "* -::*"))
         if (port or tls_port) and hosts:
             self._settings["resp.listen"] = format_address(self._host(hosts, has_login=has_login), tls_port or port)
             unused = [*["port"] * bool(port and tls_port), *["unixsocket"] * bool(self._value("unixsocket"))]
@@ -105,19 +106,20 @@ class Access:
     # Addresses
 
     def _host(self, hosts: list[str], *, has_login: bool) -> str:
-        """Return one address on which Redis serves clients."""
-        is_protected = self._is_on("protected-mode", "yes") and not has_login
-        outside = [host for host in hosts if host not in _LOOPBACK]
-        if is_protected or not outside:
-            return _LOOPBACK[0]
-        if not has_login and not self._requires_certificates:
+        """Return the host that covers most of the addresses on which Redis serves clients, and no others."""
+        if self._is_on("protected-mode", "yes") and not has_login:
+            local = dict(zip(ANYWHERE, _LOOPBACK, strict=True))
+            hosts = [local.get(each, each) for each in hosts if each in (*ANYWHERE, *_LOOPBACK)] or [_LOOPBACK[0]]
+        outside = [each for each in hosts if each not in _LOOPBACK]
+        if outside and not has_login and not self._requires_certificates:
             self._remarks.append("protected-mode no: an exposed port needs resp.password, or security.insecure = true")
-        if "*" in outside or _ALL_IPV4 in outside:
-            return _ALL_IPV4
-        host = next((each for each in outside if each not in _ALL_IPV6), None)
+        if _ALL_IPV4 in hosts and _ALL_IPV6 in hosts:
+            return _ALL_IPV6
+        host = _ALL_IPV4 if _ALL_IPV4 in hosts else next((each for each in outside or hosts if each != _ALL_IPV6), None)
         if host is None:
             self._refuse("bind", "a port on all IPv6 addresses would accept IPv4 too; give one address, or add *")
-        self._remarks += [f"bind {each!a}: a node has one client port" for each in outside if each != host]
+        dropped = [each for each in hosts if each != host and (host != _ALL_IPV4 or ":" in each)]
+        self._remarks += [f"bind {each!a}: a node has one client port" for each in dropped]
         return host
 
     def _unix_socket(self) -> str:
@@ -198,6 +200,12 @@ class Access:
                 raise ConfigurationError(f"{line.origin}: user: a rule is invalid: {error.line.rpartition(': ')[2]}") from None
         self._settings["resp.users_file"] = str(self._users_file.absolute())
         return users
+
+
+def _hosts(bind: str) -> list[str]:
+    """Return the hosts of a ``bind`` line, each in one spelling. The optional ones come last, because they may not exist."""
+    words = [each.removeprefix("-") for each in sorted(bind.split(), key=lambda each: each.startswith("-"))]
+    return [str(ip_address(each)) if is_ip_address(each) else _HOST_SPELLINGS.get(each.lower(), each) for each in words]
 
 
 def _rules(line: Directive) -> list[str]:

@@ -1,5 +1,6 @@
 """``hypercache config convert``."""
 
+import re
 import tomllib
 from hashlib import sha256
 from operator import attrgetter
@@ -51,7 +52,7 @@ def test_directives_become_settings_that_load(convert, encoding):
     ]
     settings = load_settings(convert("\r\n".join(lines), encoding))
     assert (settings.memory.maxmemory, settings.memory.policy, settings.resp.busy_reply_threshold) == (2 << 30, "allkeys-lru", 1.5)
-    assert (settings.resp.listen, settings.resp.password) == ("0.0.0.0:7000", '0123 "é"')
+    assert (settings.resp.listen, settings.resp.password) == ("[::]:7000", '0123 "é"')
     assert (settings.persistence.mode, settings.persistence.fsync) == ("log", "always")
     assert (settings.encoding.hash_max_listpack_entries, settings.node.data_dir) == (64, "/var/lib/redis/hypercache-data")
 
@@ -67,13 +68,37 @@ def test_numeric_password_stays_a_string(convert):
         ("bind 10.0.0.5", "127.0.0.1:6379"),
         ("bind 127.0.0.1 -::1\nrequirepass x", "127.0.0.1:6379"),
         ("bind 127.0.0.1 10.0.0.5\nrequirepass x", "10.0.0.5:6379"),
-        ("bind * -::*\nprotected-mode no", "0.0.0.0:6379"),
+        ("bind * -::*\nprotected-mode no", "[::]:6379"),
         ("port 0\nunixsocket /run/redis.sock", "unix:/run/redis.sock"),
         ("port 0\ntls-port 6380\ntls-cert-file a\ntls-key-file b", "127.0.0.1:6380"),
     ],
 )
 def test_port_is_exposed_only_if_redis_served_other_machines(convert, text, listen):
     assert load_settings(convert(text)).resp.listen == listen
+
+
+@pytest.mark.parametrize(
+    ("bind", "password", "host", "dropped"),
+    [
+        ("* -::*", "x", "[::]", []),
+        (":: 0.0.0.0 127.0.0.1", "x", "[::]", []),
+        ("-0:0:0:0:0:0:0:0 -*", "x", "[::]", []),
+        ("* 10.0.0.5", "x", "0.0.0.0", []),
+        ("* ::1 FD00::5", "x", "0.0.0.0", ["::1", "fd00::5"]),
+        ("::1", "x", "[::1]", []),
+        ("127.0.0.1 -::1", "x", "127.0.0.1", ["::1"]),
+        ("::1 fd00::5", "x", "[fd00::5]", ["::1"]),
+        ("-fd00::5 10.0.0.5", "x", "10.0.0.5", ["fd00::5"]),
+        ("fe80::5%Lan0", "x", "[fe80::5%Lan0]", []),
+        ("::*", "", "[::1]", []),
+        ("fd00::5 0::1", "", "[::1]", []),
+        ("* -::*", "", "127.0.0.1", ["::1"]),
+    ],
+)
+def test_each_address_of_bind_is_served_or_named(convert, bind, password, host, dropped):
+    text = convert(f'bind {bind}\nrequirepass "{password}"')
+    assert load_settings(text).resp.listen == f"{host}:6379"
+    assert re.findall(r"bind '(.*)': a node has one client port", text) == dropped
 
 
 @pytest.mark.parametrize(
@@ -111,6 +136,7 @@ def test_directives_without_a_counterpart_are_named_without_their_values(convert
         ("aclfile /missing/users.acl\nrequirepass hunter2", "users.acl"),
         ("protected-mode ja", "protected-mode: must be one of yes, no"),
         ("bind ::*\nrequirepass hunter2", "would accept IPv4"),
+        ("bind 127.0.0.1 ::0\nrequirepass hunter2", "would accept IPv4"),
         ("tls-port 6380", "requires tls-cert-file"),
         (f"{TLS}tls-protocols TLSv1.3,TLSv1.2", "tls-protocols: must be"),
         (f"{TLS}tls-auth-clients required", "tls-auth-clients: must be"),
@@ -155,11 +181,11 @@ def test_restrictions_carry_over(convert, text, expected):
 @pytest.mark.parametrize(
     ("text", "listen"),
     [
-        ("requirepass old\nuser default on >new ~* +@all", "0.0.0.0:6379"),
+        ("requirepass old\nuser default on >new ~* +@all", "[::]:6379"),
         ("user default on nopass +@all\nrequirepass old", "127.0.0.1:6379"),
         ("user default ON NOPASS +@all", "127.0.0.1:6379"),
         ("user default on >new nopass +@all", "127.0.0.1:6379"),
-        ("user default on nopass >new +@all", "0.0.0.0:6379"),
+        ("user default on nopass >new +@all", "[::]:6379"),
     ],
 )
 def test_rules_of_the_default_user_decide_as_in_redis(convert, tmp_path, text, listen):
