@@ -1,6 +1,7 @@
 """A simulated machine, which runs a node or a proxy. It queues the callbacks of that process while it is paused."""
 
 from functools import partial
+from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -70,6 +71,7 @@ class Machine[Process: SimulatedProcess]:
         self.node: Process | None = None  # None while it is down
         self.starts = 0  # number of starts
         self.is_asleep = False  # whether it is paused
+        self.slept_at = self.woke_at = -inf  # when its last pause began and ended
         self.is_blocked = False  # whether that is because of a slow command
         self.is_upgraded = False  # whether its process starts without ``cluster.max_feature_level``
         self.left = False  # whether its process was permanently removed from the cluster
@@ -124,7 +126,7 @@ class Machine[Process: SimulatedProcess]:
         self._crash_disk(node, durable=durable)
         self._clock.stop()
         self._waiting.clear()
-        self.is_asleep = False
+        self._end_pause()
         node.end()
         self._world.wires.drop_ends_of(self)
         self._world.link.drop_ends_of(self)
@@ -134,16 +136,21 @@ class Machine[Process: SimulatedProcess]:
 
     def sleep(self) -> None:
         """Pause the machine until `wake`."""
-        self.is_asleep = self.node is not None
+        if self.is_running:
+            self.is_asleep, self.slept_at = True, self._world.clock.seconds()
 
     def wake(self) -> None:
         """Resume, and run the deferred calls."""
         if not self.is_asleep or self.is_blocked:
             return
-        self.is_asleep = False
+        self._end_pause()
         waiting, self._waiting = self._waiting, []
         for start, call, arguments in waiting:
             self._world.clock.schedule(0.0, self._run_in_start, start, call, arguments)
+
+    def _end_pause(self) -> None:
+        if self.is_asleep:
+            self.is_asleep, self.woke_at = False, self._world.clock.seconds()
 
     def block(self, seconds: float) -> None:
         """Run the rest of the world from within a slow command. Meanwhile the node only reports to be busy, as its thread would.

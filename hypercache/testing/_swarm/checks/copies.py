@@ -169,7 +169,10 @@ class CopyWatch:
         """Destroy the copies that a node which has just died may not have synced."""
         if self._stage.scenario.fsync == "always":
             return
-        since = self._stage.now - _SYNC_SECONDS
+        since, host = self._stage.now - _SYNC_SECONDS, self._world.hosts[number]
+        if host.woke_at > since:
+            # A frozen process syncs nothing.
+            since -= host.woke_at - host.slept_at
         groups = list(self._files.get(number, ()))
         if self._in_sync_since.get(number, inf) < since:
             groups = [each for each in groups if any(since < one.ended_at for one in (*each.writes, *each.reads))]
