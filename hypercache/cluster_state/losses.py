@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
 
     from hypercache.cluster_state.commands import Command, ReportKeys
-    from hypercache.cluster_state.state import ControlState
+    from hypercache.cluster_state.state import ControlState, Member
     from hypercache.ring import View
 
 LOSSES_LEVEL: Final = 5
@@ -97,7 +97,8 @@ def track(before: ControlState, after: ControlState, command: Command, when_ms: 
         return estimated_losses.track(before, after, command)
     if after.feature_level < WAITING_SLOTS_LEVEL:
         return reported_losses.track(before, after, command, when_ms, index)
-    after, lost = elections.follow(before, replace(after, absences=_absences(before, after, index)))
+    members = _with_superseded(before, after, has_plan_ended=isinstance(command, EndPlan))
+    after, lost = elections.follow(before, replace(after, members=members, absences=_absences(before, after, index)))
     awaited = {each.holder for each in before.awaited_copies}
     since = max((each.index for each in before.absences.values() if each.node_id in awaited), default=index)
     found = [(each, since) for each in lost]
@@ -116,6 +117,18 @@ def _raised(old_level: int, state: ControlState, when_ms: int, index: int) -> Co
     if old_level < WAITING_SLOTS_LEVEL <= state.feature_level:
         state = reported_losses.ended(state, when_ms, index)
     return state
+
+
+def _with_superseded(before: ControlState, after: ControlState, *, has_plan_ended: bool) -> dict[int, Member]:
+    """Return the members with their `Member.is_superseded` after an entry. An absence ends when its member leaves the ring."""
+    members = dict(after.members)
+    for node_id, member in after.members.items():
+        absence = before.absences.get(node_id)
+        if member.is_superseded and member.is_alive and member.is_in_sync:
+            members[node_id] = replace(member, is_superseded=False)
+        elif has_plan_ended and absence is not None and absence.is_superseded:
+            members[node_id] = replace(member, is_superseded=True)
+    return members
 
 
 def _absences(before: ControlState, after: ControlState, index: int) -> dict[int, Absence]:

@@ -112,6 +112,8 @@ class Member(msgspec.Struct, frozen=True):
     # Below feature level 8, the ring version in which it was marked down, while it may still serve its unsharded stores; else 0.
     unfenced_since: int = 0
     fenced_by: tuple[int, ...] = ()  # the voters of this epoch that have confirmed since then that their promises have ended
+    # Whether a plan has ended after the storage tier had superseded its copies (`Absence`), until it is in sync again.
+    is_superseded: bool = False
 
     @property
     def may_vote(self) -> bool:

@@ -349,7 +349,7 @@ def _build_tier(env: NodeEnvironment, sharding: ShardingWiring, server: ServerCo
         reactor=env.reactor,
         file=env.queue_file(),
         make_journal=env.queue_journal,
-        gate=ReplicaGate(sharding.ring, sharding.serving, sharding.replication),
+        gate=ReplicaGate(sharding.ring, sharding.serving, sharding.replication, lambda: sharding.control_machine.state),
     )
     server.stats.sections["storage"] = tier.stats
     sharding.attach_tier(tier)

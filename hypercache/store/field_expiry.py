@@ -45,7 +45,7 @@ def current(store: Store, key: bytes, value: Any, *, modifies: bool = False, nam
     parts = type_of(value).parts
     if parts is None or parts.soonest(value) > store.expiry_ms:
         return value
-    if store.write_refusal or (store.importing and not modifies) or (store.owned is not None and not store.owned[slot_of(key)]):
+    if store.write_refusal or (store.importing and not modifies) or not store.is_primary_of(key):
         return parts.left(value, store.now_ms) or None
     if named is None or not _expires_in_steps(store, value):
         return _expire_parts(store, key, value, parts)

@@ -194,7 +194,7 @@ def drop_expired(store: Store, key: bytes) -> bool:
     """Remove an expired key, unless this node may only hide it. Returns False if it counts as live, because an importer asks."""
     if store.table.importing:
         return not store.shows_expired
-    if store.keeps_expired or (not _is_primary(store, key) and (store.table.deadline(key) or 0) > store.removal_ms):
+    if store.keeps_expired or (not store.is_primary_of(key) and (store.table.deadline(key) or 0) > store.removal_ms):
         return True
     stamp = store.table.stamp_of(key)
     store.table.delete(key)
@@ -208,12 +208,8 @@ def notify_expired(store: Store, key: bytes) -> None:
     """Report an expired key. Of all its replicas, only the primary publishes the keyspace event."""
     if store.table.invalidated is not None:
         store.table.invalidated[key] = 0
-    if store._events is not None and _is_primary(store, key):
+    if store._events is not None and store.is_primary_of(key):
         store._events.happened(store, "x", "expired", key)
-
-
-def _is_primary(store: Store, key: bytes) -> bool:
-    return store.owned is None or bool(store.owned[slot_of(key)])
 
 
 def _record_expiry(store: Store, key: bytes, stamp: int) -> None:
@@ -224,7 +220,7 @@ def _record_expiry(store: Store, key: bytes, stamp: int) -> None:
     """
     if store.dirty is None or store.alone:
         return
-    if store.replicates_expiry and _is_primary(store, key):
+    if store.replicates_expiry and store.is_primary_of(key):
         if store._histories is None:
             stamp += 1
         else:
@@ -286,7 +282,7 @@ def _is_evictable(store: Store, key: bytes) -> bool:
     deadline = store.table.deadline(key)
     if deadline is None or (store._policy.volatile_only and not deadline):
         return False
-    return _is_primary(store, key)
+    return store.is_primary_of(key)
 
 
 def _evict_s3fifo_victim(store: Store, slots: Sequence[int] | None) -> bool:

@@ -146,7 +146,7 @@ def apply_reload(store: Store, key: bytes, value: Any, deadline: int, stamp: int
             stamp = mark + 1
     if is_same_write(stamp, store.table.stamp_of(key)) or not store.is_later(key, stamp):
         return False
-    is_primary = store.owned is None or bool(store.owned[slot_of(key)])
+    is_primary = store.is_primary_of(key)
     if (invalidated := last_invalidation(store, value)) > stamp:
         store.apply_delete(key, invalidated, relay=is_primary)
         return False

@@ -767,6 +767,10 @@ class Store:
                 return (slot + 1) % SLOTS, found
         return 0, found
 
+    def is_primary_of(self, key: bytes) -> bool:
+        """Return whether this node is a key's primary, and has taken its slot over."""
+        return self.owned is None or bool(self.owned[slot_of(key)])
+
     def random_key(self, owned: Sequence[int] | None = None) -> bytes | None:
         """Return an approximately uniform random live key, or None if there is none.
 

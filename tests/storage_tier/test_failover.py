@@ -103,6 +103,63 @@ def test_a_discarded_transfer_never_reaches_the_tier(sharding: str, restarts: bo
 
 
 @pytest.mark.medium
+@pytest.mark.parametrize(("sharding", "flushes"), [("on", False), ("off", False), ("off", True)])
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_primary_that_was_taken_out_does_not_send_its_discarded_writes(sharding: str, flushes: bool, restarts: bool) -> None:
+    cluster = TierCluster(3, "raft.out_after=3")
+    cluster.set_sharding(sharding)
+    cluster.run(2.0)
+    a, b, c = ACCOUNTS
+    assert cluster.ask(1, "MSET", a, 100, b, 100, c, 100) == b"OK"
+    cluster.drain()
+    old = primary_of(cluster, a)
+    others = write_alone(cluster, old, [["FLUSHDB"]] if flushes else transfer(a, b, 30), replies=[])
+    cluster.wait(lambda: not cluster.state.in_ring(old))
+    assert last_reply(cluster, others[0], transfer(a, c, 5)) == [95, 105]
+    # If it joined at once, it would replace its copies before it sends anything.
+    assert cluster.ask(others[0], "HYPERCACHE.NODE", "DRAIN", old) == b"OK"
+    if restarts:
+        cluster.kill(old, durable=True)
+        cluster.start(old)
+    cluster.heal()
+    cluster.drain(old)
+    assert cluster.ask(others[0], "HYPERCACHE.NODE", "WEIGHT", old, 64) == b"OK"
+    recover(cluster)
+    assert b"130" not in cluster.ever_stored(b)
+    assert [cluster.stored(key) for key in ACCOUNTS] == cluster.ask(old, "MGET", *ACCOUNTS) == [b"95", b"100", b"105"]
+    assert not cluster.state.members[old].is_superseded
+
+
+@pytest.mark.medium
+def test_a_node_stays_in_the_ring_while_only_its_queue_has_a_write_on_disk() -> None:
+    cluster, old = with_confirmed(b"k", "raft.out_after=3")
+    cluster.kill(cluster.storage.number)
+    assert cluster.ask(old, "SET", "k", "new") == b"OK"
+    cluster.kill(old, durable=True)
+    cluster.run(8.0)
+    assert cluster.state.in_ring(old)
+    others = {1, 2, 3} - {old}
+    cluster.kill(*others, durable=True)
+    cluster.start(old, *others, cluster.storage.number)
+    recover(cluster)
+    assert cluster.stored(b"k") == b"new"
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("dead", [(0, 1), (1, 2)])
+def test_two_dead_holders_of_a_slot_are_replaced(dead: tuple[int, int]) -> None:
+    cluster = TierCluster(5, "raft.out_after=3")
+    holders = cluster.node(1).sharding.ring.view.of("default").holders(slot_of(b"k"), 3)
+    survivor = holders[3 - sum(dead)]
+    assert cluster.ask(survivor, "SET", "k", "old") == b"OK"
+    cluster.kill(*(holders[each] for each in dead))
+    cluster.send(survivor, "SET", "k", "unknown")
+    cluster.wait(lambda: len(cluster.state.ring) == 3, 30.0)
+    cluster.run(2.0)
+    assert cluster.ask(survivor, "SET", "k", "new") == b"OK"
+
+
+@pytest.mark.medium
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize("is_replicated", [False, True])
 @both_levels

@@ -17,6 +17,7 @@ from hypercache.cluster_state.commands import ReportCopies, ReportStored
 from hypercache.cluster_state.old_logs.reported_losses import failed_over
 from hypercache.cluster_state.state import Claim, Loss, LossKind, Rank
 from hypercache.listeners import Listeners
+from hypercache.releases import WAITING_SLOTS_LEVEL
 from hypercache.replication.sync.standings import NOTHING_LOST
 from hypercache.slots import ALL_SLOTS, slots_in, to_bitmap, without
 
@@ -65,7 +66,12 @@ class Candidacy:
 
     def awaited_holders(self) -> set[int]:
         """Return the members that must keep their slots. A plan may give those of a cache to others, which then start empty."""
-        return elections.awaited_holders(self._state(), lambda name: self._cache(name) is not None)
+        state = self._state()
+        awaited = elections.awaited_holders(state, lambda name: self._cache(name) is not None)
+        if state.feature_level >= WAITING_SLOTS_LEVEL and self._stores_with_tier():
+            # Their queues may have the only durable copy of a write.
+            awaited |= {node_id for node_id, each in state.absences.items() if not each.is_superseded}
+        return awaited
 
     def report(self) -> ReportCopies | None:
         """Return the report that an election waits for, or else that of the caches which this node has emptied."""
@@ -89,7 +95,7 @@ class Candidacy:
         state, view = self._state(), self._ring.view
         if not (elections.is_stored_report_due(state, view.own_id) and self._replication.catch_up.is_current):
             return None
-        stores = [store for store in self._keyspace.stores.values() if store.backing is not None and store.log is None]
+        stores = self._stores_with_tier()
         if not stores or view.version != state.ring_version or self._replication.slots.pending:
             return None
         for store in stores:
@@ -138,6 +144,9 @@ class Candidacy:
                     yield name, replace(rank, position=NOTHING_LOST), some
                 else:
                     yield name, rank, some
+
+    def _stores_with_tier(self) -> list[Store]:
+        return [store for store in self._keyspace.stores.values() if store.backing is not None and store.log is None]
 
     def _has_storage_tier(self, name: str) -> bool:
         store = self._keyspace.stores.get(name)

@@ -30,7 +30,7 @@ class DataPlane:
         return False
 
     def awaited_holders(self) -> Collection[int]:
-        """Return the members that must keep their slots while they are down, because slots wait for them."""
+        """Return the members that must keep their slots while they are down, because only they may have some writes."""
         return ()
 
     def copies_report(self) -> ReportCopies | None:

@@ -21,7 +21,6 @@ from twisted.logger import Logger, LogLevel
 from hypercache.net.outage_log import Outage
 from hypercache.resp.placement import key_positions
 from hypercache.resp.table import Command, Needs
-from hypercache.slots import slot_of
 from hypercache.storage_tier._limits import (
     LOADING_ERROR_MAX_BYTES,
     LOADING_KNOWN_MAX_COUNT,
@@ -410,7 +409,7 @@ def _problem_of(loaded: Loaded, now_ms: int) -> str:
 def _may_store(load: _Load) -> bool:
     """Return whether this node may write the key. If its slot has moved, the waiting commands go to the new primary."""
     store = load.store
-    return not store.write_refusal and (store.owned is None or bool(store.owned[slot_of(load.key)]))
+    return not store.write_refusal and store.is_primary_of(load.key)
 
 
 def _is_overwritten(load: _Load) -> bool:

@@ -79,6 +79,17 @@ class Release:
                 stale.append(name)
         return stale
 
+    def find_former(self) -> list[Name]:
+        """Return the held changes in the slots that this node no longer holds. Call it when they are discarded."""
+        former = []
+        for name in self.held:
+            slots, (_, key, is_floor) = self._gate.slots_held(name[0]), name
+            is_held = slots if is_floor else slots >> slot_of(key) & 1
+            if not is_held and self._discardable_in(name) is not None:
+                former.append(name)
+        self._returns += bool(former)
+        return former
+
     def find_dropped(self, store: str, keys: Iterable[bytes] | None) -> list[Name]:
         """Return the held changes of some keys, or for None of a whole store. Call it when they are discarded."""
         names = [name for name in self.held if name[0] == store] if keys is None else [(store, key, False) for key in keys]
@@ -129,7 +140,7 @@ class Release:
     def _park(self, queued: QueuedChange) -> bool:
         """Return whether a change must wait until this node is in sync. If so, set it aside, so that the others can pass it."""
         store = self._discardable_in(queued.name) if queued.number > self.released else None
-        if store is None or (queued.number not in self._index.parked and is_served(store, queued.record.key)):
+        if store is None or (queued.number not in self._index.parked and store.is_primary_of(queued.record.key)):
             return False
         self._index.park(queued)
         return True
@@ -137,8 +148,3 @@ class Release:
     def _discardable_in(self, name: Name) -> Store | None:
         """Return the store of a change, or None if a takeover would not discard it."""
         return None if name in self._copied else self._keyspace.by_name(name[0])
-
-
-def is_served(store: Store, key: bytes) -> bool:
-    """Return whether this node is a key's primary, and has taken its slot over. Only then do its commits cover the key."""
-    return store.owned is None or bool(store.owned[slot_of(key)])

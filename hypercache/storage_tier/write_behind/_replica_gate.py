@@ -10,6 +10,7 @@ from hypercache.serving import Request, StoreKind
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from hypercache.cluster_state.state import ControlState
     from hypercache.replication.ring_view import RingView
     from hypercache.replication.service import Replication
     from hypercache.ring import View
@@ -30,17 +31,21 @@ class ReplicaGate:
     Attributes:
         changed: called after `standing` has changed.
         returned: called before that if this node has caught up after a failure or a restart.
+        superseded: called if this node may have lost slots while it was absent, and the tier has their committed writes.
     """
 
-    def __init__(self, ring: RingView, serving: Serving, replication: Replication) -> None:
+    def __init__(self, ring: RingView, serving: Serving, replication: Replication, state: Callable[[], ControlState]) -> None:
         self.changed: Listeners[[]] = Listeners()
         self.returned: Listeners[[]] = Listeners()
+        self.superseded: Listeners[[]] = Listeners()
         self._ring = ring
+        self._state = state
         self._serving = serving
         self._replication = replication
         self._has_failed = not ring.is_in_sync  # whether its queue may have changes that the primaries lack
         self.standing = self._current_standing()
         ring.changing.subscribe(self._ring_changed)
+        ring.changed.subscribe(self._follow_superseded)
         serving.changed.subscribe(lambda _: self._update())
         replication.gave_up.subscribe(self._on_gave_up)
 
@@ -55,6 +60,10 @@ class ReplicaGate:
         ):
             self._return()
             self._update()
+
+    def slots_held(self, store: str) -> int:
+        """Return the slots of a store of which this node is a holder."""
+        return self._ring.view.of(store).has(self._replication.replicator.count_of(store))
 
     def after_commit(self, done: Callable[[bool], None]) -> None:
         """Call ``done`` with True once the changes so far are committed, and with False if they are given up."""
@@ -72,6 +81,11 @@ class ReplicaGate:
         elif self._has_failed:
             self._return()
         self._update()
+
+    def _follow_superseded(self, old: View, new: View) -> None:
+        member = self._state().members.get(new.own_id)
+        if member is not None and member.is_superseded and self._replication.is_current():
+            self.superseded()
 
     def _on_gave_up(self) -> None:
         self._has_failed = True

@@ -33,7 +33,6 @@ from hypercache.slots import SLOTS, slot_of, slots_in, without
 from hypercache.storage_tier._limits import STORAGE_SCANS_COUNT, STORAGE_WARM_UP_COUNT
 from hypercache.storage_tier.records import HEAD_BYTES, StoredRecord
 from hypercache.storage_tier.write_behind._limits import STORAGE_COMPARED_COUNT, STORAGE_COMPARED_SLOTS_COUNT, STORAGE_FILLING_SHARE
-from hypercache.storage_tier.write_behind._release import is_served
 from hypercache.storage_tier.write_behind.eviction_guard import StoreBacking
 from hypercache.store._frozen_record import value_or_frozen
 from hypercache.store.replica import is_same_write
@@ -288,7 +287,7 @@ class Backfill:
             records = {
                 key: local
                 for key in chunk
-                if is_served(store, key)
+                if store.is_primary_of(key)
                 and not self._queue.is_pending(store.name, key)
                 and (local := _record_of(store, key)) is not None
                 and not is_same_write(theirs[key], local.stamp)

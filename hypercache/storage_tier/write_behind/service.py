@@ -31,7 +31,7 @@ from hypercache.persistence._disk_watch import DiskWatch
 from hypercache.persistence.io_worker import JournalThread
 from hypercache.storage_tier._limits import STORAGE_BATCH_MAX_BYTES
 from hypercache.storage_tier.records import StoredRecord
-from hypercache.storage_tier.write_behind._release import Release, is_served
+from hypercache.storage_tier.write_behind._release import Release
 from hypercache.storage_tier.write_behind._replica_gate import ReplicaGate, Standing
 from hypercache.storage_tier.write_behind.blocked_writes import BlockedWrites
 from hypercache.storage_tier.write_behind.delta_merge import merge_deltas
@@ -162,7 +162,8 @@ class WriteBehind(Sink):
         self._changes.add(self, received=False)
         if self._gate is not None and self._release is not None:
             self._release.add(queue)
-            self._gate.returned.subscribe(self._discard_stale)
+            self._gate.returned.subscribe(partial(self._discard_found, self._release.find_stale))
+            self._gate.superseded.subscribe(partial(self._discard_found, self._release.find_former))
             # A command or an entry of the Raft log may be in progress.
             self._gate.changed.subscribe(lambda: self._clock.callLater(0, self._follow_gate))
 
@@ -543,11 +544,10 @@ class WriteBehind(Sink):
                 self._buffered.setdefault(queued.name, queued)
         self._commit()
 
-    def _discard_stale(self) -> None:
-        """Remove the changes that were discarded or overwritten while this node was not in sync."""
-        assert self._release is not None
+    def _discard_found(self, find: Callable[[], list[Name]]) -> None:
+        """Remove changes that were discarded or overwritten while this node was not in sync."""
         self._changes.drain()
-        for name in self._release.find_stale():
+        for name in find():
             # A buffered change is the later version, and may build on the entry.
             if name not in self._buffered and name not in self._deltas:
                 self._discard(name)
@@ -599,7 +599,7 @@ class WriteBehind(Sink):
         store = self._keyspace.by_name(name[0])
         record = None
         # A key that is still in the journal was written by a script that has not ended.
-        if store is not None and is_served(store, name[1]) and name[1] not in (store.dirty or ()):
+        if store is not None and store.is_primary_of(name[1]) and name[1] not in (store.dirty or ()):
             record = store.record(name[1])
         if store is not None and record is not None and record.stamp >= lagging:
             self._buffer(self._large_values.full_change(store, name[1], record))
