@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from hypercache.changes.outbox import Change
 from hypercache.changes.record_codec import SETS, set_message
-from hypercache.changes.stamps import ttl_of
+from hypercache.changes.stamps import ORIGIN_MASK, ttl_of
 from hypercache.limits import DELTA_VALUE_MIN_BYTES, TRANSFER_PART_BYTES
 from hypercache.values._decoded_ahead import is_slow_to_decode
 from hypercache.wire import Extension, More, Operation
@@ -323,10 +323,13 @@ def deletion_of(store: SourceStore, key: bytes, change: Change, *, extended: boo
 
     The stamp is the tombstone's or, without one, the change's: a record may be evicted without a tombstone before it is replicated,
     and the peer must not keep its older value. The stamp is 0 if a later flush already covers the key.
+    With a storage tier, the change's stamp gets the highest origin, which says that it is not the stamp of an eviction.
     """
     stamp = store.tombstone(key)
     if stamp:
         return stamp, store.is_evicted(key)
     if not change.follows and (change.floor == store.floor or not extended):
         stamp = change.stamp
-    return stamp, store.backing is not None
+    if stamp and store.backing is not None:
+        return stamp | ORIGIN_MASK, True
+    return stamp, False

@@ -335,10 +335,13 @@ def bury(store: Store, key: bytes, stamp: int, *, evicted: bool = False) -> None
     if store._missing is not None:
         # Replication sends only the deletion of a key that was created and deleted on another node.
         store._missing.discard(key)
-    if evicted:
-        store._tombstones.bury(slot_of(key), key, stamp, evicted=True)
-    else:
+    if not evicted:
         note_removal(store, key, stamp, had_deadline=had_deadline)
+    elif stamp & ORIGIN_MASK == ORIGIN_MASK:
+        # The primary has forgotten the record's stamp. A later one would hide the record in the storage tier.
+        store._tombstones.discard(slot_of(key), key)
+    else:
+        store._tombstones.bury(slot_of(key), key, stamp, evicted=True)
 
 
 def note_removal(store: Store, key: bytes, stamp: int, *, had_deadline: bool) -> None:

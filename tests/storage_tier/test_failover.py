@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 
+from hypercache.changes.journal import drain_journal
 from hypercache.cluster_state.commands import MemberLevel
 from hypercache.slots import slot_of
 from hypercache.storage_tier.read_through import UNREADABLE
@@ -355,6 +356,21 @@ def test_a_returning_node_drops_the_keys_that_the_primary_has_evicted() -> None:
     cluster.wait(lambda: not stores[old].contains(key), step=0.001)
     recover(cluster)
     assert cluster.ask(old, "GET", key) == b"old"
+
+
+@pytest.mark.medium
+def test_an_eviction_whose_stamp_is_forgotten_does_not_hide_the_key_at_a_successor() -> None:
+    cluster, primary = with_confirmed(b"k")
+    store = cluster.node(primary).keyspace.stores["default"]
+    # As after an eviction whose marker was dropped while its change was queued.
+    store.table.delete(b"k")
+    store.dirty[b"k"] = 0
+    cluster.node(primary).sharding.replication.replicator.changed(store, *drain_journal(store))
+    others = sorted({1, 2, 3} - {primary})
+    cluster.wait(lambda: not any(cluster.node(each).keyspace.stores["default"].contains(b"k") for each in others))
+    cluster.kill(primary)
+    wait_until_down(cluster, primary)
+    assert cluster.ask(others[0], "GET", "k") == b"old"
 
 
 @pytest.mark.medium
