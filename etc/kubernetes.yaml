@@ -4,19 +4,29 @@
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: hypercache
+  name: "hypercache"
+  labels:
+    app.kubernetes.io/component: node
+    app.kubernetes.io/instance: hypercache
+    app.kubernetes.io/name: hypercache
+    hypercache/cluster: hypercache
 spec:
   maxUnavailable: 1
   selector:
-    matchLabels: {app.kubernetes.io/name: "hypercache"}
+    matchLabels: {"app.kubernetes.io/name":"hypercache"}
 ---
 # Clients connect here. Any ready node serves any key.
 apiVersion: v1
 kind: Service
 metadata:
-  name: hypercache
+  name: "hypercache"
+  labels:
+    app.kubernetes.io/component: node
+    app.kubernetes.io/instance: hypercache
+    app.kubernetes.io/name: hypercache
+    hypercache/cluster: hypercache
 spec:
-  selector: {app.kubernetes.io/name: "hypercache"}
+  selector: {"app.kubernetes.io/name":"hypercache"}
   ports:
     - {name: resp, port: 6379}
     - {name: resp-cluster, port: 9379}
@@ -25,12 +35,16 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  name: hypercache-nodes
-  labels: {app.kubernetes.io/name: "hypercache"}
+  name: "hypercache-nodes"
+  labels:
+    app.kubernetes.io/component: node
+    app.kubernetes.io/instance: hypercache
+    app.kubernetes.io/name: hypercache
+    hypercache/cluster: hypercache
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
-  selector: {app.kubernetes.io/name: "hypercache"}
+  selector: {"app.kubernetes.io/name":"hypercache"}
   ports:
     - {name: resp, port: 6379}
     - {name: resp-cluster, port: 9379}
@@ -40,18 +54,26 @@ spec:
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: hypercache
+  name: "hypercache"
+  labels:
+    app.kubernetes.io/component: node
+    app.kubernetes.io/instance: hypercache
+    app.kubernetes.io/name: hypercache
+    hypercache/cluster: hypercache
 spec:
   replicas: 3
   serviceName: hypercache-nodes
   # No node is ready before a majority runs.
   podManagementPolicy: Parallel
   selector:
-    matchLabels: {app.kubernetes.io/name: "hypercache"}
+    matchLabels: {"app.kubernetes.io/name":"hypercache"}
   template:
     metadata:
       labels:
+        app.kubernetes.io/component: node
+        app.kubernetes.io/instance: hypercache
         app.kubernetes.io/name: hypercache
+        hypercache/cluster: hypercache
       annotations:
         prometheus.io/port: "8379"
         prometheus.io/scrape: "true"
@@ -72,7 +94,7 @@ spec:
           # Otherwise a tainted host, such as the control plane, counts as empty and keeps further pods pending.
           nodeTaintsPolicy: Honor
           labelSelector:
-            matchLabels: {app.kubernetes.io/name: "hypercache"}
+            matchLabels: {"app.kubernetes.io/name":"hypercache"}
       containers:
         - name: node
           image: "hypercache:0.8.0"
@@ -89,9 +111,9 @@ spec:
             - --set=node.replace_former_self=true
             - --advertise=$(POD).hypercache-nodes.$(NAMESPACE).svc
             - --join=hypercache-nodes.$(NAMESPACE).svc:7379
-            - --listen=0.0.0.0:7379
-            - --resp=0.0.0.0:6379
-            - --admin=0.0.0.0:8379
+            - --set=cluster.listen=[::]:7379
+            - --set=resp.listen=[::]:6379
+            - --set=admin.listen=[::]:8379
             - --set=admin.hosts=hypercache-nodes,hypercache-nodes.$(NAMESPACE),hypercache-nodes.$(NAMESPACE).svc,hypercache-nodes.$(NAMESPACE).svc.cluster.local,$(POD).hypercache-nodes,$(POD).hypercache-nodes.$(NAMESPACE),$(POD).hypercache-nodes.$(NAMESPACE).svc,$(POD).hypercache-nodes.$(NAMESPACE).svc.cluster.local
             - --set=resp.advertise=$(POD).hypercache-nodes.$(NAMESPACE).svc
             - --set=cluster.bootstrap_expect=3

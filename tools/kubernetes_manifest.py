@@ -27,8 +27,10 @@ def generated(helm: str) -> str:
     """Return the text of the manifest. No cluster is contacted."""
     command = [helm, "template", "hypercache", str(CHART), f"--kubeconfig={os.devnull}"]
     text = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout
-    # Releases of Helm differ in their empty lines.
-    return _HEADER + re.sub(r"^(# Source: .*)?\n", "", text, flags=re.MULTILINE)
+    # Releases of Helm differ in their empty lines. Helm does not manage these objects, and the user chooses the image's version.
+    return _HEADER + re.sub(
+        r"^(# Source: .*| *(helm.sh/chart|app.kubernetes.io/(managed-by|version)): .*)?\n", "", text, flags=re.MULTILINE
+    )
 
 
 if __name__ == "__main__":

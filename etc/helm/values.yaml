@@ -13,6 +13,14 @@
 # Top-level names that start with x-, . or _ can hold YAML anchors.
 # As a subchart, the chart accepts `enabled` for the dependency's `condition`. It does not use `global`.
 
+# Replaces the chart's name or alias in FULLNAME and in the label app.kubernetes.io/name. It cannot change later.
+nameOverride: ""
+# FULLNAME, the name of the service and the StatefulSet, and the prefix of all other names. The volumes depend on it.
+# Empty: RELEASE, or RELEASE-NAME for a subchart or with nameOverride.
+fullnameOverride: ""
+# The chart refuses to start an empty cluster in a release that has another, unless this is the new cluster's FULLNAME.
+newCluster: ""
+
 # One name, or a map with registry, repository, tag and digest. Quote a tag that is a number. The default is hypercache:0.8.0
 image:
 # Empty: the default of Kubernetes.
@@ -24,13 +32,20 @@ replicas: 3
 # The number of nodes that form a new cluster: more than half of the initial replicas. Leave it as it is when you scale.
 bootstrapExpect: 3
 
-# The secret with the entries `password` (for clients) and `keys` (from hypercache keygen). Empty: the name of the release.
+# The secret with the entries `password` (for clients) and `keys` (from hypercache keygen). Empty: FULLNAME.
 existingSecret: ""
 
 tls:
   # A secret with tls.crt, tls.key and ca.crt, as cert-manager writes it. Enables TLS on the client port and the cluster port.
   # The admin port stays plain, so give Prometheus a user without permissions.
   existingSecret: ""
+
+# For all services. Pods listen on IPv4 and IPv6. Empty: the primary family of the Kubernetes cluster.
+service:
+  # SingleStack, PreferDualStack or RequireDualStack.
+  ipFamilyPolicy: ""
+  # IPv4, IPv6 or both. The first cannot change later.
+  ipFamilies: []
 
 # Any settings of etc/node.toml. Quote large numbers.
 settings:
@@ -49,7 +64,7 @@ storage:
   # Empty: the default storage class.
   className: ""
 
-# Proxies in front of the nodes, at the service RELEASE-proxy. They require Kubernetes 1.28.
+# Proxies in front of the nodes, at the service FULLNAME-proxy. They require Kubernetes 1.28.
 proxy:
   # After you lower it, remove the former pods with hypercache node remove.
   replicas: 0
@@ -62,7 +77,7 @@ proxy:
     requests: {cpu: "2", memory: 1Gi}
     limits: {memory: 1Gi}
 
-# The port for a standby cluster or its source, at the service RELEASE-remote (docs/guide/standby.md). Both clusters need it.
+# The port for a standby cluster or its source, at the service FULLNAME-remote (docs/guide/standby.md). Both clusters need it.
 remote:
   enabled: false
   # The secret with the entry `keys` (from hypercache keygen). It is the same in both clusters, and not the key of the nodes.
@@ -127,10 +142,10 @@ networkPolicy:
   # The peers that may use the remote port, such as an ipBlock with the other cluster's addresses.
   remote: []
 
-# Requires the Prometheus operator. The job has the release's name, and the alert rules expect hypercache.
+# Requires the Prometheus operator. The job's name is FULLNAME, and the alert rules expect hypercache.
 serviceMonitor:
   enabled: false
-  # The secret with the entries `username` and `password` of the ACL user that Prometheus logs in as. Empty: RELEASE-metrics.
+  # The secret with the entries `username` and `password` of the ACL user that Prometheus logs in as. Empty: FULLNAME-metrics.
   existingSecret: ""
   interval: 30s
   labels: {}

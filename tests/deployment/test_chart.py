@@ -1,6 +1,5 @@
 """The Helm chart, checked by Helm and by a real Kubernetes API server. Here pods are local processes; see tests/pods."""
 
-import contextlib
 import json
 import os
 import subprocess
@@ -11,7 +10,7 @@ import pytest
 import redis
 import yaml
 
-from tests.conftest import free_port, program, wait_until
+from tests.conftest import program, wait_until
 from tests.deployment.test_manifests import HOSTS, containers, localized, passes, pod_commands
 from tests.deployment.test_monitoring import get
 from tools.kubernetes_manifest import CHART, MANIFEST, find, generated
@@ -79,35 +78,6 @@ def make_certificate(folder, hosts):
     command += ["-addext", "subjectAltName=" + ",".join(f"IP:{host}" for host in hosts), "-keyout", "tls.key", "-out", "tls.crt"]
     subprocess.run(command, cwd=folder, check=True, capture_output=True)
     (folder / "ca.crt").write_bytes((folder / "tls.crt").read_bytes())
-
-
-@pytest.fixture
-def kubeconfig(tmp_path):
-    """Run etcd and kube-apiserver on localhost, and return a kubeconfig for them."""
-    store, peers, port = f"http://127.0.0.1:{free_port()}", f"http://127.0.0.1:{free_port()}", free_port()
-    make_certificate(tmp_path, ["127.0.0.1"])
-    token = os.urandom(16).hex()
-    (tmp_path / "tokens").write_text(f"{token},admin,1,system:masters\n")
-    etcd = [tool("etcd"), "--data-dir=etcd", f"--listen-client-urls={store}", f"--advertise-client-urls={store}"]
-    etcd += [f"--listen-peer-urls={peers}", f"--initial-advertise-peer-urls={peers}", f"--initial-cluster=default={peers}"]
-    server = [tool("kube-apiserver"), f"--etcd-servers={store}", "--bind-address=127.0.0.1", f"--secure-port={port}"]
-    server += ["--advertise-address=127.0.0.1", "--endpoint-reconciler-type=none", "--service-cluster-ip-range=10.0.0.0/24"]
-    server += ["--tls-cert-file=tls.crt", "--tls-private-key-file=tls.key", "--token-auth-file=tokens", "--authorization-mode=RBAC"]
-    server += ["--service-account-issuer=test", "--service-account-key-file=tls.key", "--service-account-signing-key-file=tls.key"]
-    config = {
-        "current-context": "test",
-        "contexts": [{"name": "test", "context": {"cluster": "test", "user": "admin"}}],
-        "clusters": [{"name": "test", "cluster": {"server": f"https://127.0.0.1:{port}", "certificate-authority": "ca.crt"}}],
-        "users": [{"name": "admin", "user": {"token": token}}],
-    }
-    file = tmp_path / "kubeconfig"
-    file.touch(0o600)
-    file.write_text(json.dumps(config))
-    with contextlib.ExitStack() as stack:
-        for command in (etcd, server):
-            stack.callback(stack.enter_context(subprocess.Popen(command, cwd=tmp_path)).kill)
-        wait_until(lambda: run("kubectl", "get", "--raw=/readyz", kubeconfig=file).returncode == 0, 180, "the API server's start")
-        yield file
 
 
 def test_the_manifest_is_generated_from_the_chart():
@@ -250,6 +220,18 @@ def test_an_api_server_accepts_the_manifest_and_the_chart(kubeconfig):
     output("helm", "upgrade", "cache", CHART, *ALL_OPTIONS, PROXIES, kubeconfig=kubeconfig)
     kubectl("apply", "-f", "-", given=output("helm", "template", "single", CHART, *ALL_OPTIONS, PROXIES, "--set=proxy.workers=0"))
     assert json.loads(kubectl("get", "statefulset", "cache-proxy", "-o", "json"))["spec"]["replicas"] == 2
+
+
+def test_all_services_can_become_dual_stack_or_use_ipv6(kubeconfig):
+    def families(release, *values):
+        options = [PROXIES, "--set=remote.enabled=true,remote.existingSecret=shared", *(f"--set=service.{each}" for each in values)]
+        output("helm", "upgrade", "--install", release, CHART, *options, kubeconfig=kubeconfig)
+        found = output("kubectl", "get", "services", f"-lapp.kubernetes.io/instance={release}", "-ojson", kubeconfig=kubeconfig)
+        return [each["spec"]["ipFamilies"] for each in json.loads(found)["items"]]
+
+    assert families("cache") == [["IPv4"]] * 5
+    assert families("cache", "ipFamilyPolicy=PreferDualStack") == [["IPv4", "IPv6"]] * 5
+    assert families("other", "ipFamilies={IPv6}") == [["IPv6"]] * 5
 
 
 def test_pods_with_tls_form_a_cluster_and_the_cron_job_backs_it_up(tmp_path):

@@ -1,10 +1,12 @@
 """The values that the chart applies to its pods, and the ports of those pods."""
 
 import json
+from operator import attrgetter
 
 import pytest
 import yaml
 
+from hypercache.tap import Options
 from tests.deployment.test_chart import ALL_OPTIONS, PROXIES, REMOTE
 from tests.deployment.test_chart_values import objects, render
 
@@ -43,7 +45,7 @@ def test_values_of_the_top_level_reach_each_kind_of_pod():
         "containerSecurityContext": {"readOnlyRootFilesystem": False},
     }
     for name, pod in templates(values | SPEC_VALUES).items():
-        assert pod["metadata"]["labels"] == {"app.kubernetes.io/name": name, "tier": "cache"}
+        assert pod["metadata"]["labels"].items() >= {"app.kubernetes.io/name": name, "tier": "cache"}.items()
         assert pod["metadata"]["annotations"].items() >= {"team": "shop", "inject": "false", "size": "10000000"}.items()
         assert ("prometheus.io/scrape" in pod["metadata"]["annotations"]) == (name != BACKUP)
         assert {field: pod["spec"][field] for field in SPEC_VALUES} == SPEC_VALUES
@@ -90,6 +92,7 @@ def test_the_delay_before_a_stop_extends_the_grace_period(values, node, proxy):
         ("proxy: {replicas: 1, terminationGracePeriodSeconds: 0}", "must exceed preStopSeconds"),
         ("preStopSeconds: 5s", "preStopSeconds"),
         ("podLabels: {app.kubernetes.io/name: a}", "podLabels cannot change"),
+        ("{nameOverride: a, podLabels: {app.kubernetes.io/instance: a}}", "podLabels cannot change app.kubernetes.io/instance"),
         ("podSecurityContext: {readOnlyRootFilesystem: true}", "readOnlyRootFilesystem"),
         ("{securityContext: {runAsUser: 1}, containerSecurityContext: {runAsUser: 2}}", "remove one of them"),
         ("backup: {affinity: {podAntiaffinity: {}}}", "podAntiaffinity"),
@@ -114,7 +117,9 @@ def test_the_network_policies_admit_each_port_of_a_container_or_service():
         pod = templates_in(found)[name]
         declared = {each["name"]: each["containerPort"] for each in pod["spec"]["containers"][0]["ports"]}
         services = [each["spec"] for each in found if each["kind"] == "Service"]
-        served = [port for each in services if each["selector"] == pod["metadata"]["labels"] for port in each["ports"]]
+        served = [
+            port for each in services if each["selector"].items() <= pod["metadata"]["labels"].items() for port in each["ports"]
+        ]
         assert {declared.get(each.get("targetPort"), each["port"]) for each in served} == set(declared.values())
         assert set(declared.values()) <= admitted_ports(found, name)
 
@@ -127,6 +132,40 @@ def test_clients_are_admitted_to_the_port_for_redis_cluster(listen, ports):
     found = objects(yaml.dump({"settings": {"resp_cluster": {"listen": listen}}, "networkPolicy": {"enabled": True}}), PROXIES)
     assert admitted_ports(found, NODES, {"podSelector": {}}) == {6379, *ports}
     assert admitted_ports(found, PROXY, {"podSelector": {}}) == {6379}
+
+
+def effective_settings(values, *options):
+    """Return the settings that the arguments give a node and a proxy."""
+    found = []
+    for name in (NODES, PROXY):
+        arguments = templates_in(objects(json.dumps(values), PROXIES, *options))[name]["spec"]["containers"][0]["args"]
+        parsed = Options()
+        parsed.parseOptions([each.replace("$(INDEX)", "0") for each in arguments if "_file=" not in each])
+        found.append(parsed.subOptions["settings"].settings)
+    return found
+
+
+def test_each_port_listens_on_ipv4_and_ipv6():
+    node, proxy = effective_settings({}, *REMOTE)
+    for each in (node, proxy):
+        assert (each.resp.listen, each.cluster.listen, each.admin.listen) == ("[::]:6379", "[::]:7379", "[::]:8379")
+    assert node.remote.listen == "[::]:10379"
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("resp.listen", "[::]:6379"),
+        ("resp.listen", "0.0.0.0:6379"),
+        ("cluster.listen", "0.0.0.0:7379"),
+        ("admin.listen", "*:8379"),
+        ("resp.advertise", "[fd00::5]:6379"),
+        ("remote_tls.ca", "/data/ca.crt"),
+        ("cluster.bootstrap_expect", 2),
+    ],
+)
+def test_a_setting_replaces_the_argument_of_the_chart(name, value):
+    assert [attrgetter(name)(each) for each in effective_settings({"settings": {name: value}}, *REMOTE)] == [value] * 2
 
 
 def test_no_pod_is_insecure_and_prometheus_logs_in():

@@ -28,7 +28,7 @@ def objects(values, *options, chart=CHART):
 
 
 def node_of(found):
-    (nodes,) = (each for each in found if (each["kind"], each["metadata"]["name"]) == ("StatefulSet", "cache"))
+    (nodes,) = (each for each in found if each["kind"] == "StatefulSet")
     return nodes["spec"]["template"]["spec"]["containers"][0]
 
 
@@ -106,7 +106,15 @@ def test_the_schema_refuses_unknown_names_in_each_section_and_has_each_default()
         ("settings: {node.zone: no}", "put quotes"),
         ("settings: {node.id: 18446744073709551615}", "would be rounded"),
         ("settings: {persistence.snapshot_after: [60]}", "list of strings"),
-        ("settings: {resp.listen: 6380}", "set by the chart"),
+        ("settings: {resp.listen: '[::]:6380'}", "resp.listen must be [::]:6379 or 0.0.0.0:6379"),
+        ("settings: {resp.listen: 6379}", "resp.listen must be [::]:6379"),
+        ("settings: {admin.listen: '127.0.0.1:8379'}", "admin.listen must be [::]:8379"),
+        ("proxy: {replicas: 1, settings: {cluster.listen: '[::1]:7379'}}", "cluster.listen must be [::]:7379"),
+        ("settings: {node.name: a}", "set by the chart"),
+        ("proxy: {replicas: 1, settings: {proxy.workers: 0}}", "use the value proxy.workers"),
+        ("{remote: {enabled: true, existingSecret: a}, settings: {remote.listen: 'off'}}", "use the value remote"),
+        ("fullnameOverride: My Cache", "fullnameOverride"),
+        ("service: {ipFamilies: [ipv6]}", "ipFamilies"),
         ("settings: {resp.password: sesame}", "conflicts with"),
         ("settings: {remote.listen: 10379}", "use the value remote"),
         ("remote: {enabled: true}", "requires remote.existingSecret"),

@@ -30,7 +30,7 @@ TWISTD = Path(sys.executable).with_name("twistd")
 NETWORK = f"127.{os.getpid() // 256 % 254 + 1}.{os.getpid() % 256}"
 """Differs between processes, because the ports are fixed."""
 HOSTS = [f"{NETWORK}.{number}" for number in (1, 2, 3)]
-"""Each container gets a loopback address of its own in place of its host name and of 0.0.0.0."""
+"""Each container gets a loopback address of its own in place of its host name and of the wildcard addresses."""
 
 
 def test_all_files_are_installed_with_the_package():
@@ -57,7 +57,7 @@ def test_systemd_unit_starts_its_role_in_its_state_directory(unit, role):
 
 def localized(text, tmp_path, host=HOSTS[0]):
     """Return a container's argument with local paths and addresses."""
-    return re.sub("/run/secrets(/hypercache|/tls)?", str(tmp_path / "secrets"), text.replace("0.0.0.0", host))
+    return re.sub("/run/secrets(/hypercache|/tls)?", str(tmp_path / "secrets"), text.replace("0.0.0.0", host).replace("[::]", host))
 
 
 @contextlib.contextmanager

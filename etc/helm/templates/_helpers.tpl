@@ -1,14 +1,21 @@
-{{/* The label that selects the nodes of this release. Kubernetes does not allow a StatefulSet's selector to change. */}}
-{{- define "hypercache.selector" -}}
-{app.kubernetes.io/name: {{ quote .Release.Name }}}
-{{- end }}
-
-{{- define "hypercache.proxySelector" -}}
-{app.kubernetes.io/name: {{ printf "%s-proxy" .Release.Name | quote }}}
-{{- end }}
-
 {{- define "hypercache.secret" -}}
-{{ .Values.existingSecret | default .Release.Name | quote }}
+{{ .Values.existingSecret | default .Names.full | quote }}
+{{- end }}
+
+{{/* The arguments for the ports of nodes and proxies. Options such as --resp would override the user's settings. */}}
+{{- define "hypercache.listen" -}}
+- --set=cluster.listen=[::]:7379
+- --set=resp.listen=[::]:6379
+- --set=admin.listen=[::]:8379
+{{- end }}
+
+{{/* The lines of a service's spec that choose IPv4, IPv6 or both. */}}
+{{- define "hypercache.ipFamilies" -}}
+{{- range $field, $value := .Values.service }}
+{{- if $value }}
+  {{ $field }}: {{ toJson $value }}
+{{- end }}
+{{- end }}
 {{- end }}
 
 {{/* The arguments for authentication and TLS, which nodes and proxies share. */}}
@@ -37,14 +44,14 @@
 {{- end }}
 
 {{- define "hypercache.metricsSecret" -}}
-{{ .Values.serviceMonitor.existingSecret | default (printf "%s-metrics" .Release.Name) }}
+{{ .Values.serviceMonitor.existingSecret | default (printf "%s-metrics" .Names.full) }}
 {{- end }}
 
 {{/* The arguments of a node for the remote port. */}}
 {{- define "hypercache.remote" -}}
 {{- $remote := .Values.remote }}
-{{- $address := $remote.advertise | default (printf "%s-remote.$(NAMESPACE).svc" .Release.Name) -}}
-- --set=remote.listen=0.0.0.0:10379
+{{- $address := $remote.advertise | default (printf "%s-remote.$(NAMESPACE).svc" .Names.full) -}}
+- --set=remote.listen=[::]:10379
 - --set=remote.advertise={{ $address }}{{ if not (regexMatch `:\d+$` $address) }}:{{ int $remote.service.port }}{{ end }}
 - --set=remote.key_file=/run/secrets/remote/keys
 {{- if $remote.tls.existingSecret }}

@@ -2,11 +2,11 @@
 
 {{/*
 The values of one kind of pod, as JSON. A value in the kind's section replaces that of the top level.
-Takes the root context, the section, the label app.kubernetes.io/name, and the seconds that a graceful stop may take.
+Takes the root context, the section, the component, and the seconds that a graceful stop may take.
 */}}
 {{- define "hypercache.podValues" -}}
 {{- $top := (index . 0).Values }}
-{{- $pod := dict "name" (index . 2) "image" $top.image "imagePullPolicy" $top.imagePullPolicy "imagePullSecrets" $top.imagePullSecrets }}
+{{- $pod := dict "image" $top.image "imagePullPolicy" $top.imagePullPolicy "imagePullSecrets" $top.imagePullSecrets }}
 {{- $names := list "podAnnotations" "podLabels" "podSecurityContext" "containerSecurityContext" "affinity" "nodeSelector" "tolerations" }}
 {{- $names = concat $names (list "topologySpreadConstraints" "priorityClassName" "runtimeClassName" "schedulerName" "serviceAccountName") }}
 {{- $names = concat $names (list "preStopSeconds" "terminationGracePeriodSeconds") }}
@@ -15,8 +15,10 @@ Takes the root context, the section, the label app.kubernetes.io/name, and the s
     {{- if and (has $name $names) (not (kindIs "invalid" $value)) }}{{ $_ := set $pod $name $value }}{{ end }}
   {{- end }}
 {{- end }}
-{{- if hasKey ($pod.podLabels | default dict) "app.kubernetes.io/name" }}
-  {{- fail "podLabels cannot change app.kubernetes.io/name, which selects the pods" }}
+{{- $component := list (index . 0) (index . 2) }}
+{{- $_ := set $pod "labels" (include "hypercache.labels" $component | fromYaml) }}
+{{- range $name, $value := include "hypercache.selector" $component | fromJson }}
+  {{- if hasKey ($pod.podLabels | default dict) $name }}{{ fail (printf "podLabels cannot change %s, which selects the pods" $name) }}{{ end }}
 {{- end }}
 {{- /* The values of an earlier chart, which helm upgrade --reuse-values keeps, lack preStopSeconds. */}}
 {{- $delay := ternary (int $pod.preStopSeconds) 5 (hasKey $pod "preStopSeconds") }}
@@ -46,7 +48,7 @@ Takes the root context, the section, the label app.kubernetes.io/name, and the s
   {{- $_ := set $annotations $name (ternary $value (toJson $value) $isText) }}
 {{- end }}
 {{- $defaults := ternary (dict "prometheus.io/scrape" "true" "prometheus.io/port" "8379") dict (index . 1) -}}
-labels: {{- include "hypercache.overlaid" (list (dict "app.kubernetes.io/name" $pod.name) $pod.podLabels) | nindent 2 }}
+labels: {{- include "hypercache.overlaid" (list $pod.labels $pod.podLabels) | nindent 2 }}
 annotations: {{- include "hypercache.overlaid" (list $defaults $annotations) | nindent 2 }}
 {{- end }}
 

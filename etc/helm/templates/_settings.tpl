@@ -38,7 +38,7 @@
     {{- if not (contains "$(" $text) }}
       {{- include "hypercache.checkSetting" (list $place $rule (trim $text | lower) $known.units) }}
     {{- end }}
-    {{- include "hypercache.checkOwnSetting" (list $place $name $text $exact) }}
+    {{- include "hypercache.checkOwnSetting" (list $place $name $text $exact $root.Values) }}
 - {{ printf "--set=%s=%s" $name $text | quote }}
   {{- end }}
 {{- end }}
@@ -99,17 +99,23 @@
 {{- end }}
 {{- end }}
 
-{{/* Fails for a setting that the chart's own arguments override or contradict. Takes the place, the name, the text and all settings. */}}
+{{/*
+Fails for a setting that the chart's own arguments or services contradict. Any other setting replaces the chart's argument.
+Takes the place, the name, the text, all settings and the values.
+*/}}
 {{- define "hypercache.checkOwnSetting" -}}
 {{- $place := index . 0 }}
 {{- $name := index . 1 }}
 {{- $text := index . 2 }}
+{{- $values := index . 4 }}
 {{- $port := get (dict "resp.listen" "6379" "cluster.listen" "7379" "admin.listen" "8379") $name }}
-{{- if or (has $name (list "node.name" "node.advertise" "cluster.join")) (and $port (ne (regexFind `[^:]*$` $text) $port)) }}
-  {{- if not (has $text (list "" "[]")) }}{{ fail (printf "%s is set by the chart, and cannot be changed" $place) }}{{ end }}
-{{- else if and (eq $name "proxy.workers") (ne $text "0") }}
+{{- if and $port (not (regexMatch (printf `^(\[::\]|0\.0\.0\.0|\*|):%s$` $port) (trim $text))) }}
+  {{- fail (printf "%s must be [::]:%s or 0.0.0.0:%s, where services and probes reach the pod" $place $port $port) }}
+{{- else if and (has $name (list "node.name" "node.advertise" "cluster.join")) (not (has $text (list "" "[]"))) }}
+  {{- fail (printf "%s is set by the chart, and cannot be changed" $place) }}
+{{- else if and (eq $name "proxy.workers") (or (ne $text "0") (and $values.proxy.replicas (int $values.proxy.workers))) }}
   {{- fail (printf "%s has no effect here: use the value proxy.workers, outside of the settings" $place) }}
-{{- else if and (has $name (list "remote.listen" "remote.advertise" "remote.key_file")) (not (has $text (list "" "off"))) }}
+{{- else if and (has $name (list "remote.listen" "remote.advertise" "remote.key_file")) (or $values.remote.enabled (not (has $text (list "" "off")))) }}
   {{- fail (printf "%s is set by the chart: use the value remote, outside of the settings" $place) }}
 {{- else if and (eq $name "resp.password") $text (not (hasKey (index . 3) "resp.password_file")) }}
   {{- fail (printf "%s conflicts with the entry password of the secret: see existingSecret" $place) }}

@@ -5,6 +5,7 @@ It works on a copy, because a parent chart shares the values, and a second call 
 {{- define "hypercache.normalize" -}}
 {{- $values := deepCopy .Values }}
 {{- $_ := set . "Values" $values }}
+{{- $_ := set . "Names" (include "hypercache.names" . | fromJson) }}
 {{- /* The values of an earlier chart, which helm upgrade --reuse-values keeps, lack this section. */}}
 {{- $_ := set $values "remote" (merge ($values.remote | default dict) (dict "tls" dict "service" (dict "type" "ClusterIP" "port" 10379))) }}
 {{- range $section := list $values $values.remote $values.tls $values.persistence $values.proxy $values.kubernetesApi $values.zones $values.disruptionBudget $values.networkPolicy $values.serviceMonitor $values.backup }}

@@ -2,7 +2,7 @@
 {{- if .Values.backup.enabled }}
 {{- $tls := .Values.tls.existingSecret }}
 {{- $section := merge (dict "preStopSeconds" "0") .Values.backup }}
-{{- $pod := include "hypercache.podValues" (list . $section (printf "%s-backup" .Release.Name) 30) | fromJson }}
+{{- $pod := include "hypercache.podValues" (list . $section "backup" 30) | fromJson }}
 {{- $s3 := .Values.backup.s3.url | default "" | trimSuffix "/" }}
 {{- if and $s3 (not (hasPrefix "s3://" $s3)) }}
 {{- fail "backup.s3.url must start with s3://" }}
@@ -15,8 +15,7 @@
 {{- end }}
 apiVersion: batch/v1
 kind: CronJob
-metadata:
-  name: {{ .Release.Name }}-backup
+metadata: {{- include "hypercache.metadata" (list . "backup" .Names.backup) | nindent 2 }}
 spec:
   schedule: {{ quote .Values.backup.schedule }}
   concurrencyPolicy: Forbid
@@ -44,14 +43,14 @@ spec:
                   export REDISCLI_AUTH
                   # Only the shell gets the signal that stops the pod.
                   trap 'kill $!; wait $!' TERM
-                  hypercache backup {{ with $s3 }}{{ squote . }}/{{ end }}"{{ .Release.Name }}-`date -u +%Y%m%dT%H%M%SZ`.backup" \
+                  hypercache backup {{ with $s3 }}{{ squote . }}/{{ end }}"{{ .Names.full }}-`date -u +%Y%m%dT%H%M%SZ`.backup" \
                     {{- if $tls }}
                     --ca=/run/secrets/tls/ca.crt \
                     {{- end }}
-                    --url=redis{{ if $tls }}s{{ end }}://{{ .Release.Name }}.{{ .Release.Namespace }}.svc:6379 &
+                    --url=redis{{ if $tls }}s{{ end }}://{{ .Names.full }}.{{ .Release.Namespace }}.svc:6379 &
                   wait $!
                   {{- if not $s3 }}
-                  ls -r {{ .Release.Name }}-????????T??????Z.backup | tail -n +{{ add1 .Values.backup.keep }} | xargs -r rm
+                  ls -r {{ .Names.full }}-????????T??????Z.backup | tail -n +{{ add1 .Values.backup.keep }} | xargs -r rm
                   {{- end }}
               {{- if $s3 }}
               envFrom:

@@ -2,10 +2,9 @@
 {{- if .Values.disruptionBudget.enabled }}
 apiVersion: policy/v1
 kind: PodDisruptionBudget
-metadata:
-  name: {{ .Release.Name }}
+metadata: {{- include "hypercache.metadata" (list . "node" .Names.full) | nindent 2 }}
 spec:
   maxUnavailable: {{ required "disruptionBudget.maxUnavailable must not be empty" .Values.disruptionBudget.maxUnavailable }}
   selector:
-    matchLabels: {{ include "hypercache.selector" . }}
+    matchLabels: {{ include "hypercache.selector" (list . "node") }}
 {{- end }}

@@ -3,27 +3,26 @@
 {{- $clusterClients := include "hypercache.clusterClientPort" . }}
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
-metadata:
-  name: {{ .Release.Name }}
+metadata: {{- include "hypercache.metadata" (list . "node" .Names.full) | nindent 2 }}
 spec:
   podSelector:
-    matchLabels: {{ include "hypercache.selector" . }}
+    matchLabels: {{ include "hypercache.selector" (list . "node") }}
   policyTypes: [Ingress]
   ingress:
     - from:
         - podSelector:
-            matchLabels: {{ include "hypercache.selector" . }}
+            matchLabels: {{ include "hypercache.selector" (list . "node") }}
       ports: [{port: 6379}, {port: 7379}, {port: 8379}{{ with $clusterClients }}, {port: {{ . }}}{{ end }}]
     {{- if .Values.proxy.replicas }}
     - from:
         - podSelector:
-            matchLabels: {{ include "hypercache.proxySelector" . }}
+            matchLabels: {{ include "hypercache.selector" (list . "proxy") }}
       ports: [{port: 7379}]
     {{- end }}
     {{- if .Values.backup.enabled }}
     - from:
         - podSelector:
-            matchLabels: {app.kubernetes.io/name: {{ .Release.Name }}-backup}
+            matchLabels: {{ include "hypercache.selector" (list . "backup") }}
       ports: [{port: 6379}]
     {{- end }}
     {{- if .Values.remote.enabled }}

@@ -1,8 +1,7 @@
 {{- include "hypercache.normalize" . -}}
 {{- if .Values.proxy.replicas }}
-{{- $name := printf "%s-proxy" .Release.Name }}
-{{- $pods := printf "%s-proxies.$(NAMESPACE).svc" .Release.Name }}
-{{- $pod := include "hypercache.podValues" (list . .Values.proxy $name 30) | fromJson }}
+{{- $pods := printf "%s-proxies.$(NAMESPACE).svc" .Names.full }}
+{{- $pod := include "hypercache.podValues" (list . .Values.proxy "proxy" 30) | fromJson }}
 {{- $workers := int .Values.proxy.workers }}
 {{- if or (lt $workers 0) (gt $workers 64) }}
 {{- fail "proxy.workers must be between 0 and 64" }}
@@ -13,37 +12,35 @@
 # Clients connect here to use the proxies.
 apiVersion: v1
 kind: Service
-metadata:
-  name: {{ $name }}
+metadata: {{- include "hypercache.metadata" (list . "proxy" (print .Names.full "-proxy")) | nindent 2 }}
 spec:
-  selector: {{ include "hypercache.proxySelector" . }}
+  {{- include "hypercache.ipFamilies" . }}
+  selector: {{ include "hypercache.selector" (list . "proxy") }}
   ports:
     - {name: resp, port: 6379}
 ---
-# The other members reach the proxies here. The label is that which the ServiceMonitor selects.
+# The other members reach the proxies here.
 apiVersion: v1
 kind: Service
-metadata:
-  name: {{ .Release.Name }}-proxies
-  labels: {{ include "hypercache.selector" . }}
+metadata: {{- include "hypercache.metadata" (list . "proxy" (print .Names.full "-proxies")) | nindent 2 }}
 spec:
+  {{- include "hypercache.ipFamilies" . }}
   clusterIP: None
   publishNotReadyAddresses: true
-  selector: {{ include "hypercache.proxySelector" . }}
+  selector: {{ include "hypercache.selector" (list . "proxy") }}
   ports:
     - {name: cluster, port: 7379}
     - {name: admin, port: 8379}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
-metadata:
-  name: {{ $name }}
+metadata: {{- include "hypercache.metadata" (list . "proxy" .Names.proxy) | nindent 2 }}
 spec:
   replicas: {{ .Values.proxy.replicas }}
-  serviceName: {{ .Release.Name }}-proxies
+  serviceName: {{ .Names.full }}-proxies
   podManagementPolicy: Parallel
   selector:
-    matchLabels: {{ include "hypercache.proxySelector" . }}
+    matchLabels: {{ include "hypercache.selector" (list . "proxy") }}
   template:
     metadata:
       {{- include "hypercache.podMetadata" (list $pod true) | nindent 6 }}
@@ -55,7 +52,7 @@ spec:
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
-            matchLabels: {{ include "hypercache.proxySelector" . }}
+            matchLabels: {{ include "hypercache.selector" (list . "proxy") }}
       {{- end }}
       containers:
         - name: proxy
@@ -67,11 +64,9 @@ spec:
             # With a fixed id, a pod returns as the same member although it has no volume.
             - --set=node.id=1000$(INDEX)
             - --advertise=$(POD).{{ $pods }}
-            - --join={{ .Release.Name }}-nodes.$(NAMESPACE).svc:7379
-            - --listen=0.0.0.0:7379
-            - --resp=0.0.0.0:6379
-            - --admin=0.0.0.0:8379
-            {{- include "hypercache.adminHosts" (printf "%s-proxies" .Release.Name) | nindent 12 }}
+            - --join={{ .Names.full }}-nodes.$(NAMESPACE).svc:7379
+            {{- include "hypercache.listen" . | nindent 12 }}
+            {{- include "hypercache.adminHosts" (printf "%s-proxies" .Names.full) | nindent 12 }}
             - --set=resp.advertise=$(POD).{{ $pods }}
             {{- include "hypercache.security" . | nindent 12 }}
             {{- include "hypercache.settings" (list . .Values.settings "settings") | trim | nindent 12 }}
@@ -93,29 +88,27 @@ spec:
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
-metadata:
-  name: {{ $name }}
+metadata: {{- include "hypercache.metadata" (list . "proxy" .Names.proxy) | nindent 2 }}
 spec:
   maxUnavailable: {{ .Values.disruptionBudget.maxUnavailable }}
   selector:
-    matchLabels: {{ include "hypercache.proxySelector" . }}
+    matchLabels: {{ include "hypercache.selector" (list . "proxy") }}
 {{- end }}
 {{- if .Values.networkPolicy.enabled }}
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
-metadata:
-  name: {{ $name }}
+metadata: {{- include "hypercache.metadata" (list . "proxy" .Names.proxy) | nindent 2 }}
 spec:
   podSelector:
-    matchLabels: {{ include "hypercache.proxySelector" . }}
+    matchLabels: {{ include "hypercache.selector" (list . "proxy") }}
   policyTypes: [Ingress]
   ingress:
     - from:
         - podSelector:
-            matchLabels: {{ include "hypercache.selector" . }}
+            matchLabels: {{ include "hypercache.selector" (list . "node") }}
         - podSelector:
-            matchLabels: {{ include "hypercache.proxySelector" . }}
+            matchLabels: {{ include "hypercache.selector" (list . "proxy") }}
       # Each worker has a cluster port of its own.
       ports: [{port: 7379, endPort: {{ add 7379 $workers }}}]
     {{- include "hypercache.outsideIngress" (list . "") | trim | nindent 4 }}

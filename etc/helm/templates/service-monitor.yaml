@@ -3,12 +3,14 @@
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
-  name: {{ .Release.Name }}
-  labels: {{- toYaml .Values.serviceMonitor.labels | nindent 4 }}
+  name: {{ quote .Names.full }}
+  {{- $labels := include "hypercache.labels" (list . "node") | fromYaml }}
+  labels: {{- include "hypercache.overlaid" (list $labels .Values.serviceMonitor.labels) | nindent 4 }}
 spec:
-  jobLabel: app.kubernetes.io/name
+  jobLabel: hypercache/cluster
+  # The headless services of the nodes and proxies have the admin port.
   selector:
-    matchLabels: {{ include "hypercache.selector" . }}
+    matchLabels: {hypercache/cluster: {{ quote .Names.full }}}
   endpoints:
     - port: admin
       path: /metrics

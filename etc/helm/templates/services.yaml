@@ -2,10 +2,10 @@
 # Clients connect here. Any ready node serves any key.
 apiVersion: v1
 kind: Service
-metadata:
-  name: {{ .Release.Name }}
+metadata: {{- include "hypercache.metadata" (list . "node" .Names.full) | nindent 2 }}
 spec:
-  selector: {{ include "hypercache.selector" . }}
+  {{- include "hypercache.ipFamilies" . }}
+  selector: {{ include "hypercache.selector" (list . "node") }}
   ports:
     - {name: resp, port: 6379}
     {{- with include "hypercache.clusterClientPort" . }}
@@ -15,13 +15,12 @@ spec:
 # Nodes find each other here, before they are ready.
 apiVersion: v1
 kind: Service
-metadata:
-  name: {{ .Release.Name }}-nodes
-  labels: {{ include "hypercache.selector" . }}
+metadata: {{- include "hypercache.metadata" (list . "node" (print .Names.full "-nodes")) | nindent 2 }}
 spec:
+  {{- include "hypercache.ipFamilies" . }}
   clusterIP: None
   publishNotReadyAddresses: true
-  selector: {{ include "hypercache.selector" . }}
+  selector: {{ include "hypercache.selector" (list . "node") }}
   ports:
     - {name: resp, port: 6379}
     {{- with include "hypercache.clusterClientPort" . }}
@@ -35,8 +34,7 @@ spec:
 # The other cluster connects here. Any ready node passes its requests on.
 apiVersion: v1
 kind: Service
-metadata:
-  name: {{ .Release.Name }}-remote
+metadata: {{- include "hypercache.metadata" (list . "node" (print .Names.full "-remote")) | nindent 2 }}
   {{- with $service.annotations }}
   annotations:
     {{- range $name, $value := . }}
@@ -44,11 +42,12 @@ metadata:
     {{- end }}
   {{- end }}
 spec:
+  {{- include "hypercache.ipFamilies" . }}
   type: {{ $service.type }}
   {{- with $service.loadBalancerSourceRanges }}
   loadBalancerSourceRanges: {{ toJson . }}
   {{- end }}
-  selector: {{ include "hypercache.selector" . }}
+  selector: {{ include "hypercache.selector" (list . "node") }}
   ports:
     - name: remote
       port: {{ int $service.port }}

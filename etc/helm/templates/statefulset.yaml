@@ -1,8 +1,9 @@
 {{- include "hypercache.normalize" . -}}
-{{- $nodes := printf "%s-nodes.$(NAMESPACE).svc" .Release.Name }}
+{{- $nodes := printf "%s-nodes.$(NAMESPACE).svc" .Names.full }}
 {{- $remoteSecrets := include "hypercache.remoteSecrets" . | fromYaml }}
 {{- /* A node with the last copy of a slot waits up to 60 s, and then up to 10 s for its clients. */}}
-{{- $pod := include "hypercache.podValues" (list . dict .Release.Name 90) | fromJson }}
+{{- $pod := include "hypercache.podValues" (list . dict "node" 90) | fromJson }}
+{{- include "hypercache.checkNames" . }}
 {{- if .Release.IsInstall }}
 {{- if or (gt (int .Values.bootstrapExpect) (int .Values.replicas)) (le (mul 2 .Values.bootstrapExpect) (int .Values.replicas)) }}
 {{- fail (printf "bootstrapExpect must be more than half of replicas, and at most replicas: set it to %v" .Values.replicas) }}
@@ -17,15 +18,14 @@
 {{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
-metadata:
-  name: {{ .Release.Name }}
+metadata: {{- include "hypercache.metadata" (list . "node" .Names.full) | nindent 2 }}
 spec:
   replicas: {{ .Values.replicas }}
-  serviceName: {{ .Release.Name }}-nodes
+  serviceName: {{ .Names.full }}-nodes
   # No node is ready before a majority runs.
   podManagementPolicy: Parallel
   selector:
-    matchLabels: {{ include "hypercache.selector" . }}
+    matchLabels: {{ include "hypercache.selector" (list . "node") }}
   template:
     metadata:
       {{- include "hypercache.podMetadata" (list $pod true) | nindent 6 }}
@@ -40,7 +40,7 @@ spec:
           # Otherwise a tainted host, such as the control plane, counts as empty and keeps further pods pending.
           nodeTaintsPolicy: Honor
           labelSelector:
-            matchLabels: {{ include "hypercache.selector" $ }}
+            matchLabels: {{ include "hypercache.selector" (list $ "node") }}
         {{- end }}
       {{- end }}
       containers:
@@ -53,17 +53,15 @@ spec:
             - --set=node.replace_former_self=true
             - --advertise=$(POD).{{ $nodes }}
             - --join={{ $nodes }}:7379
-            - --listen=0.0.0.0:7379
-            - --resp=0.0.0.0:6379
-            - --admin=0.0.0.0:8379
-            {{- include "hypercache.adminHosts" (printf "%s-nodes" .Release.Name) | nindent 12 }}
+            {{- include "hypercache.listen" . | nindent 12 }}
+            {{- include "hypercache.adminHosts" (printf "%s-nodes" .Names.full) | nindent 12 }}
             - --set=resp.advertise=$(POD).{{ $nodes }}
             - --set=cluster.bootstrap_expect={{ .Values.bootstrapExpect }}
             {{- include "hypercache.security" . | nindent 12 }}
-            {{- include "hypercache.settings" (list . .Values.settings "settings") | trim | nindent 12 }}
             {{- if .Values.remote.enabled }}
             {{- include "hypercache.remote" . | nindent 12 }}
             {{- end }}
+            {{- include "hypercache.settings" (list . .Values.settings "settings") | trim | nindent 12 }}
           env:
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
