@@ -55,6 +55,15 @@ def test_systemd_unit_starts_its_role_in_its_state_directory(unit, role):
     assert options.subOptions["data-dir"] == fields["WorkingDirectory"] == f"/var/lib/{fields['StateDirectory']}"
 
 
+def test_the_units_have_the_directives_that_the_guide_claims():
+    section = (ROOT / "docs" / "guide" / "operating.md").read_text().split("\n## ")[1]
+    claimed = set(re.findall(r"`([A-Z]\w+=\w+)`", section))
+    assert len(claimed) > 1
+    for unit in ETC.glob("*.service"):
+        assert claimed <= set(unit.read_text().splitlines())
+        assert "MemoryDenyWriteExecute" not in unit.read_text()
+
+
 def localized(text, tmp_path, host=HOSTS[0]):
     """Return a container's argument with local paths and addresses."""
     return re.sub("/run/secrets(/hypercache|/tls)?", str(tmp_path / "secrets"), text.replace("0.0.0.0", host).replace("[::]", host))
