@@ -335,6 +335,14 @@ def newer_server(name: str) -> str:
     return path
 
 
+def redis_8_10() -> str:
+    """Return the path of the current Redis, or skip the test if that precedes 8.10, as the one of conda-forge does."""
+    path = newer_server("Redis")
+    if " v=8.8." in subprocess.run([path, "--version"], capture_output=True, text=True, check=True).stdout:
+        pytest.skip("not applicable to Redis 8.8: set REDIS8_SERVER to a build of 8.10 or later")
+    return path
+
+
 @contextlib.contextmanager
 def redis_server(server: str, directory: Path, *more: str) -> Iterator[int]:
     """Run a Redis or Valkey server in an empty directory; yield its port."""

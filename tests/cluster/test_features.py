@@ -2,7 +2,7 @@
 
 import pytest
 
-from hypercache.cluster.control.features import FEATURES, Feature, FeatureGate
+from hypercache.cluster.control.features import Feature, FeatureGate
 from hypercache.cluster.nodes.members import CAPABILITIES
 from hypercache.cluster_state.state import ControlState
 from hypercache.framework._admission import PLUGIN_CAPABILITIES
@@ -17,8 +17,8 @@ REFUSED = b"-ERR too new\r\n"
 
 
 def test_the_gate_reports_each_change_once_and_ignores_replayed_levels(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(FEATURES, "WIDGETS", Feature("widgets", FEATURE_LEVEL))
-    monkeypatch.setitem(FEATURES, "GADGETS", Feature("gadgets", FEATURE_LEVEL - 1))
+    features = {"WIDGETS": Feature("widgets", FEATURE_LEVEL), "GADGETS": Feature("gadgets", FEATURE_LEVEL - 1)}
+    monkeypatch.setattr("hypercache.cluster.control.features.FEATURES", features)
     gate, changes = FeatureGate(FEATURE_LEVEL - 1), []
     gate.changed.subscribe(changes.append)
     assert set(gate.unsupported) == {"WIDGETS"}

@@ -47,6 +47,7 @@ SESSIONS: Final = {
         pfadd H a; pfdebug encoding H; rpush Q a; brpop Q 0.01; brpop Q 0.01; zadd Z 1 a; bzpopmax Z 0.01; bzpopmax Z 0.01
         xread block 10 streams X $; watch K; unwatch; watch K; multi; set K v; lpush K v; exec; multi; set K; exec; multi; discard
         hypercache.snapshot open; hypercache.snapshot read; hypercache.snapshot store; hypercache.snapshot close
+        rpush {R} a b c; lmovem {R} {R}2 left right count 2 bulk
     """,
     "blocking": """
         rpush {Q} a b c d; blpop {Q} 0.01; blmove {Q} {Q}2 left right 0.01; brpoplpush {Q} {Q}2 0.01; blmpop 0.01 1 {Q} left

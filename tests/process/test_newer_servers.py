@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 import pytest
 
 from hypercache.resp import built_in_commands
-from tests.conftest import NEWER_SERVERS, newer_server, redis_server
+from tests.conftest import NEWER_SERVERS, newer_server, redis_8_10, redis_server
 from tests.resp.data_commands import expanded, words
 from tests.resp.exchange import SocketClient
 from tests.resp.families import LATER
@@ -49,6 +49,16 @@ VALKEY_ONLY: Final = [
         "set S v",
         "zscan Z 0 noscores",
         "hsetex K <nx xx> <fnx fxx keepttl> fields 1 <a d> 1",
+    )
+    for line in expanded(template)
+]
+LIST_MOVES: Final = [
+    words(line)
+    for template in (
+        "lmovem <K S nokey> <K L S N> <left right> <left right> <count exactly> <1 3 4 9> <obo bulk>",
+        "lmovem <K nokey> L <left up> <left up> <count x> <2 0 -1 x> <obo x>",
+        "lmovem <K nokey> <L S> left right <count obo>",
+        "lmovem <K nokey> <L S> left right",
     )
     for line in expanded(template)
 ]
@@ -172,6 +182,21 @@ def test_newer_data_commands_match_redis(start_node: Callable[..., NodeProcess],
             assert got == expected, commands
 
 
+def test_lmovem_matches_redis(start_node: Callable[..., NodeProcess], tmp_path: Path) -> None:
+    setup = [words(line) for line in ("flushall", "rpush K 1 2 3 4", "rpush L x", "set S v")]
+    reads = [words(line) for line in expanded("lrange <K L N> 0 -1")]
+    with redis_server(redis_8_10(), tmp_path) as port, ExitStack() as stack:
+        servers = [[stack.enter_context(closing(SocketClient(each))) for _ in range(2)] for each in (start_node().resp_port, port)]
+        for client, subscriber in servers:
+            client.run("config", "set", "notify-keyspace-events", "EA")
+            subscriber.run("psubscribe", "__keyevent*")
+        for move in LIST_MOVES:
+            got, expected = (
+                ([client.run(*each) for each in (*setup, move, *reads)], events_of(subscriber)) for client, subscriber in servers
+            )
+            assert got == expected, move
+
+
 def same_replies(ours: SocketClient, theirs: SocketClient, *command: bytes | str | int) -> None:
     assert ours.run(*command) == theirs.run(*command), command
 
@@ -233,7 +258,8 @@ def test_the_sequences_have_every_newer_data_command() -> None:
     on_keys = [each for each in entries if each.has_keys and not each.name.startswith("hypercache.")]
     newer = {each.name for each in on_keys if tuple(map(int, each.since.split("."))) >= (7, 2)}
     requests = [*(any_command(rng, malformed=False) for _ in range(5000)), *NEWER_STRINGS.requests(), *NEWER_STREAMS.requests()]
-    assert newer <= {entry.name for request in (*requests, *VALKEY_ONLY) if (entry := table.resolve(request)) is not None}
+    requests += [*VALKEY_ONLY, *LIST_MOVES]
+    assert newer <= {entry.name for request in requests if (entry := table.resolve(request)) is not None}
 
 
 @pytest.mark.parametrize("level", ["async", "raft"])

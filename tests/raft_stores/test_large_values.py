@@ -54,7 +54,7 @@ LINES = {
     "string": "setbit k N0 1|getbit k N0|append k M|setrange k N0 M|setrange k N9 M|getrange k N0 N9|strlen k"
     "|bitfield k incrby u8 N N",
     "list": "lpush k M M|rpush k M|lpop k N|rpop k|lset k I M|lindex k I|lrange k I I|lrem k I M|lrem k 0 M|linsert k before M M"
-    "|linsert k after M M|lmove k k left right|lpos k M rank -1|ltrim k 1 -2|llen k",
+    "|linsert k after M M|lmove k k left right|lpos k M rank -1|ltrim k 1 -2|llen k|lmovem k k left left count 3 obo",
     "set": "sadd k M M|srem k M M|sismember k M|scard k|smembers k|srandmember k 999|sscan k 0 count 999|sinter k k",
     "zset": "zadd k N M|zincrby k I M|zrem k M M|zrank k M|zrange k I I withscores|zrange k N N byscore limit 1 3|zpopmin k"
     "|zpopmax k 2|zcount k (N N|zremrangebyrank k N 9|zscore k M|zrevrange k 0 3|zscan k 0 count 999",

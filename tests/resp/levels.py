@@ -29,7 +29,7 @@ _MORE: Final = Family(
     states={"mixed": "set K 1 ex 99|rpush L a b|zadd M 1 a|pfadd N a"},
     templates=(
         "lolwut version 1|memory usage K|object <freq idletime refcount> K|randomkey|swapdb 0 1|dump L|pfdebug encoding N",
-        "delifeq K <1 x>",
+        "delifeq K <1 x>|lmovem L <L d K> left <left right> <count exactly> <2 3> <obo bulk>",
         "blmove L d left right 1|brpoplpush L d 1|<blpop brpop> L 1|blmpop 1 1 L left|<bzpopmin bzpopmax> M 1|bzmpop 1 1 M min",
     ),
     reads=(),

@@ -71,6 +71,7 @@ lset lrem: list 0 x, list -1 x
 linsert: list AFTER x y
 lpos: list x COUNT 0
 lmove: list new LEFT LEFT
+lmovem: list new LEFT LEFT, list new LEFT LEFT COUNT 100000 BULK
 blmove: list new LEFT LEFT 0
 rpoplpush: list new
 brpoplpush: list new 0

@@ -33,7 +33,9 @@ EXPECTED = {
     "ASKS_REMOTE": " ".join(f"hypercache.remote|{name}" for name in ("add", "status", "count", "promote", "resume", "remove")),
     "SEES_QUEUES": "exists type hypercache.batch",
     "MAY_PUBLISH": "spublish hypercache.batch hypercache.dryrun",
-    "FOLLOWS_WRITES": "lpush rpush lpushx rpushx linsert lmove rpoplpush zadd zincrby xadd publish spublish exec hypercache.batch",
+    "FOLLOWS_WRITES": (
+        "lpush rpush lpushx rpushx linsert lmove lmovem rpoplpush zadd zincrby xadd publish spublish exec hypercache.batch"
+    ),
     "NEEDS_PRIMARY": "hypercache.dryrun",
     "IGNORES_VALUE": (
         "del exists expire expireat expiretime persist pexpire pexpireat pexpiretime pttl rename renamenx touch ttl type unlink"

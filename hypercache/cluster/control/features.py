@@ -30,7 +30,10 @@ class Feature(msgspec.Struct, frozen=True):
     level: int  # the feature level of the first release that has it
 
 
-FEATURES: Final[Mapping[str, Feature]] = {}
+FEATURES: Final[Mapping[str, Feature]] = {
+    "NEWER_DUMPS": Feature("dumps of a version after 14 or without a checksum", level=8),
+    "LMOVEM": Feature("LMOVEM commands", level=8),
+}
 
 
 def unsupported_features(level: int) -> dict[str, str]:

@@ -183,6 +183,13 @@ def positive(argument: bytes, refusal: str = _NOT_POSITIVE) -> int:
     return number
 
 
+def _parse_count(argument: bytes) -> int:
+    refusal = "count should be greater than 0"
+    if not (count := positive(argument, refusal)):
+        raise CommandError(f"ERR {refusal}")
+    return count
+
+
 @_command(
     "lpop",
     -2,
@@ -392,34 +399,39 @@ def _is_left(argument: bytes) -> bool:
     return where == b"LEFT"
 
 
+def _push_popped(
+    session: Session, source: bytes, value: List, target: bytes, other: List | None, elements: list[bytes], pop: str, push: str
+) -> None:
+    """Push elements that were taken from ``value`` onto another list, and record both changes."""
+    # The source is written first, but Redis publishes its events last.
+    if value:
+        changed(session, source, value, "l", "", [pop.encode(), source, b"%d" % len(elements)])
+    else:
+        session.store.delete(source)
+    if other is None:
+        other = List()
+    other.push(elements, left=push == "lpush")
+    changed(session, target, other, "l", push, [push.encode(), target, *elements])
+    notify(session, "l", pop, source)
+    if not value:
+        notify(session, "g", "del", source)
+
+
 def _move(session: Session, source: bytes, target: bytes, *, from_left: bool, to_left: bool) -> bytes:
     value = own(session, source, List)
     if value is None:
         return nil(session.resp)
     other = value if source == target else own(session, target, List)
-    element = value[0 if from_left else -1]
+    elements = value.take(1, left=from_left)
+    pop, push = "lpop" if from_left else "rpop", "lpush" if to_left else "rpush"
     if source == target:
-        value.push(value.take(1, left=from_left), left=to_left)
+        value.push(elements, left=to_left)
         sides = b"LEFT" if from_left else b"RIGHT", b"LEFT" if to_left else b"RIGHT"
-        changed(session, source, value, "l", "lpush" if to_left else "rpush", [b"lmove", source, source, *sides])
-        notify(session, "l", "lpop" if from_left else "rpop", source)
-        return bulk(element)
-    # The source is written first, but Redis publishes its events last.
-    pop = "lpop" if from_left else "rpop"
-    value.take(1, left=from_left)
-    if value:
-        changed(session, source, value, "l", "", [pop.encode(), source, b"1"])
+        changed(session, source, value, "l", push, [b"lmove", source, source, *sides])
+        notify(session, "l", pop, source)
     else:
-        session.store.delete(source)
-    if other is None:
-        other = List()
-    name = "lpush" if to_left else "rpush"
-    other.push([element], left=to_left)
-    changed(session, target, other, "l", name, [name.encode(), target, element])
-    notify(session, "l", pop, source)
-    if not value:
-        notify(session, "g", "del", source)
-    return bulk(element)
+        _push_popped(session, source, value, target, other, elements, pop, push)
+    return bulk(elements[0])
 
 
 def _move_command(
@@ -442,6 +454,51 @@ def _move_command(
 def lmove(session: Session, args: list[bytes]) -> bytes:
     from_left, to_left = _is_left(args[3]), _is_left(args[4])
     return _move(session, args[1], args[2], from_left=from_left, to_left=to_left)
+
+
+@_move_command(
+    "lmovem",
+    -5,
+    "write denyoom",
+    "Moves several elements from one list to another, and returns them.",
+    "8.10.0",
+    syntax=(
+        "&source &destination wherefrom=(LEFT|RIGHT) whereto=(LEFT|RIGHT) "
+        "[how-many={selector=(COUNT:#count|EXACTLY:#exactly) ordering=(OBO|BULK)}]"
+    ),
+    allocates=allocations.computes(allocations.part(List, lambda _, request: int(request[6])), from_arguments=8),
+    complexity="O(N) for N moved elements",
+    wants=lambda request: "LMOVEM",
+    traits={FOLLOWS_WRITES},
+)
+def lmovem(session: Session, args: list[bytes]) -> bytes:
+    """Move elements. BULK keeps their order, and OBO pushes them in the order in which they were popped."""
+    from_left, to_left = _is_left(args[3]), _is_left(args[4])
+    if len(args) not in (5, 8):
+        raise CommandError(SYNTAX_ERROR)
+    selector, number, ordering = [each.upper() for each in args[5:]] or (b"COUNT", b"1", b"OBO")
+    if selector not in (b"COUNT", b"EXACTLY"):
+        raise CommandError(SYNTAX_ERROR)
+    count = _parse_count(number)
+    if ordering not in (b"OBO", b"BULK"):
+        raise CommandError(SYNTAX_ERROR)
+    source, target = args[1:3]
+    value = own(session, source, List)
+    if value is None or (selector == b"EXACTLY" and len(value) < count):
+        return null_array(session.resp)
+    other = value if source == target else own(session, target, List)
+    elements = value.take(count, left=from_left)
+    if ordering == b"BULK" and from_left == to_left:
+        elements.reverse()
+    pop, push = "lpop" if from_left else "rpop", "lpush" if to_left else "rpush"
+    if source == target:
+        value.push(elements, left=to_left)
+        # Unlike LMOVE, it publishes the pop first.
+        changed(session, source, value, "l", pop, args)
+        notify(session, "l", push, source)
+    else:
+        _push_popped(session, source, value, target, other, elements, pop, push)
+    return bulks(elements[::-1] if to_left else elements)
 
 
 @_move_command(
@@ -556,9 +613,7 @@ def parse_mpop_args(args: list[bytes], index: int, ends: tuple[bytes, bytes]) ->
     if rest:
         if len(rest) != 2 or rest[0].upper() != b"COUNT":
             raise CommandError(SYNTAX_ERROR)
-        count = positive(rest[1], "count should be greater than 0")
-        if not count:
-            raise CommandError("ERR count should be greater than 0")
+        count = _parse_count(rest[1])
     return args[index + 1 : i], args[i].upper(), count
 
 
