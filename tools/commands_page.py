@@ -68,6 +68,10 @@ DIFFERENCES = {
     "publish": "reaches and counts the subscribers on all nodes. "
     "Messages [keep their order](../guide/clients.md#order-of-messages). "
     "It refuses a message that would pass for one of [Sentinel's events](client-compatibility.md#sentinel)",
+    "restore": (
+        "reads the dumps of Redis up to 8.10 and of Valkey 9, and those of "
+        "[later versions](data-transfer.md#rdb-versions-of-an-import) if it knows their type"
+    ),
     "role": "returns master, because every node accepts writes, [except to Sentinel clients](../guide/high-availability.md#roles)",
     "hscan": "and the scans of sets ignore COUNT only for up to 128 members whose OBJECT ENCODING is compact",
     "scan": "cursors are valid on any node, except in `raft` stores",

@@ -73,7 +73,7 @@ def _files_of(path: Path) -> list[Path]:
         manifests = [*path.glob("*.manifest"), *path.glob("*/*.aof.manifest")]
         found = [each for each in manifests if not each.name.startswith("temp-")] or [*path.glob("*.aof")] or [*path.glob("*.rdb")]
         if len(found) != 1:
-            names = ", ".join(sorted(each.name for each in found))
+            names = ", ".join(sorted(str(each.relative_to(path)) for each in found))
             raise TransferError(f"{path} has several files ({names}); name one" if found else f"{path} has no RDB or AOF file")
         (path,) = found
     if path.suffix != ".manifest":

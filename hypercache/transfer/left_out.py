@@ -13,8 +13,10 @@ from hypercache.transfer.rdb_file import (
     IMPORTING_SLOTS_FIELD,
     MODULE_DATA_FIELD,
     MODULE_NUMBERS_FIELD,
+    NEWER_FORMAT_FIELD,
     SEARCH_INDEX_FIELD,
     is_array,
+    unknown_code,
 )
 from hypercache.values import rdb
 from hypercache.values.rdb_modules import KEY_METADATA, read_key_metadata
@@ -38,6 +40,7 @@ _NOTES: Final = {
     EVICTION_FIELD: "the idle times and access frequencies of keys are not imported, so eviction treats all keys as new",
     MODULE_NUMBERS_FIELD: "the counters or settings of the module type {} are not imported",
     IMPORTING_SLOTS_FIELD: "the keys of slots {} are skipped, because the server was still receiving them from their owner",
+    NEWER_FORMAT_FIELD: "the format {} is newer than this release, and was read as the latest one that it knows",
 }
 _SEARCH_REASON: Final = "the definitions of search indexes are not imported, so run FT.CREATE for each index"
 _TEXT_MAX_BYTES: Final = 80
@@ -74,13 +77,14 @@ def report_server(server: Connection, report: Report, *, sends_snapshot: bool) -
 
 def importable(key: bytes, dump: bytes, report: Report) -> bytes:
     """Report the parts of a DUMP payload that HyperCache cannot hold. Return the payload for RESTORE; empty if there is none."""
-    if dump[0] < rdb.FIRST_RECENT_TYPE or rdb.version_of(dump) == rdb.VALKEY_VERSION:
+    if dump[0] < rdb.FIRST_RECENT_TYPE:
         return dump
+    version = rdb.version_of(dump)
     try:
-        if dump[0] == KEY_METADATA:
+        if dump[0] == KEY_METADATA and not rdb.is_valkey(version):
             dump = _without_metadata(key, dump, report)
-        if is_array(dump[0], rdb.version_of(dump)):
-            report.omit(ARRAY_REASON, key)
+        if not rdb.is_known_type(dump[0], version):
+            report.omit(ARRAY_REASON if is_array(dump[0], version) else f"{unknown_code(dump[0])} of RDB version {version}", key)
             return b""
         if dump[:1] in _IDEMPOTENT_STREAM_TYPES and not rdb.without_footer(dump).endswith(_DEFAULT_IDEMPOTENCY):
             _report_idempotency(key, dump, report)

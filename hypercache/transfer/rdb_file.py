@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, BinaryIO, Final
 import msgspec
 
 from hypercache.core._compiled import rdb_commands, rdb_skip_elements
-from hypercache.core.dumps import crc64
+from hypercache.core.dumps import crc64, encode_value
 from hypercache.errors import MalformedMessageError, TransferError
 from hypercache.limits import TRANSFER_BATCH_BYTES
 from hypercache.slots import SLOTS, slot_of
@@ -47,6 +47,8 @@ EVICTION_FIELD: Final = b"eviction-data"
 """The idle times or the access frequencies of the keys."""
 IMPORTING_SLOTS_FIELD: Final = b"importing-slots"
 """The ranges of slots that a node of Valkey was receiving. Their keys are skipped, because another node has them."""
+NEWER_FORMAT_FIELD: Final = b"newer-format"
+"""The header of a file whose version this release does not know."""
 
 ARRAY_REASON: Final = "the type array is not supported"
 
@@ -55,6 +57,9 @@ _CHECKSUM_BYTES: Final = 8
 _FIRST_CHECKSUMMED_VERSION: Final = 5
 _STRING_MAX_BYTES: Final = 1 << 32
 _SEARCH_MODULES: Final = ("ft_index0", "Vk-Search")
+_FIRST_OPCODE: Final = 128
+"""The types count up from 0, and the opcodes down from 255."""
+_REDIS_TEMPLATE: Final = 242
 _VALKEY_SLOT_IMPORT: Final = 243
 
 _SLOT_INFO, _MODULE_DATA, _IDLE, _FREQUENCY, _AUXILIARY, _SIZES, _EXPIRY_SECONDS, _DATABASE, _END = (
@@ -131,7 +136,12 @@ def unsupported_module(name: str) -> str:
 
 def is_array(code: int, version: int) -> bool:
     """Return whether a type is the array of Redis 8.8."""
-    return code == _ARRAY and version != rdb.VALKEY_VERSION
+    return code == _ARRAY and not rdb.is_valkey(version)
+
+
+def unknown_code(code: int) -> str:
+    """Return the reason for refusing a type or an opcode."""
+    return f"unknown {'opcode' if code >= _FIRST_OPCODE else 'value type'} {code}"
 
 
 def is_rdb(head: bytes) -> bool:
@@ -139,10 +149,16 @@ def is_rdb(head: bytes) -> bool:
     return _HEADER.match(head) is not None
 
 
+def _is_newer(header: bytes) -> bool:
+    found = _HEADER.match(header)
+    known = rdb.VERSION_MAX, rdb.VALKEY_VERSION, 1
+    return found is not None and any(int(each or 0) > latest for each, latest in zip(found.groups(), known, strict=True))
+
+
 class RdbReader(rdb.Reader):
     """Reads entries from ``read``, which returns at most the given number of bytes, and none at the end.
 
-    ``name`` names the source in errors. All methods raise TransferError if the data is damaged or too new.
+    ``name`` names the source in errors. All methods raise TransferError if the data is damaged or has an unknown type or opcode.
     With ``reads_modules``, the values of Redis modules are keys, which a plug-in may convert; otherwise they are unsupported.
     The reader then also reports what it passes over.
     With ``skips_slot_imports``, the data may have keys of a slot migration of Valkey, which the caller must leave out.
@@ -197,7 +213,9 @@ class RdbReader(rdb.Reader):
 
         With ``now_ms``, keys may come as `KeyCommands`, with ``shift_ms`` added to their deadlines. ``replaces`` is as in `Loader`.
         """
-        self._read_header()
+        header = self._read_header()
+        if self._reads_modules and _is_newer(header):
+            yield Field(NEWER_FORMAT_FIELD, header)
         try:
             while True:
                 if self._awaits_first_key and self._first_key_has_eviction_data():
@@ -216,21 +234,26 @@ class RdbReader(rdb.Reader):
                 if entry is not None:
                     yield entry
         except (ValueError, LookupError, struct.error) as error:
-            raise TransferError(f"{self._name} is damaged near byte {self.position}: {error}") from None
+            cause = f"has the newer format {header.decode()}, which this release cannot read" if _is_newer(header) else "is damaged"
+            raise TransferError(f"{self._name} {cause} near byte {self.position}: {error}") from None
         if self.version >= _FIRST_CHECKSUMMED_VERSION:
             computed = crc64(bytes(self._buffer[: self.at]), self._checksum)
             # Redis writes 0 with `rdbchecksum no`.
             if int.from_bytes(self.take(_CHECKSUM_BYTES), "little") not in (0, computed):
                 raise TransferError(f"{self._name} is damaged: its checksum is wrong")
 
-    def _read_header(self) -> None:
+    def _read_header(self) -> bytes:
         header = _HEADER.fullmatch(self.take(len(RDB_HEADER)))
         if header is None:
             raise TransferError(f"{self._name} is not an RDB file")
-        redis, valkey, backup = (int(each or 0) for each in header.groups())
-        if redis > rdb.VERSION_MAX or valkey not in (0, rdb.VALKEY_VERSION) or backup > 1:
+        redis, valkey, backup = header.groups()
+        if backup and _is_newer(header[0]):
             raise TransferError(f"{self._name} has the format {header[0].decode()}, which is newer than this release; upgrade")
-        self.version = redis or valkey or rdb.VERSION
+        if redis:
+            self.version = min(int(redis), rdb.VERSION_MAX) or rdb.VERSION
+        elif valkey:
+            self.version = rdb.VALKEY_VERSION
+        return header[0]
 
     def _first_key_has_eviction_data(self) -> bool:
         """Look ahead, because the core drops that data unseen. A server writes it for all keys or for none."""
@@ -238,7 +261,7 @@ class RdbReader(rdb.Reader):
         if code == rdb.EXPIRY_MS:
             code = self.take(9)[-1]
         self.at = begin
-        self._awaits_first_key = code >= _VALKEY_SLOT_IMPORT and code not in (_IDLE, _FREQUENCY)
+        self._awaits_first_key = code >= _FIRST_OPCODE and code not in (_IDLE, _FREQUENCY)
         return code in (_IDLE, _FREQUENCY)
 
     def _drop_parsed(self) -> None:
@@ -263,8 +286,11 @@ class RdbReader(rdb.Reader):
             for _ in range(2 if code == _SIZES else 3):
                 self.length()
             return None
-        if code == _VALKEY_SLOT_IMPORT and self.version == rdb.VALKEY_VERSION:
+        if code == _VALKEY_SLOT_IMPORT and rdb.is_valkey(self.version):
             return self._slot_import()
+        if code == _REDIS_TEMPLATE and rdb.is_known_type(rdb.TEMPLATE_TYPES[0], self.version):
+            self._read_template()
+            return None
         key = self._key(code)
         return None if self._importing_slots and slot_of(key.name) in self._importing_slots else key
 
@@ -276,22 +302,30 @@ class RdbReader(rdb.Reader):
         while code in (_IDLE, _FREQUENCY):
             _ = self.length() if code == _IDLE else self.take(1)
             code = self.take(1)[0]
-        head = bytes((code,))
-        if code == KEY_METADATA:
+        metadata = b""
+        if code == KEY_METADATA and not rdb.is_valkey(self.version):
             begin = self.at - 1
             read_key_metadata(self)
+            metadata = bytes(self._buffer[begin : self.at])
             code = self.take(1)[0]
-            head = bytes(self._buffer[begin : self.at])
         if code in _UNSUPPORTED:
             raise TransferError(f"{self._name} has {_UNSUPPORTED[code]} at byte {self.position}, which cannot be read")
+        if not rdb.is_known_type(code, self.version) and not is_array(code, self.version):
+            raise PackedError(unknown_code(code))
         name = self.string()
+        if code in rdb.TEMPLATE_TYPES:
+            # The target lacks the file's templates.
+            return Key(name, deadline, b"".join([metadata, *encode_value(rdb.read_value(self, code, self.version))]), self.version)
         begin = self.at
-        reason = self._skip_value(code)
-        return (
-            Unsupported(name, reason)
-            if reason
-            else Key(name, deadline, head + memoryview(self._buffer)[begin : self.at], self.version)
-        )
+        if reason := self._skip_value(code):
+            return Unsupported(name, reason)
+        return Key(name, deadline, metadata + bytes((code,)) + memoryview(self._buffer)[begin : self.at], self.version)
+
+    def _read_template(self) -> None:
+        number = self.length()
+        if number in self.templates:
+            raise PackedError(f"the hash template {number} is defined twice")
+        self.templates[number] = self.strings(self.length())
 
     def _module_data(self) -> Field | None:
         """Pass over a module's data that belongs to no key. Zeros stand for an empty module."""
@@ -344,10 +378,8 @@ class RdbReader(rdb.Reader):
         elif is_array(code, self.version):
             self._skip_array()
             return ARRAY_REASON
-        elif rdb.is_known_type(code, self.version):
-            rdb.read_value(self, code, self.version)
         else:
-            raise PackedError(f"unknown value type {code}")
+            rdb.read_value(self, code, self.version)
         return ""
 
     def _skip_elements(self, code: int, count: int) -> None:
@@ -379,7 +411,10 @@ class RdbReader(rdb.Reader):
             self.length()
         for _ in range(count):
             self.length()
-            if self.length() in (1, 2):
+            tag = self.length()
+            if tag > 3:
+                raise PackedError("an element of an array is kept in an unknown way")
+            if tag in (1, 2):
                 self.take(8)
             else:
                 self.skip_string()
@@ -387,6 +422,8 @@ class RdbReader(rdb.Reader):
 
 def verify(file: BinaryIO, name: str) -> bool:
     """Raise TransferError unless a file begins with intact RDB data. Return whether that is all, or else seek to its end."""
+    file.seek(0)
+    is_newer = _is_newer(file.read(len(RDB_HEADER)))
     remaining, checksum, data = file.seek(0, 2) - _CHECKSUM_BYTES, 0, b""
     file.seek(0)
     while remaining > 0 and (data := file.read(min(remaining, TRANSFER_BATCH_BYTES))):
@@ -395,9 +432,9 @@ def verify(file: BinaryIO, name: str) -> bool:
     stored = file.read()
     is_right = checksum != 0 and checksum == int.from_bytes(stored, "little")
     # The checksum also fits if the file has lost final bytes that were zero. The end mark is then among the last bytes.
-    if is_right and data[-1] == _END and stored[0] != _END:
+    if is_right and data[-1] == _END and stored[0] != _END and not is_newer:
         return True
-    # Parsing finds the cause. It also accepts files without a checksum, and the preamble of an AOF.
+    # Parsing finds the cause, and the unknown types of a newer format. It accepts files without a checksum, and an AOF's preamble.
     file.seek(0)
     reader = RdbReader(file.read, name)
     for _ in reader.entries(now_ms=0):

@@ -37,6 +37,8 @@ _T = TypeVar("_T")
 
 _REPLICAS_SECONDS: Final = 10.0
 
+_PARTIAL: Final = "the target has only part of the data"
+
 
 class Target:
     """Writes to a cluster through any of its nodes. Call `begin` first, `finish` after a success, and `close` in any case.
@@ -228,12 +230,14 @@ class Target:
         """
         remaining, database = iter(entries), Database(0)
         self._registration.has_written = True
+        self._report.advice = _PARTIAL
         while True:
             written: list[Entry] = [database]
             is_last = self._load_part(remaining, written, position, refused_documents)
             on_confirmed()
             if is_last:
                 self._connections.end_presence()
+                self._report.advice = ""
                 return
             database = next(each for each in reversed(written) if isinstance(each, Database))
 
@@ -314,7 +318,7 @@ class Target:
                 "or give it up with CONFIG SET import-mode no"
             )
         elif is_kept and not (self._checkpoint.merges or self.guards.has_stopped):
-            self._report.advice = "the target has only part of the data; run the import again"
+            self._report.advice = f"{_PARTIAL}; run the import again"
             if self.has_mode:
                 self._connections.on_new_connection(self._registration.suspend)
         elif self._registration.must_unregister or self.has_mode:

@@ -38,11 +38,11 @@ if TYPE_CHECKING:
 VERSION: Final = 10
 """The version that Redis 7.0 writes."""
 
-VERSION_MAX: Final = 14
-"""The version that Redis 8.8 writes."""
+VERSION_MAX: Final = 15
+"""The version that Redis 8.10 writes. A later one is read as this one, because Redis gives each new encoding a new type."""
 
 VALKEY_VERSION: Final = 80
-"""The version that Valkey 9 writes. From type 22 on, its types differ from those of Redis."""
+"""The version that Valkey 9 writes. From type 22 on, its types differ from those of Redis. A later one is read as this one."""
 
 FIELD_DEADLINE_MAX_MS: Final = (1 << 46) - 1
 """The latest deadline of a hash field that Redis accepts, in the year 4199. A dump of Valkey may have a later one."""
@@ -50,6 +50,13 @@ FIELD_DEADLINE_MAX_MS: Final = (1 << 46) - 1
 FIRST_RECENT_TYPE: Final = 22
 """The first type that Redis 7.2 lacks."""
 
+TEMPLATE_TYPES: Final = range(29, 33)
+"""The hashes of Redis 8.10 that share a list of field names, the *template*. A dump contains it, and a file refers to it by id."""
+
+_TEMPLATES_VERSION: Final = 15
+_LEVEL_7_VERSION_MAX: Final = 14
+_VERSIONS: Final = range(2 * VALKEY_VERSION)
+"""A dump does not name its server. Those below `VALKEY_VERSION` count as dumps of Redis, and as many others as dumps of Valkey."""
 _VALKEY_HASH: Final = 22
 _FOOTER: Final = struct.Struct("<HQ")
 _ID: Final = struct.Struct(">QQ")
@@ -251,6 +258,7 @@ class Reader:
     def __init__(self, data: bytes) -> None:
         self._data = data
         self.at = 0
+        self.templates: dict[int, list[bytes]] = {}  # the hash templates of a file, by id
 
     def take(self, size: int) -> bytes:
         """Read raw bytes."""
@@ -297,6 +305,8 @@ class Reader:
     def skip_string(self) -> None:
         """Pass over a string without decompressing it."""
         number, special = self._length()
+        if special and number > 3:
+            raise PackedError("a string is packed in an unknown way")
         if special and number == 3:
             number = self.length()
             self.length()
@@ -420,6 +430,37 @@ def _packed_timed_fields(reader: Reader) -> Hash:
 
 def _valkey_timed_fields(reader: Reader) -> Hash:
     return _expiring([(reader.string(), reader.string(), max(0, reader.milliseconds())) for _ in range(reader.length())])
+
+
+def _own_template(reader: Reader) -> list[bytes]:
+    """Read the field names that precede the values in a dump: a listpack, or a number of strings."""
+    form = reader.length()
+    if form > 1:
+        raise PackedError("a hash template is kept in an unknown way")
+    return reader.strings(reader.length()) if form else read_listpack(reader.string())
+
+
+def _shared_template(reader: Reader, number: int) -> list[bytes]:
+    if number not in reader.templates:
+        raise PackedError(f"the hash template {number} is missing")
+    return reader.templates[number]
+
+
+def _templated(fields: Sequence[bytes], texts: Sequence[bytes]) -> Hash:
+    if len(fields) != len(texts):
+        raise PackedError(f"a hash has {len(texts)} values for {len(fields)} fields")
+    return Hash(zip(_distinct(fields), texts, strict=True))
+
+
+def _template_listpack(reader: Reader, *, is_shared: bool) -> Hash:
+    fields = [] if is_shared else _own_template(reader)
+    number, *texts = read_listpack(reader.string())
+    return _templated(_shared_template(reader, int(number)) if is_shared else fields, texts)
+
+
+def _template_array(reader: Reader, *, is_shared: bool) -> Hash:
+    fields = _shared_template(reader, reader.length()) if is_shared else _own_template(reader)
+    return _templated(fields, reader.strings(len(fields)))
 
 
 def _old_score(reader: Reader) -> float:
@@ -560,18 +601,36 @@ _READERS: Final[dict[int, Callable[[Reader], Any]]] = {
     26: lambda reader: _stream(reader, 4),
     27: lambda reader: _stream(reader, 5),
 }
+_VALKEY_READERS: Final = {code: read for code, read in _READERS.items() if code < FIRST_RECENT_TYPE} | {
+    _VALKEY_HASH: _valkey_timed_fields
+}
+_READERS_WITH_TEMPLATES: Final = _READERS | {
+    29: lambda reader: _template_listpack(reader, is_shared=False),
+    30: lambda reader: _template_listpack(reader, is_shared=True),
+    31: lambda reader: _template_array(reader, is_shared=False),
+    32: lambda reader: _template_array(reader, is_shared=True),
+}
+
+
+def is_valkey(version: int) -> bool:
+    """Return whether a version has the types and opcodes of Valkey instead of those of Redis."""
+    return version >= VALKEY_VERSION
+
+
+def _readers_of(version: int) -> dict[int, Callable[[Reader], Any]]:
+    if is_valkey(version):
+        return _VALKEY_READERS
+    return _READERS_WITH_TEMPLATES if version >= _TEMPLATES_VERSION else _READERS
 
 
 def is_known_type(code: int, version: int) -> bool:
     """Return whether `read_value` decodes a type."""
-    return code == _VALKEY_HASH if version == VALKEY_VERSION and code >= _VALKEY_HASH else code in _READERS
+    return code in _readers_of(version)
 
 
 def read_value(reader: Reader, code: int, version: int) -> Any:
     """Decode a value of the type ``code``. Raises ValueError, LookupError or struct.error if it is unknown or damaged."""
-    if version == VALKEY_VERSION and code >= _VALKEY_HASH:
-        return {_VALKEY_HASH: _valkey_timed_fields}[code](reader)
-    return _READERS[code](reader)
+    return _readers_of(version)[code](reader)
 
 
 def module_name(module_id: int) -> str:
@@ -605,12 +664,17 @@ def module_code(data: bytes) -> int:
         return -1
 
 
-def is_valid_dump(data: bytes, checksum: Callable[[bytes], int]) -> bool:
-    """Return whether a dump has a supported version and a valid checksum."""
+def is_valid_dump(data: bytes, checksum: Callable[[bytes], int], *, precedes_level_8: bool = False) -> bool:
+    """Return whether a dump has a supported version, and a valid checksum or none. Redis 8.10 replicates HIMPORT without one.
+
+    With ``precedes_level_8``, it accepts only what release 0.7.0 does, which its Raft log entries require.
+    """
     if len(data) < _FOOTER.size:
         return False
     version, expected = _FOOTER.unpack(data[-_FOOTER.size :])
-    return bool((version <= VERSION_MAX or version == VALKEY_VERSION) and expected == checksum(data[:-8]))
+    if precedes_level_8:
+        return bool((version <= _LEVEL_7_VERSION_MAX or version == VALKEY_VERSION) and expected == checksum(data[:-8]))
+    return version in _VERSIONS and (not expected or expected == checksum(data[:-8]))
 
 
 def restore(data: bytes, *, wraps_ids: bool = True, new_reader: Callable[[bytes], Reader] = Reader) -> Any:

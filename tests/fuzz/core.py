@@ -190,7 +190,7 @@ def rdb_files() -> Callable[[bytes], None]:
     def run(data: bytes) -> None:
         with contextlib.suppress(MalformedMessageError):
             restore(data + bytes(10))
-        pieces = [b"", (b"VALKEY080" if data[:1] == b"\1" else b"REDIS0014") + data[1:]]
+        pieces = [b"", (b"VALKEY080" if data[:1] == b"\1" else b"REDIS0015") + data[1:]]
         with contextlib.suppress(TransferError, MalformedMessageError):
             for entry in RdbReader(lambda _: pieces.pop(), "input").entries(now_ms=1):
                 if isinstance(entry, Key):

@@ -84,10 +84,9 @@ def test_length_over_the_limit_is_refused_without_reading_it():
         list(RdbReader(lambda _: pieces.pop(), "f").entries(now_ms=NOW))
 
 
-@pytest.mark.parametrize("header", [b"REDIS0015", b"VALKEY081", b"HCBACK002"])
-def test_newer_format_is_refused(header):
+def test_newer_backup_is_refused():
     with pytest.raises(TransferError, match="newer than this release"):
-        entries(file_of(b"", header))
+        entries(file_of(b"", b"HCBACK002"))
 
 
 def test_module_values_and_arrays_are_skipped_by_name():

@@ -46,8 +46,13 @@ def dump_(session: Session, args: list[bytes]) -> bytes:
     return bulk(dump(value) if converted is None else with_footer(converted, crc64))
 
 
+def _required_feature(request: Sequence[bytes]) -> str:
+    is_new = not is_valid_dump(request[3], crc64, precedes_level_8=True) and is_valid_dump(request[3], crc64)
+    return "NEWER_DUMPS" if is_new else ""
+
+
 def _restored(session: Session, payload: bytes) -> Any:
-    if not is_valid_dump(payload, crc64):
+    if not is_valid_dump(payload, crc64, precedes_level_8=session.server.precedes_level_8):
         raise CommandError("ERR DUMP payload version or checksum are wrong")
     converters = session.server.config.converters
     is_converted = converters.reads(payload)
@@ -66,6 +71,7 @@ def _restored(session: Session, payload: bytes) -> Any:
     belongs="keyspace dangerous",
     access="OW update",
     needs=Needs.KEY,
+    wants=_required_feature,
     syntax="&key #ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME:#seconds] [FREQ:#frequency] [TAGS:tags={#numtags tag...}]",
     complexity="O(N) for N bytes in the values",
     allocates=allocations.Allocates(lambda store, request: allocations.Extent(*rdb_extent(request[3])), 3, 100, is_stored=True),
