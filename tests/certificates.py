@@ -2,16 +2,24 @@
 
 import ssl
 import time
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from typing import Any
 
 import msgspec
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from hypercache.config import TLSSettings
 from hypercache.net.auth.handshake import CertificateIdentity
-from hypercache.net.auth.issuing import Authority, Issued, make_authority
+from hypercache.net.auth.issuing import Authority, Issued, _key_usage, make_authority
 
 CLUSTER = 77
 DAY_SECONDS = 24 * 3600.0
+SERVER, CLIENT = ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH
 
 
 class Files(msgspec.Struct, frozen=True):
@@ -93,3 +101,43 @@ class TestAuthority:
         files.key.write_bytes(issued.key)
         files.key.chmod(0o600)
         return files
+
+
+class Foreign:
+    """A certificate that ``hypercache certs`` would not issue: a CA without ``hosts``, and self-signed without ``issuer``."""
+
+    def __init__(
+        self,
+        name: str,
+        issuer: Foreign | None = None,
+        *hosts: str,
+        uses: tuple[x509.ObjectIdentifier, ...] = (SERVER, CLIENT),
+        days: tuple[int, int] = (-1, 30),
+        key: Any = None,
+    ) -> None:
+        self.private = key or ec.generate_private_key(ec.SECP256R1())
+        self.name = x509.Name.from_rfc4514_string(f"CN={name}")
+        signer, public = issuer or self, self.private.public_key()
+        start, end = (datetime.now(UTC) + timedelta(each) for each in days)
+        builder = x509.CertificateBuilder(signer.name, self.name, public, x509.random_serial_number(), start, end)
+        extensions: list[x509.ExtensionType] = [
+            x509.BasicConstraints(ca=not hosts, path_length=None),
+            x509.SubjectKeyIdentifier.from_public_key(public),
+            x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.private.public_key()),
+        ]
+        if hosts:
+            names = [x509.UniformResourceIdentifier(each) if "://" in each else x509.DNSName(each) for each in hosts]
+            extensions += [x509.SubjectAlternativeName(names), x509.ExtendedKeyUsage(uses)]
+        else:
+            extensions.append(_key_usage(signs_certificates=True))
+        for each in extensions:
+            builder = builder.add_extension(each, critical=isinstance(each, x509.BasicConstraints))
+        self.certificate = builder.sign(signer.private, SHA256())
+        self.pem = self.certificate.public_bytes(Encoding.PEM)
+        self.key = self.private.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+
+    def write(self, files: Files, *chain: Foreign) -> None:
+        """Replace a certificate and its key."""
+        files.certificate.write_bytes(b"".join(each.pem for each in (self, *chain)))
+        files.key.write_bytes(self.key)
+        files.key.chmod(0o600)

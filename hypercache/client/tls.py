@@ -1,17 +1,20 @@
 """Client-side TLS: trusted CAs and the client certificate."""
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-from OpenSSL import crypto
 from service_identity import CertificateError, VerificationError
-from twisted.internet.ssl import Certificate, optionsForClientTLS, trustRootFromCertificates
+from twisted.internet._sslverify import IOpenSSLTrustRoot
+from twisted.internet.ssl import optionsForClientTLS
+from zope.interface import implementer
 
 from hypercache.errors import ConfigurationError
 from hypercache.net.tls._callbacks import NO_CALLBACKS, has_callbacks
-from hypercache.net.tls.context import read_chain, read_key
+from hypercache.net.tls.context import Certificates, use_certificates
 from hypercache.net.tls.errors import explain
+from hypercache.net.tls.pem import Bundle, read_bundle, read_key
 
 if TYPE_CHECKING:
+    from OpenSSL import SSL
     from twisted.internet.interfaces import IOpenSSLClientConnectionCreator
     from twisted.python.failure import Failure
 
@@ -29,19 +32,11 @@ class ClientTLS:
             raise ConfigurationError(f"key = {key!r}: a key requires a certificate")
         if not has_callbacks():
             raise ConfigurationError(f"TLS in Twisted's client {NO_CALLBACKS}")
-        self._trust_root: Any = None
-        if ca:
-            self._trust_root = trustRootFromCertificates(
-                [Certificate(crypto.X509.from_cryptography(each)) for each in read_chain("ca", ca)]
-            )
+        authorities = read_bundle("ca", ca) if ca else Bundle()
+        chain = read_bundle("certificate", certificate).certificates if certificate else ()
+        private_key = read_key("key", key or certificate, chain[0], certificate) if chain else b""
+        self._trust_root = _TrustRoot(Certificates(chain, private_key, authorities))
         self._by_host: dict[str, IOpenSSLClientConnectionCreator] = {}
-        self._identity: dict[str, Any] = {}
-        if certificate:
-            leaf, *others = read_chain("certificate", certificate)
-            private_key = read_key("key", key or certificate)
-            if private_key.public_key() != leaf.public_key():
-                raise ConfigurationError(f"key: {key or certificate} is not the key of the first certificate in {certificate}")
-            self._identity = {"privateKey": private_key, "certificate": leaf, "extraCertChain": others}
 
     @staticmethod
     def explain(reason: Failure) -> str:
@@ -53,5 +48,18 @@ class ClientTLS:
     def for_host(self, host: str) -> IOpenSSLClientConnectionCreator:
         """Return the TLS connection creator for a host."""
         if host not in self._by_host:
-            self._by_host[host] = optionsForClientTLS(host, self._trust_root, extraCertificateOptions=dict(self._identity))
+            self._by_host[host] = optionsForClientTLS(host, self._trust_root)
         return self._by_host[host]
+
+
+@implementer(IOpenSSLTrustRoot)
+class _TrustRoot:
+    """Loads the files into Twisted's context, whose own options lose RSA-PSS keys and the uses of a CA."""
+
+    def __init__(self, certificates: Certificates) -> None:
+        self._certificates = certificates
+
+    def _addCACertsToContext(self, context: SSL.Context) -> None:
+        use_certificates(context, self._certificates)
+        if not self._certificates.authorities.pem:
+            context.set_default_verify_paths()

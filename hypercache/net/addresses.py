@@ -10,6 +10,7 @@ ANYWHERE: Final = ("0.0.0.0", "::")  # noqa: S104 - compared, not bound
 """The wildcard addresses, which listen on all interfaces."""
 
 _IPV4_MAPPED: Final = "::ffff:"
+_LOOPBACK_NAMES: Final = frozenset(("localhost", "localhost.localdomain", "ip6-localhost"))
 _NOT_IN_HOSTS: Final = frozenset(" /@,=")
 
 
@@ -75,6 +76,11 @@ def is_ip_address(host: str) -> bool:
     except ValueError:
         return False
     return True
+
+
+def is_local(host: str) -> bool:
+    """Return whether a host name or an IP address leads to the machine on which it is used."""
+    return ipaddress.ip_address(host).is_loopback if is_ip_address(host) else host.lower() in _LOOPBACK_NAMES
 
 
 def _is_ipv6(host: str) -> bool:

@@ -10,13 +10,12 @@ from twisted.internet.endpoints import serverFromString
 
 from hypercache.config.saved_text import at_home
 from hypercache.errors import ConfigurationError
-from hypercache.net.addresses import ANYWHERE, parse_address
+from hypercache.net.addresses import ANYWHERE, is_local, parse_address
 
 if TYPE_CHECKING:
     from hypercache.net.reactor.interfaces import IReactor
 
 OFF: Final = "off"
-_LOOPBACK_NAMES: Final = frozenset(("localhost", "localhost.localdomain", "ip6-localhost"))
 _ENDPOINT_TYPES: Final = ("tcp", "tcp6", "ssl", "unix", "systemd", "tls")
 _SEPARATOR: Final = re.compile(r"(?<!\\):")
 _USAGE: Final = "write a port, HOST:PORT, a Twisted endpoint string such as tcp:6379:interface=127.0.0.1, or off"
@@ -135,9 +134,7 @@ def is_loopback(endpoint: str) -> bool:
     """Return whether an endpoint is reachable only from this machine."""
     if endpoint.startswith("unix:"):
         return True
-    host = interface_of(endpoint)
-    address = _address(host)
-    return host in _LOOPBACK_NAMES or (address is not None and address.is_loopback)
+    return is_local(interface_of(endpoint))
 
 
 def interface_of(endpoint: str) -> str:

@@ -55,13 +55,17 @@ def _is_for_remote_port(certificate: Certificate) -> bool:
 
 def is_client_only(certificate: Certificate) -> bool:
     """Return whether a certificate is not valid for a server. No node has such a certificate, because nodes accept connections."""
+    return not allows(certificate, ExtendedKeyUsageOID.SERVER_AUTH)
+
+
+def allows(certificate: Certificate, use: x509.ObjectIdentifier) -> bool:
+    """Return whether a certificate's extended key usage allows a use."""
     try:
-        uses = certificate.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
+        return use in certificate.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
     except x509.ExtensionNotFound:
-        return False
-    except x509.DuplicateExtension, x509.UnsupportedGeneralNameType, ValueError:
         return True
-    return ExtendedKeyUsageOID.SERVER_AUTH not in uses
+    except x509.DuplicateExtension, x509.UnsupportedGeneralNameType, ValueError:
+        return False
 
 
 def identity_in(certificate: Certificate) -> CertificateIdentity | None:

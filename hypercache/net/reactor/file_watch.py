@@ -27,7 +27,8 @@ class FileWatch:
         self._paths = tuple(paths)
         self._interval = interval
         self._changed = changed
-        self._accepted = self._seen = self._read_state()
+        self._seen = self._read_state()
+        self._accepted: _State | None = self._seen  # None after a refusal, so that a return to the old files is a change too
         self._loop = PeriodicTask(self._check, clock)
 
     def start(self) -> None:
@@ -40,16 +41,19 @@ class FileWatch:
 
     def poll(self) -> None:
         """Report a change now, without waiting for a second poll. The caller asserts that the files are stable."""
-        state = self._read_state()
-        if state != self._accepted and self._changed():
-            self._accepted = self._seen = state
+        self._seen = self._read_state()
+        self._report(self._seen)
 
     def _check(self) -> None:
         state = self._read_state()
         is_stable = state == self._seen
         self._seen = state
-        if is_stable and state != self._accepted and self._changed():
-            self._accepted = state
+        if is_stable:
+            self._report(state)
+
+    def _report(self, state: _State) -> None:
+        if state != self._accepted:
+            self._accepted = state if self._changed() else None
 
     def _read_state(self) -> _State:
         return tuple(_state_of(path) for path in self._paths)

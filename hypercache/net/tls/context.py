@@ -4,24 +4,21 @@ from datetime import UTC, datetime
 from functools import partial
 from math import inf
 from operator import attrgetter
-from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
-from cryptography import x509
-from cryptography.exceptions import UnsupportedAlgorithm
-from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from OpenSSL import SSL, crypto
 
-from hypercache.config.pipes import PIPES
-from hypercache.config.saved_text import did_you_mean_file, in_utf8
 from hypercache.errors import ConfigurationError
 from hypercache.net.tls._callbacks import has_callbacks
-from hypercache.net.tls._limits import TLS_FILE_MAX_BYTES, TLS_SESSION_SECONDS
+from hypercache.net.tls._limits import TLS_SESSION_SECONDS
 from hypercache.net.tls.errors import TLSRefusedError, verdict
+from hypercache.net.tls.pem import Bundle, as_file, read_bundle, read_key
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+
+    from cryptography.x509 import Certificate
 
     from hypercache.config import TLSSettings
 
@@ -42,13 +39,18 @@ class Certificates(msgspec.Struct, frozen=True):
 
     Attributes:
         chain: the port's own certificate, followed by its intermediate CAs. Empty for a client without one.
-        key: the private key; None without a certificate.
+        key: the private key in PEM; empty without a certificate.
         authorities: the CAs that are trusted to sign peer certificates.
     """
 
-    chain: tuple[Any, ...]
-    key: Any
-    authorities: tuple[Any, ...]
+    chain: tuple[Certificate, ...]
+    key: bytes
+    authorities: Bundle
+
+    @property
+    def own(self) -> Certificate | None:
+        """The port's own certificate."""
+        return self.chain[0] if self.chain else None
 
 
 def check_settings(settings: TLSSettings, section: str, *, dials: bool, listens: bool = True) -> None:
@@ -78,40 +80,18 @@ def check_settings(settings: TLSSettings, section: str, *, dials: bool, listens:
         raise ConfigurationError(f"{section}.ca: is missing; name the file with the CAs that sign the nodes' certificates")
 
 
-def make_contexts(
-    settings: TLSSettings, section: str, *, dials: bool
-) -> tuple[x509.Certificate | None, ServerContext, SSL.Context | None]:
-    """Read a port's files and build its TLS contexts. The arguments are as for `check_settings`.
-
-    Returns:
-        The port's own certificate (None for a client without one), the server context, and the client context (None unless
-        ``dials``).
-
-    Raises:
-        ConfigurationError: the files are invalid.
-    """
-    certificates = read_certificates(settings, section)
-    accepting = ServerContext(certificates, settings, section)
-    return next(iter(certificates.chain), None), accepting, client_context(certificates, settings, section) if dials else None
-
-
 def read_certificates(settings: TLSSettings, section: str) -> Certificates:
     """Read a port's certificate chain, key and CAs.
 
     Raises:
         ConfigurationError: a file is unreadable or invalid, or the key does not match the certificate.
     """
-    if not settings.certificate:
-        return Certificates((), None, read_chain(f"{section}.ca", settings.ca))
-    chain = read_chain(f"{section}.certificate", settings.certificate)
-    key = read_key(f"{section}.key", settings.key)
-    if key.public_key() != chain[0].public_key():
-        raise ConfigurationError(
-            f"{section}.key: {settings.key} is not the key of the first certificate in {settings.certificate}; give the pair that "
-            "was made together"
-        )
-    authorities = read_chain(f"{section}.ca", settings.ca) if settings.ca else ()
-    return Certificates(chain, key, authorities)
+    chain: tuple[Certificate, ...] = ()
+    key = b""
+    if settings.certificate:
+        chain = read_bundle(f"{section}.certificate", settings.certificate).certificates
+        key = read_key(f"{section}.key", settings.key, chain[0], settings.certificate)
+    return Certificates(chain, key, read_bundle(f"{section}.ca", settings.ca) if settings.ca else Bundle())
 
 
 def date_error(certificates: Certificates, section: str, now: float) -> str | None:
@@ -119,9 +99,9 @@ def date_error(certificates: Certificates, section: str, now: float) -> str | No
 
     One valid issuer and one valid authority are enough, because chains and bundles often keep expired alternatives.
     """
-    own, intermediates = certificates.chain[:1], certificates.chain[1:]
-    issuers = [each for each in (*intermediates, *certificates.authorities) if own and each.subject == own[0].issuer]
-    for setting, alternatives in (("certificate", own), ("ca", certificates.authorities), ("certificate", issuers)):
+    own, intermediates, authorities = certificates.chain[:1], certificates.chain[1:], certificates.authorities.certificates
+    issuers = [each for each in (*intermediates, *authorities) if own and each.subject == own[0].issuer]
+    for setting, alternatives in (("certificate", own), ("ca", authorities), ("certificate", issuers)):
         if alternatives and not any(
             each.not_valid_before_utc.timestamp() <= now <= each.not_valid_after_utc.timestamp() for each in alternatives
         ):
@@ -149,7 +129,6 @@ class ServerContext:
     """
 
     def __init__(self, certificates: Certificates, settings: TLSSettings, section: str) -> None:
-        self.certificates = certificates
         self._build = partial(_context, certificates, settings, section, _VERIFY_MODES[settings.clients], self._on_verified)
         self._context = self._build()
         # In Unix seconds; infinite until the first connection.
@@ -178,6 +157,21 @@ def client_context(certificates: Certificates, settings: TLSSettings, section: s
     return _context(certificates, settings, section, SSL.VERIFY_PEER, lambda certificate: None)
 
 
+def use_certificates(context: SSL.Context, certificates: Certificates) -> None:
+    """Give a context its certificate, key and CAs. Raises `SSL.Error` if OpenSSL rejects them."""
+    if certificates.chain:
+        leaf, *intermediates = certificates.chain
+        context.use_certificate(leaf)
+        for each in intermediates:
+            context.add_extra_chain_cert(each)
+        with as_file(certificates.key) as path:
+            context.use_privatekey_file(path)
+        context.check_privatekey()
+    if certificates.authorities.pem:
+        with as_file(certificates.authorities.pem) as path:
+            context.load_verify_locations(path)
+
+
 def _context(
     certificates: Certificates, settings: TLSSettings, section: str, mode: int, on_verified: Callable[[crypto.X509], None]
 ) -> SSL.Context:
@@ -191,19 +185,9 @@ def _context(
     context.set_timeout(TLS_SESSION_SECONDS)
     context.set_session_id(section.encode())
     try:
-        if certificates.chain:
-            leaf, *intermediates = certificates.chain
-            context.use_certificate(leaf)
-            for each in intermediates:
-                context.add_extra_chain_cert(each)
-            context.use_privatekey(certificates.key)
-            context.check_privatekey()
-    except (SSL.Error, ValueError, TypeError) as error:
-        raise ConfigurationError(f"{section}.certificate: OpenSSL refuses {settings.certificate}: {error}") from None
-    store = context.get_cert_store()
-    assert store is not None
-    for each in certificates.authorities:
-        store.add_cert(crypto.X509.from_cryptography(each))
+        use_certificates(context, certificates)
+    except SSL.Error as error:
+        raise ConfigurationError(f"{section}.certificate: OpenSSL refuses {settings.certificate or settings.ca}: {error}") from None
 
     def verify(connection: SSL.Connection, certificate: crypto.X509, code: int, depth: int, is_valid: int) -> bool:
         if not is_valid:
@@ -219,43 +203,3 @@ def _context(
         if mode != SSL.VERIFY_NONE:
             context.set_options(SSL.OP_NO_TICKET)
     return context
-
-
-def read_chain(what: str, name: str) -> tuple[x509.Certificate, ...]:
-    """Return the certificates in a PEM file. ``what`` names the file's setting in errors.
-
-    Raises:
-        ConfigurationError: the file is unreadable or contains no certificate.
-    """
-    data = _read(what, name)
-    try:
-        chain = tuple(x509.load_pem_x509_certificates(data))
-    except (ValueError, UnsupportedAlgorithm) as error:
-        raise ConfigurationError(f"{what}: {name} holds no certificate in PEM: {error}") from None
-    return chain
-
-
-def read_key(what: str, name: str) -> Any:
-    """Return the private key in a PEM file. Arguments and errors are as for `read_chain`."""
-    data = _read(what, name)
-    try:
-        return load_pem_private_key(data, None)
-    except TypeError:
-        raise ConfigurationError(f"{what}: {name} is encrypted; keep it without a passphrase, readable by the node alone") from None
-    except ValueError, UnsupportedAlgorithm:
-        raise ConfigurationError(f"{what}: {name} holds no private key in PEM") from None
-
-
-def _read(what: str, name: str) -> bytes:
-    try:
-        if (data := PIPES.read(name)) is None:
-            with Path(name).open("rb") as file:
-                data = file.read(TLS_FILE_MAX_BYTES + 1)
-    except OSError as error:
-        raise ConfigurationError(
-            f"{what}: {name} cannot be read: {error.strerror}{did_you_mean_file(name)}; name another file, or make one with: "
-            "hypercache certs"
-        ) from None
-    if len(data) > TLS_FILE_MAX_BYTES:
-        raise ConfigurationError(f"{what}: {name} has more than {TLS_FILE_MAX_BYTES} bytes; is it the right file?")
-    return in_utf8(data, f"{what}: {name}")

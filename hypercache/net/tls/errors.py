@@ -16,6 +16,9 @@ if TYPE_CHECKING:
 CLOSED_IN_HANDSHAKE: Final = "it closed the connection during the TLS handshake; is its port one for TLS?"
 """The reason for a peer without TLS, and for one that is stopping."""
 
+NOT_ACCEPTED: Final = "it does not accept this side's certificate, and only its own error says why"
+"""The reason for the alerts that TLS libraries send for a wrong host name, but also for an unknown CA or a wrong date."""
+
 _SUBJECT_MAX_CHARACTERS: Final = 100
 _HANDSHAKE_RECORD: Final = 0x16
 _ALERT_RECORD: Final = 0x15
@@ -38,8 +41,8 @@ _REASONS: Final = {
 _ALERTS: Final = {
     "unknown ca": "it does not know the CA of this side's certificate",
     "decrypt error": "it does not accept this side's certificate; perhaps it is of another CA of the same name",
-    "bad certificate": "it does not accept this side's certificate; is a clock wrong?",
-    "certificate unknown": "it does not accept this side's certificate",
+    "bad certificate": NOT_ACCEPTED,
+    "certificate unknown": NOT_ACCEPTED,
     "unsupported certificate": "it does not accept this side's certificate for this use",
     "certificate expired": "it says that this side's certificate has expired",
     "certificate revoked": "it says that this side's certificate is revoked",

@@ -143,7 +143,7 @@ class TLSTransport(TLSMemoryBIOProtocol):
         if not self._self_managed:
             text = explain(self._reason or reason)
             if text is not None:
-                factory.report(self.getPeer(), text)
+                factory.report(self.getPeer(), text, self.getHandle().get_servername())
         super().connectionLost(reason)
 
     def finish_read(self, plaintext: bytes, result: int) -> None:
@@ -357,7 +357,7 @@ class TLSFactory(TLSMemoryBIOFactory):
         creator: creates the OpenSSL connection objects.
         wrapped: the factory of the application protocol.
         handshakes: limits the handshakes of protocols that do not limit their own.
-        report: called with the peer's address and the reason when TLS fails for such a protocol.
+        report: called with the peer's address, the reason and the SNI when TLS fails for such a protocol.
 
     Attributes:
         binding: the compiled core's access to OpenSSL.
@@ -378,7 +378,7 @@ class TLSFactory(TLSMemoryBIOFactory):
         dialled: bool,
         clock: IReactorTime,
         handshakes: Handshakes,
-        report: Callable[[Any, str], None],
+        report: Callable[[Any, str, bytes | None], None],
     ) -> None:
         super().__init__(creator, dialled, wrapped, clock)
         self.binding = load_binding()

@@ -4,7 +4,6 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from cryptography.x509 import load_pem_x509_certificates
 from msgspec.structs import replace
 
 from hypercache.config import ClusterSettings, CompressionSettings, RateSettings
@@ -12,6 +11,7 @@ from hypercache.errors import ConfigurationError
 from hypercache.net.addresses import advertised_address
 from hypercache.net.auth.keyfile import read_keys
 from hypercache.net.endpoints import endpoint_string
+from hypercache.net.tls.pem import read_bundle
 
 if TYPE_CHECKING:
     from hypercache.config import Settings
@@ -60,8 +60,10 @@ def _check_authority(settings: Settings) -> None:
     remote, cluster = settings.remote_tls, settings.cluster_tls
     if not (remote.certificate and remote.ca and cluster.certificate and cluster.ca) or settings.security.auth == "hmac":
         return
-    # The checks of each section report a file that cannot be read.
-    with suppress(OSError, ValueError):
-        ours, theirs = (set(load_pem_x509_certificates(Path(each.ca).read_bytes())) for each in (cluster, remote))
-        if ours & theirs:
-            raise ConfigurationError(f"remote_tls.ca must not have a CA of cluster_tls.ca, {_SEPARATE}; give it a CA of its own")
+    try:
+        ours, theirs = (set(read_bundle("ca", each.ca).certificates) for each in (cluster, remote))
+    except ConfigurationError:
+        # The checks of each section report it.
+        return
+    if ours & theirs:
+        raise ConfigurationError(f"remote_tls.ca must not have a CA of cluster_tls.ca, {_SEPARATE}; give it a CA of its own")

@@ -26,7 +26,7 @@ from hypercache.net.auth.users_file import UsersFile
 from hypercache.net.endpoints import endpoint_string, is_same_address, make_endpoint
 from hypercache.net.exposure import check_exposure
 from hypercache.net.layers.built_in import built_in_layers
-from hypercache.net.tls.context import check_settings, make_contexts
+from hypercache.net.tls.context import ServerContext, check_settings, read_certificates
 from hypercache.net.tracing import make_exporter
 from hypercache.persistence.identity import check_directory
 from hypercache.persistence.stores.saver import save_points
@@ -152,7 +152,7 @@ def _check_tls(settings: Settings, section: str) -> None:
     tls, name, dials = getattr(settings, f"{section}_tls"), f"{section}_tls", section in ("cluster", "remote")
     check_settings(tls, name, dials=dials)
     if tls.certificate:
-        make_contexts(tls, name, dials=dials)
+        ServerContext(read_certificates(tls, name), tls, name)
 
 
 def _check_membership(settings: Settings, role: str) -> None:

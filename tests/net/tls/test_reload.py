@@ -165,7 +165,8 @@ def test_expired_certificate_does_not_prevent_a_change_of_the_ca(reloading: Relo
 )
 def test_expired_authority_is_loaded_only_beside_a_valid_one(reloading: Reloading, name: str, valid: str, text: str) -> None:
     expired = make_authority(name, time.time() - 4000 * DAY_SECONDS).certificate
-    reloading.files.ca.write_bytes(expired + (make_authority(valid, time.time()).certificate if valid else b""))
+    own = reloading.files.ca.read_bytes()
+    reloading.files.ca.write_bytes(expired + {"": b"", "ca": own, "other": make_authority("other", time.time()).certificate}[valid])
     (line,) = reloading.poll(4)
     assert text in line
     assert ("expired at" in line) == (text != TOOK)
@@ -194,7 +195,7 @@ def test_certificate_of_another_node_is_not_loaded(reloading: Reloading) -> None
     reloading.authority.node(9, name="own")
     (line,) = reloading.poll(4)
     assert line.endswith(
-        f"names node 9 of cluster {CLUSTER}, and this is node 1 of cluster {CLUSTER}; give the node a certificate of its own"
+        f"node 9 of cluster {CLUSTER}, and the certificate in use names node 1 of cluster {CLUSTER}; have it issued for the same"
     )
     assert reloading.tls.identity == CertificateIdentity(CLUSTER, 1)
 
@@ -216,12 +217,16 @@ async def test_new_ca_applies_to_new_connections_and_the_file_may_hold_both_cas(
     first, second = reloading.authority.ca.read_bytes(), other.ca.read_bytes()
     trusted = Files(reloading.files.certificate, reloading.files.key, tmp_path / "trusted.pem")
     trusted.ca.write_bytes(first)
+    own = {True: reloading.authority, False: other}
     theirs, ours = other.node(2), reloading.authority.node(2)
     open_one = await dial_with(sockets, reloading.port, context(trusted, ours))
     open_one.transport.write(b"x")
     await open_one.take(1)
     for trusts, in_first, in_second in ((first + second, True, True), (second, False, True), (first, True, False)):
+        issued = own[in_first].issue(CertificateIdentity(CLUSTER, 1))
+        reloading.authority.write("own", issued)
         reloading.files.ca.write_bytes(trusts)
+        trusted.ca.write_bytes(first if in_first else second)
         assert len(reloading.poll()) == 1
         assert await gets_in(sockets, reloading, ours, trusted) is in_first
         assert await gets_in(sockets, reloading, theirs, trusted) is in_second
