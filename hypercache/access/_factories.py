@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from hypercache.config import Settings
     from hypercache.net.reactor.interfaces import IReactor
 
-PYJWT_MIN_VERSION: Final = (2, 15)
+PYJWT_MIN_VERSION: Final = (2, 16)
 
 
 @implementer(IClientAuthenticatorFactory)

@@ -5,11 +5,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import jwt
+from jwt.algorithms import OKPAlgorithm
 from zope.interface import implementer
 
 from hypercache.access._jwt_claims import UserMapping
 from hypercache.access._jwt_keys import Keys
-from hypercache.access._jwt_source import KeySource
+from hypercache.access._jwt_source import EDWARDS_CURVES, KeySource, is_for
 from hypercache.access._limits import KEYS_TRIED_MAX_COUNT, NOT_BEFORE_SKEW_SECONDS
 from hypercache.access._login import Credentials, Login, RefusedLoginError
 from hypercache.access._saved_keys import SavedKeys
@@ -20,6 +21,11 @@ from hypercache.interfaces import IClientAuthenticator
 if TYPE_CHECKING:
     from hypercache.config.sections import JWTSettings
     from hypercache.net.reactor.interfaces import IReactor
+
+for _name in EDWARDS_CURVES:
+    # A plug-in may have registered it.
+    with suppress(ValueError):
+        jwt.register_algorithm(_name, OKPAlgorithm())
 
 
 class _SignedTokenError(AuthenticationError):
@@ -82,16 +88,16 @@ class Issuer:
 
     def _claims(self, token: bytes, header: dict[str, Any]) -> dict[str, Any] | None:
         """Return the claims with their times checked, or None if no key verifies the signature."""
-        key_id, algorithm = header.get("kid"), header.get("alg")
-        keys = [key for key in self.keys.current if key.algorithm_name == algorithm and key_id in (None, key.key_id or key_id)]
+        key_id, algorithm = header.get("kid"), str(header.get("alg"))
+        keys = [key for key in self.keys.current if is_for(key, algorithm) and key_id in (None, key.key_id or key_id)]
         for key in keys[:KEYS_TRIED_MAX_COUNT]:
             try:
                 with suppress(jwt.InvalidSignatureError):
                     # The leeway does not extend `exp`, because a login that has expired is refused.
                     return jwt.decode(
                         token,
-                        key,
-                        [key.algorithm_name],
+                        jwt.Key.load(key.key, algorithm),
+                        [algorithm],
                         {"require": ["exp"], "verify_iat": False, "verify_jti": False, "verify_aud": False},
                         issuer=self.name,
                         leeway=NOT_BEFORE_SKEW_SECONDS,
@@ -99,7 +105,7 @@ class Issuer:
             except jwt.PyJWTError as error:
                 # The claims may name the token's owner only if the error came after the check of the signature.
                 with suppress(jwt.PyJWTError):
-                    jwt.PyJWS().decode(token, key, [key.algorithm_name])
+                    jwt.api_jws.decode(token, jwt.Key.load(key.key, algorithm), [algorithm])
                     raise _SignedTokenError(str(error), jwt.decode(token, options={"verify_signature": False})) from None
                 raise AuthenticationError(str(error)) from None
         return None

@@ -4,6 +4,7 @@ import json
 import re
 import ssl
 import time
+from base64 import b64decode
 from contextlib import suppress
 from http.client import HTTPException
 from pathlib import Path
@@ -12,17 +13,17 @@ from urllib.error import HTTPError
 from urllib.parse import urlsplit
 from urllib.request import HTTPRedirectHandler, HTTPSHandler, Request, build_opener
 
-from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
-from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
+from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519, rsa
 from cryptography.hazmat.primitives.serialization import load_pem_public_key
 from jwt import PyJWK, PyJWTError
 from jwt.algorithms import ECAlgorithm, OKPAlgorithm, RSAAlgorithm
 
 from hypercache.access._limits import KEYS_FETCH_SECONDS, KEYS_MAX_BYTES, RSA_MIN_BITS
-from hypercache.config.saved_text import at_home, decoded, in_utf8, read_bytes, read_text
+from hypercache.config.saved_text import at_home, decoded, read_text
 from hypercache.errors import ConfigurationError
 from hypercache.masking import masked
+from hypercache.net.tls.pem import as_file, parse_certificate, read_bundle
 from hypercache.version import __version__
 
 if TYPE_CHECKING:
@@ -31,6 +32,8 @@ if TYPE_CHECKING:
 _PEM: Final = re.compile(r"-----BEGIN ([A-Z ]+)-----.*?-----END \1-----", re.DOTALL)
 _PUBLIC_MEMBERS: Final = ("kty", "kid", "alg", "crv", "n", "e", "x", "y")
 _SIGNING_USES: Final = ("sig", "jwt-svid")  # the second is that of a SPIFFE bundle
+EDWARDS_CURVES: Final = {"Ed25519": ed25519.Ed25519PublicKey, "Ed448": ed448.Ed448PublicKey}
+"""RFC 9864 replaces the algorithm name EdDSA with the name of the curve. PyJWT knows only the former."""
 
 
 class KeySet(NamedTuple):
@@ -63,6 +66,11 @@ def parse_keys(text: str) -> list[PyJWK]:
     return keys
 
 
+def is_for(key: PyJWK, algorithm: str) -> bool:
+    """Return whether a key verifies the tokens that name an algorithm."""
+    return algorithm == key.algorithm_name or isinstance(key.key, EDWARDS_CURVES.get(algorithm, ()))
+
+
 def _pem_blocks(text: str) -> list[tuple[str, str]]:
     """Return the label and the text of each block, without the comments between them and without indentation."""
     return [(block[1], re.sub(r"(?m)^\s+", "", block[0])) for block in _PEM.finditer(text)]
@@ -76,7 +84,8 @@ def _jwk_of(label: str, pem: bytes) -> object:
     if "PRIVATE" in label:
         raise ValueError("it has a private key; extract the public one with: openssl pkey -pubout")
     with suppress(UnsupportedAlgorithm, PyJWTError):
-        key = x509.load_pem_x509_certificate(pem).public_key() if label == "CERTIFICATE" else load_pem_public_key(pem)
+        der = b64decode(pem.split(b"-----")[2])
+        key = parse_certificate(der).public_key() if label.endswith("CERTIFICATE") else load_pem_public_key(pem)
         if isinstance(key, rsa.RSAPublicKey):
             return RSAAlgorithm.to_jwk(key, as_dict=True)
         if isinstance(key, ec.EllipticCurvePublicKey):
@@ -90,8 +99,11 @@ def _usable(jwk: Any) -> PyJWK | None:
     """Return a key with its one algorithm. A shared secret is unusable, because each node could issue tokens with it."""
     if not isinstance(jwk, dict) or jwk.get("kty") not in ("RSA", "EC", "OKP") or _has_other_use(jwk):
         return None
+    public = {name: jwk[name] for name in _PUBLIC_MEMBERS if name in jwk}
+    if public.get("alg") == public.get("crv") and str(public.get("crv")) in EDWARDS_CURVES:
+        public["alg"] = "EdDSA"
     try:
-        key = PyJWK({name: jwk[name] for name in _PUBLIC_MEMBERS if name in jwk})
+        key = PyJWK(public)
     except PyJWTError, ValueError, TypeError, KeyError, NotImplementedError:
         return None
     return None if isinstance(key.key, rsa.RSAPublicKey) and key.key.key_size < RSA_MIN_BITS else key
@@ -150,16 +162,11 @@ class KeySource:
         return self.last
 
     def _context(self) -> ssl.SSLContext:
-        ca, certificates = self._settings.keys_ca, None
-        if ca:
-            # The comments in a bundle may have any encoding, and `ssl` accepts only ASCII.
-            text = in_utf8(read_bytes(ca, f"{self.setting}_ca"), ca).decode("ascii", "ignore")
-            # With an empty text, `ssl` would trust the system's CAs.
-            certificates = "\n".join(pem for _, pem in _pem_blocks(text)) or " "
-        try:
-            context = ssl.create_default_context(cadata=certificates)
-        except ssl.SSLError:
-            raise ConfigurationError(f"{self.setting}_ca = {ca!r} has no PEM certificate") from None
+        if ca := self._settings.keys_ca:
+            with as_file(read_bundle(f"{self.setting}_ca", at_home(ca)).pem) as path:
+                context = ssl.create_default_context(cafile=path)
+        else:
+            context = ssl.create_default_context()
         # Python sets this flag, which refuses a CA without keyUsage, as many private CAs are.
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT
         return context

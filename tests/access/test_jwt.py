@@ -95,6 +95,22 @@ def test_valid_token_gives_its_user_subject_and_expiry(file, signer):
     ]
 
 
+def signed(algorithm, private):
+    """Return a token with any algorithm name."""
+    content = by_hand({"alg": algorithm}).removesuffix(".")
+    return f"{content}.{base64.urlsafe_b64encode(private.sign(content.encode())).rstrip(b'=').decode()}"
+
+
+@pytest.mark.parametrize("declared", [{}, {"alg": "EdDSA"}, {"alg": "Ed25519"}])
+def test_ed25519_key_verifies_both_names_of_its_algorithm(file, declared):
+    signer = key("ed", "EdDSA")
+    file.write_text(json.dumps({"keys": [signer.jwk | declared]}))
+    verify = Verifier(file)
+    assert [verify(signed(name, signer.private)) for name in ("Ed25519", "EdDSA")] == ["billing"] * 2
+    assert "no key verifies" in verify(signed("Ed448", signer.private))
+    assert "no key verifies" in verify(signed("Ed25519", key("other", "EdDSA").private))
+
+
 REFUSED = {
     "expired": (lambda: key("a").token(exp=int(time.time()) - 10), "expired"),
     "not yet valid": (lambda: key("a").token(nbf=int(time.time()) + 60), "not yet valid"),
@@ -359,7 +375,7 @@ def test_ca_bundle_may_have_any_comment(tmp_path, encoding):
         (tmp_path / "bundle").write_text(f"# Autorité racine\n{Path(server.ca).read_text()}# é", encoding, newline="\r\n")
         assert Verifier(server.url, "jwt.keys_ca=bundle")(key("a").token()) == "billing"
         (tmp_path / "bundle").write_text("# Autorité racine\n", encoding)
-        with pytest.raises(ConfigurationError, match="has no PEM certificate"):
+        with pytest.raises(ConfigurationError, match="holds no certificate in PEM"):
             Verifier(server.url, "jwt.keys_ca=bundle")
 
 
