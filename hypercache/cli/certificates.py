@@ -4,17 +4,20 @@ import json
 import os
 import tempfile
 import time
+from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import click
+from cryptography.x509 import load_pem_x509_certificate
 
 from hypercache.cli.paths import HomePath
 from hypercache.errors import ConfigurationError, HyperCacheError
 from hypercache.limits import AUTHORITY_LIFE_DAYS, CERTIFICATE_LIFE_DAYS
 from hypercache.net.auth.handshake import CertificateIdentity
 from hypercache.net.auth.issuing import LOCAL_HOSTS, Authority, Issued, make_authority
+from hypercache.net.tls.names import hosts_in
 from hypercache.private_files import make_directory
 
 if TYPE_CHECKING:
@@ -57,18 +60,19 @@ ca = {ca}
 """
 
 
+_directory: Final = click.option(
+    "--dir",
+    "directory",
+    type=HomePath(file_okay=False, path_type=Path),
+    default="certs",
+    show_default=True,
+    help="Directory of the certificate files.",
+)
+
+
 def _shared(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add the options that all commands have."""
-    directory = click.option(
-        "--dir",
-        "directory",
-        type=HomePath(file_okay=False, path_type=Path),
-        default="certs",
-        show_default=True,
-        help="Directory of the certificate files.",
-    )
-    force = click.option("--force", is_flag=True, help="Overwrite existing files.")
-    return directory(force(command))
+    """Add the options of the commands that create files."""
+    return _directory(click.option("--force", is_flag=True, help="Overwrite existing files.")(command))
 
 
 def _days(default: int) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
@@ -76,13 +80,13 @@ def _days(default: int) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
 
 
 def _hosts(use: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
-    text = f"A name or address under which {use}; repeatable. [default: {', '.join(LOCAL_HOSTS)}]"
+    text = f"A name or address under which {use}; repeatable. [default: those of the replaced file, or {', '.join(LOCAL_HOSTS)}]"
     return click.option("--host", "hosts", multiple=True, metavar="NAME", help=text)
 
 
 @click.group()
 def certs() -> None:
-    """Create TLS certificates: first a CA, then those of nodes, clients and remote ports."""
+    """Create and renew TLS certificates: first a CA, then those of nodes, clients and remote ports."""
 
 
 @certs.command()
@@ -110,9 +114,8 @@ def ca(directory: Path, force: bool, days: int, name: str) -> None:
 def node(directory: Path, force: bool, days: int, cluster: int, node: int, hosts: tuple[str, ...]) -> None:
     """Create a node certificate."""
     try:
-        issued = _authority(directory).issue_node(
-            CertificateIdentity(cluster, node), time.time(), hosts=hosts or LOCAL_HOSTS, days=days
-        )
+        hosts = hosts or _default_hosts(directory, f"node-{node}")
+        issued = _authority(directory).issue_node(CertificateIdentity(cluster, node), time.time(), hosts=hosts, days=days)
         certificate, key = _write(directory, f"node-{node}", issued, force=force)
     except HyperCacheError as error:
         raise click.ClickException(str(error)) from None
@@ -150,14 +153,59 @@ def client(directory: Path, force: bool, days: int, name: str, cluster: int | No
 @_hosts("the other cluster reaches this one")
 def remote(directory: Path, force: bool, days: int, name: str, hosts: tuple[str, ...]) -> None:
     """Create a certificate for the port between a source and its standby."""
+    stem = f"remote-{name.replace(' ', '_')}"
     try:
-        issued = _authority(directory).issue_remote(name, time.time(), hosts=hosts or LOCAL_HOSTS, days=days)
-        certificate, key = _write(directory, f"remote-{name.replace(' ', '_')}", issued, force=force)
+        issued = _authority(directory).issue_remote(name, time.time(), hosts=hosts or _default_hosts(directory, stem), days=days)
+        certificate, key = _write(directory, stem, issued, force=force)
     except HyperCacheError as error:
         raise click.ClickException(str(error)) from None
     click.echo(f"remote port of {name}: {certificate}, {key}, until {_expiry_date(issued)}\n")
     names = {"certificate": certificate, "key": key, "ca": directory / f"{_CA}.pem"}
     click.echo(_REMOTE_SETTINGS.format(**_quoted(names)), nl=False)
+
+
+@certs.command()
+@_directory
+@_days(CERTIFICATE_LIFE_DAYS)
+@click.option("--host", "hosts", multiple=True, metavar="NAME", help="A name or address to add, except for clients; repeatable.")
+@click.argument("names", nargs=-1, metavar="[NAME]...")
+def renew(directory: Path, days: int, hosts: tuple[str, ...], names: tuple[str, ...]) -> None:
+    """Replace certificates and their keys, and keep their names, ids and uses.
+
+    NAME is a certificate in the directory, such as node-1. The default is all those of nodes, clients and remote ports.
+    The directory's CA signs the new ones.
+    """
+    files = [directory / f"{name.removesuffix('.pem')}.pem" for name in names]
+    files = files or [file for kind in ("node", "client", "remote") for file in sorted(directory.glob(f"{kind}-*.pem"))]
+    try:
+        authority = _authority(directory)
+        if not files:
+            raise click.ClickException(f"there is no certificate to renew in {directory}")
+        # Write nothing unless all can be renewed.
+        renewed = {file: _renewed(authority, file, hosts, days) for file in files}
+        for file, issued in renewed.items():
+            certificate, key = _write(file.parent, file.stem, issued, force=True)
+            listed = ", ".join(hosts_in(load_pem_x509_certificate(issued.certificate)))
+            click.echo(f"{certificate}, {key}: until {_expiry_date(issued)}{listed and f', for {listed}'}")
+    except HyperCacheError as error:
+        raise click.ClickException(str(error)) from None
+
+
+def _renewed(authority: Authority, file: Path, hosts: tuple[str, ...], days: int) -> Issued:
+    try:
+        return authority.renew(file.read_bytes(), time.time(), hosts=hosts, days=days)
+    except OSError as error:
+        raise ConfigurationError(f"{file} cannot be read: {error.strerror}") from None
+    except ConfigurationError as error:
+        raise ConfigurationError(f"{file} cannot be renewed: {error}") from None
+
+
+def _default_hosts(directory: Path, name: str) -> tuple[str, ...]:
+    """Return the hosts of an existing certificate, by which clients may know the server."""
+    try:
+        return tuple(hosts_in(load_pem_x509_certificate((directory / f"{name}.pem").read_bytes())))
+    except OSError, ValueError:
+        return LOCAL_HOSTS
 
 
 def _authority(directory: Path) -> Authority:
@@ -187,12 +235,16 @@ def _write(directory: Path, name: str, issued: Issued, *, force: bool) -> tuple[
 
 
 def _replace(path: Path, data: bytes, mode: int) -> None:
-    """Replace a file atomically, so that a running node reads either the old or the new one."""
+    """Replace a file atomically, so that a running node reads either the old or the new one. The file keeps its owner."""
     # mkstemp creates the file with mode 600, so a key is never readable by others.
     descriptor, temporary = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}.")
     try:
         with os.fdopen(descriptor, "wb") as file:
             file.write(data)
+            # Otherwise a node could not read a key that root has renewed.
+            with suppress(FileNotFoundError, PermissionError):
+                old = path.stat()
+                os.fchown(file.fileno(), old.st_uid, old.st_gid)
             os.fchmod(file.fileno(), mode)
         Path(temporary).replace(path)
     except BaseException:

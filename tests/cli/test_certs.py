@@ -232,3 +232,55 @@ def test_expired_ca_cannot_sign() -> None:
     authority = Authority(make_authority("old", YEAR_2030, days=10))
     with pytest.raises(ConfigurationError, match=r"expired at 2030-01-11; make a new authority"):
         authority.issue_client("late", YEAR_2030 + 11 * 86400)
+
+
+def described(path: Path) -> tuple[object, ...]:
+    certificate = load(path)
+    kinds = (x509.SubjectAlternativeName, x509.ExtendedKeyUsage)
+    return certificate.subject, *(certificate.extensions.get_extension_for_class(kind).value for kind in kinds)
+
+
+def test_renew_keeps_names_ids_and_uses_and_replaces_the_keys(certs: Path) -> None:
+    node(certs, "--host", "cache-5.example.com", "--host", "10.0.0.5", "--days", "2")
+    run("client", certs, "--name", "the shop", "--cluster", "77", "--id", "400", "--days", "2")
+    run("remote", certs, "--name", "east", "--host", "*.east.example.com", "--days", "2")
+    files = [certs / f"{name}.pem" for name in ("node-5", "client-the_shop", "remote-east")]
+    before, keys, authority = [*map(described, files)], [load(each).public_key() for each in files], load(certs / "ca.pem")
+    result = run("renew", certs)
+    assert "for cache-5.example.com, 10.0.0.5\n" in result.output
+    assert ([*map(described, files)], load(certs / "ca.pem")) == (before, authority)
+    for file, old in zip(files, keys, strict=True):
+        assert lifetime(load(file)) > 364 * DAY
+        assert old != load(file).public_key() == load_pem_private_key(file.with_suffix(".key").read_bytes(), None).public_key()
+
+
+def test_renew_adds_hosts_to_the_named_certificate_and_signs_with_the_new_ca(certs: Path) -> None:
+    node(certs, "--host", "one")
+    run("client", certs, "--name", "shop")
+    client, old = load(certs / "client-shop.pem"), (certs / "ca.pem").read_bytes()
+    run("ca", certs, "--force")
+    new = load(certs / "ca.pem")
+    (certs / "ca.pem").write_bytes(old + (certs / "ca.pem").read_bytes())
+    assert run("renew", certs, "node-5", "--host", "balancer", "--host", "one").output.endswith("for one, balancer\n")
+    load(certs / "node-5.pem").verify_directly_issued_by(new)
+    assert load(certs / "client-shop.pem") == client
+
+
+@pytest.mark.parametrize(("name", "text"), [("node-6", "cannot be read: No such file"), ("ca", "is not the certificate of a node")])
+def test_renew_changes_nothing_if_one_certificate_cannot_be_renewed(certs: Path, name: str, text: str) -> None:
+    assert "there is no certificate to renew" in run("renew", certs).output
+    node(certs)
+    before = {each: each.read_bytes() for each in certs.iterdir()}
+    result = run("renew", certs, "node-5", name)
+    assert (result.exit_code, text in result.output) == (1, True)
+    assert {each: each.read_bytes() for each in certs.iterdir()} == before
+
+
+@pytest.mark.parametrize(
+    ("command", "name"), [(("node", "--cluster=77", "--node=5"), "node-5"), (("remote", "--name=a"), "remote-a")]
+)
+def test_force_without_hosts_keeps_them(certs: Path, command: tuple[str, ...], name: str) -> None:
+    run(command[0], certs, *command[1:], "--host", "cache.example.com", "--host", "10.0.0.5")
+    before = described(certs / f"{name}.pem")
+    assert run(command[0], certs, *command[1:], "--force").exit_code == 0
+    assert described(certs / f"{name}.pem") == before

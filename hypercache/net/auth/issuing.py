@@ -18,7 +18,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from hypercache.errors import ConfigurationError
 from hypercache.limits import AUTHORITY_LIFE_DAYS, CERTIFICATE_LIFE_DAYS
 from hypercache.net._limits import CERTIFICATE_BACKDATE_SECONDS
-from hypercache.net.auth.certificates import node_uri
+from hypercache.net.auth.certificates import common_name, node_uri
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -65,15 +65,17 @@ class Authority:
 
     def __init__(self, issued: Issued) -> None:
         try:
-            self._certificate = x509.load_pem_x509_certificate(issued.certificate)
+            certificates = x509.load_pem_x509_certificates(issued.certificate)
             key = load_pem_private_key(issued.key, None)
         except (ValueError, TypeError) as error:
             raise ConfigurationError(f"the authority's certificate or key is damaged or encrypted: {error}") from None
         if not isinstance(key, ec.EllipticCurvePrivateKey):
             raise ConfigurationError("the CA's key is not an elliptic-curve key; only those are supported")
-        if key.public_key() != self._certificate.public_key():
+        # During a change of the CA, the file has both.
+        matching = [each for each in certificates if each.public_key() == key.public_key()]
+        if not matching:
             raise ConfigurationError("the authority's certificate and key do not belong together")
-        self._key = key
+        self._certificate, self._key = matching[0], key
         try:
             constraints = self._certificate.extensions.get_extension_for_class(x509.BasicConstraints).value
             key_id = self._certificate.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
@@ -119,6 +121,21 @@ class Authority:
         """
         uses = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH)
         return self._issue(name, [x509.DirectoryName(_subject(name)), *map(_host, hosts)], uses, now, days)
+
+    def renew(self, certificate: bytes, now: float, *, hosts: Iterable[str] = (), days: float = CERTIFICATE_LIFE_DAYS) -> Issued:
+        """Issue a certificate with a new key, and with the names and uses of one in PEM. ``hosts`` are added to those of a server.
+
+        Raises ConfigurationError as `issue_node` does, and for a certificate that no method of this class could have issued.
+        """
+        try:
+            old = x509.load_pem_x509_certificate(certificate)
+            names = list(old.extensions.get_extension_for_class(x509.SubjectAlternativeName).value)
+            uses = old.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
+        except ValueError, x509.ExtensionNotFound:
+            raise ConfigurationError("it is not the certificate of a node, a client or a remote port") from None
+        if ExtendedKeyUsageOID.SERVER_AUTH in uses:
+            names += map(_host, hosts)
+        return self._issue(common_name(old), list(dict.fromkeys(names)), uses, now, days)
 
     def _issue(
         self, name: str, names: list[x509.GeneralName], uses: Iterable[x509.ObjectIdentifier], now: float, days: float
