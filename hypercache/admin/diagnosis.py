@@ -149,6 +149,12 @@ def _security(name: str, report: dict[str, Any]) -> Iterator[Reason]:
             f"other machines can reach {section}.listen of {name} without authentication",
             "configure authentication, and remove security.insecure (docs/guide/security.md)",
         )
+    if host := report.get("uncertified_host"):
+        yield (
+            WARNING,
+            f"{name} sends Sentinel and Redis Cluster clients to {host}, but resp_tls.certificate is not for that host",
+            "set resp.advertise to a name in the certificate, or add the host: hypercache certs renew --host",
+        )
     for credential, each in report["expiry"].items():
         remaining = each["expires_at"] - report["clock_ms"] / 1000
         if HEALTH_EXPIRY_SECONDS <= remaining < DOCTOR_EXPIRY_SECONDS:

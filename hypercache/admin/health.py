@@ -184,6 +184,9 @@ def _member_reasons(member: dict[str, Any]) -> Iterator[Reason]:
             f"the clock of {name} is {abs(offset):.1f} s {'ahead' if offset > 0 else 'behind'}",
             "synchronize the clocks with NTP",
         )
+    for reason in report.get("refused_certificates", {}).values():
+        advice = "correct the files before it restarts, because a start loads them as they are"
+        yield WARNING, f"{name} keeps its old certificates: {reason}", advice
     for credential, each in report["expiry"].items():
         remaining = each["expires_at"] - report["clock_ms"] / 1000
         if remaining < HEALTH_EXPIRY_SECONDS:

@@ -17,6 +17,7 @@ from hypercache.cluster_state.remotes import (
     write_refusals,
 )
 from hypercache.cluster_state.state import ControlState, Role
+from hypercache.net.addresses import parse_address
 from hypercache.remote._limits import REMOTE_OFFLINE_SECONDS
 from hypercache.remote._source_access import SourceAccess, login_checksums
 from hypercache.remote.messages import Inventory, NodeReport, Poll, Summary
@@ -25,6 +26,7 @@ from hypercache.remote.source._expiry import ExpiryTimes
 from hypercache.remote.source.sender import Sender
 from hypercache.resp.remotes import HELD, OFFLINE
 from hypercache.resp.sentinel import UNKNOWN_MASTER, Instance
+from hypercache.resp.topology import ALL_INTERFACES
 from hypercache.slots import SLOTS
 
 if TYPE_CHECKING:
@@ -138,7 +140,13 @@ class RemoteMember:
         """Return the masters that this source names."""
         sentinel = self._server.sentinel
         masters = ((name, sentinel.cluster and sentinel.cluster.primary(name)) for name in sentinel.stores())
-        return {name: (each.node_id, each.host, each.port) for name, each in masters if each}
+        return {name: (each.node_id, self._outside(each.host), each.port) for name, each in masters if each}
+
+    def _outside(self, host: str) -> str:
+        """Return the host at which the other cluster reaches a node, which may listen on all interfaces of this machine."""
+        if host not in ALL_INTERFACES:
+            return host
+        return parse_address(address)[0] if (address := self._address()) else ALL_INTERFACES[host]
 
     def logins(self) -> Logins:
         """Return the logins that this source accepts."""

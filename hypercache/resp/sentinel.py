@@ -9,6 +9,8 @@ cluster they ask. A client that could not use the source is taken for a reader, 
 """
 
 import re
+from functools import partial
+from operator import is_
 from typing import TYPE_CHECKING, Final, Protocol
 
 import msgspec
@@ -26,6 +28,7 @@ from hypercache.resp._limits import (
 from hypercache.resp.metadata.traits import DISCOVERY
 from hypercache.resp.pubsub.channels import CHANNEL
 from hypercache.resp.sentinel_events import EVENT_CHANNELS, MasterState, events
+from hypercache.resp.topology import ALL_INTERFACES, reached_host
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Sequence
@@ -53,6 +56,10 @@ class Instance(msgspec.Struct, frozen=True):
     host: str  # of its client port; empty if unknown
     port: int  # 0 if it has none
     is_up: bool = True
+
+    def seen_by(self, session: Session) -> Instance:
+        """Return the node with the host at which a client reaches it."""
+        return Instance(self.node_id, reached_host(session, self.host), self.port, self.is_up)
 
 
 UNKNOWN_MASTER: Final = Instance(0, "?", 0, is_up=False)
@@ -268,11 +275,20 @@ class Sentinel:
         def is_recipient(session: Session) -> bool:
             return host in (None, host_of(session)) and self._follows_source(session, store) == follows
 
-        quorum = self.cluster.quorum()
-        for name in dict.fromkeys((store, DEFAULT, *self.names, *self._aliases)):
-            if self.store_of(name) == store:
-                for channel, message in events(name, old, new, self.cluster.own_id, quorum):
-                    self._channels.publish_to(is_recipient, CHANNEL, channel, message.encode())
+        def publish(is_addressee: Callable[[Session], bool], before: MasterState, after: MasterState) -> None:
+            for name in dict.fromkeys((store, DEFAULT, *self.names, *self._aliases)):
+                if self.store_of(name) == store:
+                    for channel, message in events(name, before, after, own_id, quorum):
+                        self._channels.publish_to(is_addressee, CHANNEL, channel, message.encode())
+
+        own_id, quorum = self.cluster.own_id, self.cluster.quorum()
+        if not any(each.host in ALL_INTERFACES for each in (*old.nodes.values(), *new.nodes.values())):
+            publish(is_recipient, old, new)
+            return
+        # The hosts depend on the subscriber.
+        subscriptions = (each for channel in EVENT_CHANNELS for each in self._channels.subscribers_of(CHANNEL, channel))
+        for session in filter(is_recipient, {session for _, sessions, _ in subscriptions for session in sessions}):
+            publish(partial(is_, session), old.seen_by(session), new.seen_by(session))
 
     def _primary_to_announce(self, cluster: Monitored, store: str, old: MasterState | None) -> Instance | None:
         if (source := self.source_of(store)) is not None:
@@ -303,7 +319,7 @@ class Sentinel:
         primary = self.cluster.primary(store)
         if primary is None:
             return UNKNOWN_MASTER
-        return None if primary.node_id == self.cluster.own_id else primary
+        return None if primary.node_id == self.cluster.own_id else primary.seen_by(session)
 
     def replicas_of(self, session: Session) -> list[Instance]:
         """Return the replicas that this node lists when it shows itself as the master.
@@ -313,7 +329,7 @@ class Sentinel:
         if self.cluster is None or session.keyspace.alone:
             return []
         holders = [each for each in self.cluster.holders(self.store_of(session.store.name)) if each.is_up]
-        others = [each for each in holders if each.node_id != self.cluster.own_id]
+        others = [each.seen_by(session) for each in holders if each.node_id != self.cluster.own_id]
         return others if len(others) < len(holders) else others[1:]
 
     def _is_referred(self, session: Session, store: str) -> bool:

@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
     from hypercache.resp.sentinel import Instance, Quorum
+    from hypercache.resp.session import Session
 
 SWITCH_MASTER: Final = b"+switch-master"
 
@@ -44,6 +45,11 @@ class MasterState:
     primary: Instance  # the last known one
     holders: Mapping[int, Instance]  # by node ID
     nodes: Mapping[int, Instance]  # all cache nodes, by ID
+
+    def seen_by(self, session: Session) -> MasterState:
+        """Return the state with the hosts at which a client reaches the nodes."""
+        holders, nodes = ({key: each.seen_by(session) for key, each in found.items()} for found in (self.holders, self.nodes))
+        return MasterState(self.primary.seen_by(session), holders, nodes)
 
 
 def events(name: str, before: MasterState, after: MasterState, own_id: int, quorum: Quorum) -> Iterator[tuple[bytes, str]]:

@@ -11,6 +11,10 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, MutableMapping, Sequence
 
     from hypercache.resp.context import ServerContext
+    from hypercache.resp.session import Session
+
+ALL_INTERFACES: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104 - compared, not bound
+"""The hosts of a node that listens on all interfaces of this machine and has no other known address, with a loopback address."""
 
 _ID_DIGITS: Final = 40
 _HALF_DIGITS: Final = 16
@@ -94,6 +98,21 @@ class StandaloneTopology:
     def links(self) -> list[TopologyLink]:
         """Return no links."""
         return []
+
+
+def local_address(session: Session) -> tuple[str, int]:
+    """Return the host and port to which a client has connected. The port is 0 unless it uses TCP."""
+    client = session.server.clients.get(session.client_id)
+    host, _, port = (":0" if client is None else str(client.describe()["laddr"])).rpartition(":")
+    return host.strip("[]"), int(port)
+
+
+def reached_host(session: Session, host: str) -> str:
+    """Return a node's host for a client: one of `ALL_INTERFACES` becomes the host to which the client has connected."""
+    if host not in ALL_INTERFACES:
+        return host
+    own, port = local_address(session)
+    return own if port else ALL_INTERFACES[host]
 
 
 def format_node_id(node_id: int) -> bytes:

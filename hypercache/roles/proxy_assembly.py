@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 from hypercache.cluster.control.observer import ClusterObserver
 from hypercache.limits import EXPIRY_TICK_SECONDS
 from hypercache.listeners import Listeners
-from hypercache.net.addresses import parse_address
 from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.roles.ordered_services import OrderedServices, Step
 from hypercache.roles.wiring._client_access import client_access
@@ -84,8 +83,7 @@ def assemble_proxy(
     }
     services = data_path.services.copy()
     services["plugins"] = port.plugin_host.running
-    if settings.resp.advertise:
-        services["advertised"] = lambda: parse_address(env.ports.client_address())
+    services["advertised"] = env.ports.proxy_address
     server = make_server(env, clients, keyspace, process, sections, **services)
     share_parameters(env, server, port)
     share_clients(env, server, port, lambda: observer.state, has_log_writes=lambda: False)

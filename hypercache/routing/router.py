@@ -29,6 +29,7 @@ from hypercache.resp.placement import (
 )
 from hypercache.resp.replies import error
 from hypercache.resp.session import REPLY_ON
+from hypercache.resp.topology import reached_host
 from hypercache.ring import NO_NODE
 from hypercache.routing._limits import (
     FORWARD_ABANDON_SECONDS,
@@ -438,7 +439,7 @@ class Router:
                         and not (session.readonly and self._may_read_here(store, entry, request, slot))
                     ):
                         passed.update(slots)
-                        return error(self._moved(slot, self.primaries(store)[slot]))
+                        return error(self._moved(session, slot, self.primaries(store)[slot]))
             return call(entry, request)
 
         return checked
@@ -506,7 +507,7 @@ class Router:
                     # Later commands on its other keys must wait for it.
                     waiting = _mark_slots(waiting, entry, request)
                 if session.forwarded:
-                    task.refuse(returned := self._moved(unserved_slot, own))
+                    task.refuse(returned := self._moved(session, unserved_slot, own))
                 else:
                     deferred.append(task)
             elif slot >= 0:
@@ -516,16 +517,16 @@ class Router:
                 elif not node:
                     task.refuse(DOWN.format(slot=slot))
                 elif session.forwarded:
-                    task.refuse(returned := self._moved(slot, node))
+                    task.refuse(returned := self._moved(session, slot, node))
                 elif redirects and self._ring_has_propagated() and self._client_address(node):
-                    task.refuse(self._moved(slot, node))
+                    task.refuse(self._moved(session, slot, node))
                 else:
                     remote.setdefault(node, []).append(task)
             elif not key_positions(entry, request) or (not redirects and self.owned(store) is None):
                 here.append(task)
             elif session.forwarded and not may_split(entry, request):
                 # The sender already, or still, sees the store as unsharded. It retries until both nodes agree.
-                task.refuse(returned := self._moved(0, primaries[0]))
+                task.refuse(returned := self._moved(session, 0, primaries[0]))
             elif redirects or not may_split(entry, request):
                 task.refuse(cross_slot_error(session))
             else:
@@ -554,7 +555,7 @@ class Router:
             if is_served or _is_for_this_node(entry) or (session.readonly and self._may_read_unsharded(store, entry, task.request)):
                 here.append(task)
             elif session.forwarded:
-                task.refuse(self._moved(0, primary))
+                task.refuse(self._moved(session, 0, primary))
             elif session.clustered and (moved := self.elsewhere(session, entry, task.request)).startswith("MOVED"):
                 task.refuse(moved)
             else:
@@ -584,7 +585,7 @@ class Router:
         node = self.primaries(store)[slot]
         if node in (NO_NODE, self._ring.view.own_id) or (session.readonly and self._may_read_here(store, entry, request, slot)):
             return ""
-        return self._moved(slot, node) if self._ring_has_propagated() and self._client_address(node) else ""
+        return self._moved(session, slot, node) if self._ring_has_propagated() and self._client_address(node) else ""
 
     def on_ring_changed(self) -> None:
         """If the ring has changed, note the time and retry the commands that wait for a new primary."""
@@ -626,9 +627,9 @@ class Router:
         """Return whether the other nodes have had time to receive this ring. Before that, they would redirect a client back."""
         return self._ring_age() >= REDIRECT_DELAY_SECONDS
 
-    def _moved(self, slot: int, node: int) -> str:
+    def _moved(self, session: Session, slot: int, node: int) -> str:
         host, port = self._client_address(node) or ("", 0)
-        return f"MOVED {slot} {host}:{port}"
+        return f"MOVED {slot} {reached_host(session, host)}:{port}"
 
     def _may_read_here(self, store: Store, entry: Command, request: list[bytes], slot: int) -> bool:
         """Return whether a READONLY client may run this command on the local replica."""
@@ -670,7 +671,7 @@ class Router:
             slot = next(
                 slot for pos in key_positions(task.entry, task.request) if primaries[slot := slot_of(task.request[pos])] != own
             )
-            task.refuse(moved := self._moved(slot, primaries[slot]))
+            task.refuse(moved := self._moved(session, slot, primaries[slot]))
             return moved
         # A part that is retried keeps its sink. With a merger for each attempt, its reply would exceed the recursion limit.
         sink, first = task.sink, task.index

@@ -2,6 +2,7 @@
 
 import pytest
 
+from hypercache.net.addresses import ANYWHERE
 from hypercache.remote._source_access import SourceAccess
 from hypercache.remote.member import RemoteMember
 from hypercache.resp._limits import DEMOTION_SECONDS, SENTINEL_WRITER_SECONDS
@@ -230,3 +231,13 @@ def test_standby_can_name_its_source_to_all_clients() -> None:
     east, west = pair(1, 1, "resp.sentinel_master=source")
     add_user(west, "reader", "secret")
     assert logged_in(west, "reader", "secret").ask(*MASTER) == own_master(east)
+
+
+def test_source_on_all_interfaces_is_named_by_the_host_of_its_remote_port(monkeypatch) -> None:
+    source, standby = pair(1, 1)
+    source.run(1.0)
+    host, port = ask(source, *MASTER)
+    topology = source.node(source.first).clients.server.cluster.topology
+    monkeypatch.setattr(topology, "plain_addresses", lambda nodes: dict.fromkeys(nodes, (ANYWHERE[0], 6400)))
+    source.wait(lambda: ask(standby, *MASTER) != [host, port])
+    assert ask(standby, *MASTER) == [host, b"6400"]

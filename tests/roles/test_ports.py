@@ -13,8 +13,9 @@ from twisted.python.failure import Failure
 from hypercache.config import load_settings
 from hypercache.errors import ConfigurationError
 from hypercache.net.addresses import advertised_address
+from hypercache.net.tls.names import certified_host
 from hypercache.roles.wiring.ports import CLUSTER_CLIENTS, Ports
-from tests.certificates import TestAuthority
+from tests.certificates import Foreign, TestAuthority
 
 
 def advertised_to_clients(*overrides: str) -> str:
@@ -109,3 +110,24 @@ def test_advertised_host_without_a_port_uses_the_listening_port(setting: str, to
 def test_invalid_advertised_address_is_rejected(setting: str) -> None:
     with pytest.raises(ConfigurationError, match=r"resp\.advertise = .* write HOST:PORT, or HOST alone"):
         advertised_address(setting, 6379, "resp.advertise")
+
+
+@pytest.mark.parametrize(
+    ("names", "default", "is_alone", "expected"),
+    [
+        ("cache.example.com cache-1.example.com", "cache-1", False, "cache-1.example.com"),
+        ("cache.example.com cache-1.example.com", "10.0.0.1", False, "cache-1.example.com"),
+        ("cache-1.example.com cache-1", "cache-1", False, "cache-1"),
+        ("*.example.com", "a.example.com", False, "a.example.com"),
+        ("*.example.com", "cache-1", True, ""),
+        ("localhost redis.example.com", "cache-1", True, "redis.example.com"),
+        ("localhost", "cache-1", True, ""),
+        ("cache-1.example.com localhost", "127.0.0.1", True, "localhost"),
+        ("hypercache://77/1 one.example.com", "cache-1", False, "one.example.com"),
+        ("hypercache://77/1 one.example.com cache.example.com", "cache-1", False, ""),
+        ("cache.example.com", "cache-1", False, ""),
+    ],
+)
+def test_host_is_taken_from_a_certificate_only_if_it_leads_here(names: str, default: str, is_alone: bool, expected: str) -> None:
+    certificate = Foreign("node", None, *names.split()).certificate
+    assert certified_host(certificate, default, "cache-1", is_alone=is_alone) == expected

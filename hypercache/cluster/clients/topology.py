@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING, Final
 
 from hypercache.cluster_state.state import ControlState, Member, NodeKind
 from hypercache.errors import ConfigurationError
-from hypercache.net.addresses import ANYWHERE, parse_address
+from hypercache.net.addresses import ANYWHERE, is_local, parse_address
 from hypercache.resp.topology import TopologyLink, TopologyNode
 from hypercache.ring import NO_NODE
 from hypercache.slots import SLOTS
@@ -89,7 +89,7 @@ class ClusterTopology:
             if member.node_id == self.own_id or (member.extended and member.node_type == NodeKind.CACHE)
         ]
         if self.own_id not in members:
-            result.append(TopologyNode(self.own_id, *_address(moved.get(self.own_id, _NOWHERE), ""), is_self=True))
+            result.append(TopologyNode(self.own_id, *self._address(Member(self.own_id, ""), moved), is_self=True))
         return sorted(result, key=lambda node: node.node_id)
 
     def links(self) -> list[TopologyLink]:
@@ -99,7 +99,7 @@ class ClusterTopology:
     def client_address(self, node_id: int) -> tuple[str, int] | None:
         """Return a node's client address for ``-MOVED``, or None if it is unknown."""
         member = self._state().members.get(node_id)
-        host, port = _UNKNOWN if member is None else _address_of(member, self._moved())
+        host, port = _UNKNOWN if member is None else self._address(member, self._moved())
         return (host, port) if host and port else None
 
     def plain_addresses(self, nodes: Iterable[int]) -> dict[int, tuple[str, int]]:
@@ -108,7 +108,7 @@ class ClusterTopology:
         found = {}
         for node_id in nodes:
             member = members.get(node_id) or Member(node_id, "")
-            host, port = _address((moved[node_id][0] if node_id in moved else member.client_address, ""), member.address)
+            host, port = self._address(member, moved, is_plain=True)
             if host and port:
                 found[node_id] = host, port
         return found
@@ -134,7 +134,7 @@ class ClusterTopology:
 
     def _node(self, member: Member, linked: set[int], moved: Mapping[int, ClientAddresses]) -> TopologyNode:
         is_self = member.node_id == self.own_id
-        host, port = _address_of(member, moved)
+        host, port = self._address(member, moved)
         return TopologyNode(
             member.node_id,
             host,
@@ -153,16 +153,16 @@ class ClusterTopology:
         is_holder = view.unsharded and member.node_id in view.holders(0, self._state().replicas_of(self._store))
         return view.primaries[0] if is_holder and member.node_id != view.primaries[0] else NO_NODE
 
+    def _address(self, member: Member, moved: Mapping[int, ClientAddresses], *, is_plain: bool = False) -> tuple[str, int]:
+        """Return the host and port to advertise. A wildcard host is replaced with the host of the cluster address.
 
-def _address_of(member: Member, moved: Mapping[int, ClientAddresses]) -> tuple[str, int]:
-    return _address(moved.get(member.node_id, (member.client_address, member.cluster_client_address)), member.address)
-
-
-def _address(reached: ClientAddresses, address: str) -> tuple[str, int]:
-    """Return the host and port to advertise. A wildcard host is replaced with the host of the cluster address."""
-    client_address, cluster_client_address = reached
-    host, port = _parsed(cluster_client_address or client_address)
-    return (_parsed(address)[0] if host in ANYWHERE else host), port
+        It stays if that says only that the member is on this machine, for `hypercache.resp.topology.reached_host`.
+        """
+        plain, for_cluster_clients = moved.get(member.node_id, (member.client_address, member.cluster_client_address))
+        host, port = _parsed(plain if is_plain else for_cluster_clients or plain)
+        cluster_host = _parsed(member.address)[0]
+        is_here = is_local(cluster_host) or (not cluster_host and member.node_id == self.own_id)
+        return (cluster_host if host in ANYWHERE and not is_here else host), port
 
 
 def _parsed(address: str) -> tuple[str, int]:

@@ -106,6 +106,10 @@ class AdminWiring:
             topics["passwords"] = self._passwords
         if events is not None:
             topics["events"] = events.recent
+        if (tls := cluster_port.tls) is not None:
+            topics["certificates"], tls.ask_members = tls.judge, self._ask_about_certificates
+            for each in context.ports.secured():
+                each.cluster_ca = lambda: tls.certificates.authorities
         policy, data = access_policy(context.settings), None
         if clients is not None and placement is not None:
             data = DataAccess(Logins(clients.server, policy, context.reactor.seconds), UserCommands(clients), placement)
@@ -150,6 +154,18 @@ class AdminWiring:
             done(None)
 
         self.cluster.collect().addCallbacks(done, failed)
+
+    async def _ask_about_certificates(self, **chains: Any) -> dict[str, Any]:
+        """See `PortTLS.ask_members`. Members of release 0.7.0 do not know the topic, and are left out."""
+        names = self.cluster.members()
+        results, errors = await self.inspector.gather(names.keys() - {self.inspector.own_id}, "certificates", **chains)
+        results |= {node_id: None for node_id, error in errors.items() if error == "no response"}
+        return {names[node_id]: answer for node_id, answer in sorted(results.items())}
+
+    def _refused_certificates(self) -> dict[str, str]:
+        remote = None if self._remote_port is None else self._remote_port.tls
+        ports = (*self._context.ports.secured(), self._cluster_port.tls, remote)
+        return {tls.section: tls.refusal for tls in ports if tls is not None and tls.refusal}
 
     def _missing_keys(self) -> str:
         issuers = None if self._server is None else self._server.users.token_issuers
@@ -216,6 +232,8 @@ class AdminWiring:
             "client_hosts": _client_hosts(clients) if server else [],
             "settings": {name: attrgetter(name)(settings) for name in SHARED_SETTINGS},
             "unprotected_ports": unprotected_ports(settings, server),
+            "refused_certificates": self._refused_certificates(),
+            "uncertified_host": self._context.ports.uncertified_host(is_proxy=self._context.role == "proxy"),
             "second_password": server is not None and server.users.accepts_second_password,
             "differing_logins": {} if server is None else server.users.differing_settings,
             "importers": importer_count(server) if server and server.keyspace.importing else None,

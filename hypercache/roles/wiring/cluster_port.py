@@ -134,7 +134,7 @@ class ClusterPort:
         self.add_handler(self.busy, OneWayHandler(BranchEnded, lambda link, message: None))
         self.watch_links(self.busy)
         self._provider = provider_named(settings, identity.node_id, wall, plugins.auth_providers.values())
-        self._tls = port_tls(settings.cluster_tls, "cluster_tls", clock=reactor, dials=True)
+        self.tls = port_tls(settings.cluster_tls, "cluster_tls", clock=reactor, dials=True)
         built_in = built_in_layers(settings, schema=plugins.schema, count_limited=self._count_limited)
         # State shared by all links. It is also the port's factory, unless TLS wraps it.
         self.peers = PeerFactory(
@@ -150,14 +150,14 @@ class ClusterPort:
             after_read=after_read if replication is None else replication.changes.dispatch_if_changed,
             prepare=None if replication is None else partial(prepare, keyspace),
         )
-        asks_certificates = self._tls is not None and settings.cluster_tls.clients != "none"
+        asks_certificates = self.tls is not None and settings.cluster_tls.clients != "none"
         self.peers.gate = Gate(self._provider, self._own_identity, asks_certificates=asks_certificates)
         # Peers cannot be authenticated until `join` sets the handshake policy.
         self.peers.accepting = False
         self.peers.permissions = Permissions(settings.security.programs)
         self.plugin_clients = PluginClients(reactor)
         self.plugin_host = PluginHost(plugins.classes, self.peers, self._services, is_strict=settings.plugins.strict)
-        self.port_factory = self.peers if self._tls is None else self._tls.server(self.peers)  # the factory to listen with
+        self.port_factory = self.peers if self.tls is None else self.tls.server(self.peers)  # the factory to listen with
         self.membership: Membership | None = None  # None until `join`
         self.state_applied: Listeners[[ControlState]] = Listeners()  # as in `Membership`
         self._heartbeats: Heartbeats | None = None
@@ -197,8 +197,8 @@ class ClusterPort:
         self._heartbeats = Heartbeats(
             membership, clock=self._reactor, wall=self._wall, interval=cluster.heartbeat, silence=cluster.silence
         )
-        if self._tls is not None:
-            self._tls.start()
+        if self.tls is not None:
+            self.tls.start()
         if control is not None:
             control.attach(membership)
         if bootstraps and isinstance(control, ControlPlane):
@@ -212,7 +212,7 @@ class ClusterPort:
             self._replication.start()
 
     def _own_identity(self) -> CertificateIdentity | None:
-        return None if self._tls is None else self._tls.identity
+        return None if self.tls is None else self.tls.identity
 
     def _promise(self, node_id: int, voter_epoch: int) -> bool:
         return not isinstance(self._control, ControlPlane) or grants_promise(self._control, node_id, voter_epoch)
@@ -234,7 +234,7 @@ class ClusterPort:
             max_seconds=cluster.reconnect_max,
             connect_timeout=cluster.connect_timeout,
             endpoint_for=self._endpoint_for,
-            secure=None if self._tls is None else self._tls.client,
+            secure=None if self.tls is None else self.tls.client,
         )
 
     def _facts(self, host: Any, client_address: str, cluster_client_address: str) -> NodeFacts:
@@ -317,21 +317,21 @@ class ClusterPort:
 
     def expiry_dates(self) -> dict[str, float]:
         """Return when the certificates and keys of the cluster port expire, in Unix seconds, by the name of their setting."""
-        dates = {} if self._tls is None else self._tls.expiry_dates()
+        dates = {} if self.tls is None else self.tls.expiry_dates()
         if isinstance(self._provider, SharedKeyProvider):
             dates["security.key_file"] = self._provider.usable_until()
         return dates
 
     def reread(self) -> None:
         """Reload certificates and keys if they have changed."""
-        if self._tls is not None:
-            self._tls.reread()
+        if self.tls is not None:
+            self.tls.reread()
         # Requesting a key triggers a check of the key file, at most once per second.
         self._reactor.callLater(CREDENTIALS_CHECK_SECONDS, self._provider.key_id)
 
     def leave(self) -> Deferred[Any]:
         """Close all links gracefully. The Deferred fires when the last one is closed."""
-        for component in (self._replication, self._bootstrap, self._heartbeats, self._relays, self._tls, self.busy):
+        for component in (self._replication, self._bootstrap, self._heartbeats, self._relays, self.tls, self.busy):
             if component is not None:
                 component.stop()
         programs = self.peers.retire(filter(has_program, self.peers.links), SHUTTING_DOWN)

@@ -2,6 +2,7 @@
 
 import errno
 import os
+import platform
 import shlex
 from functools import cache, partial
 from operator import methodcaller
@@ -12,9 +13,10 @@ from twisted.internet.error import CannotListenError
 from twisted.logger import Logger
 
 from hypercache.errors import ConfigurationError
-from hypercache.net.addresses import ANYWHERE, advertised_address, format_address, names_port
+from hypercache.net.addresses import ANYWHERE, advertised_address, format_address, is_local, names_port, parse_address
 from hypercache.net.endpoints import endpoint_string, has_own_tls, make_endpoint, requested_port
 from hypercache.net.optional_port import offer_port, request_port
+from hypercache.net.tls.names import certified_host, is_for_host
 from hypercache.net.tls.plaintext_port import PlainPort
 from hypercache.net.tls.port import port_tls
 from hypercache.roles._limits import CLUSTER_CLIENTS_PORT_STEP
@@ -22,10 +24,12 @@ from hypercache.roles._limits import CLUSTER_CLIENTS_PORT_STEP
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
+    from cryptography.x509 import Certificate
     from twisted.internet.defer import Deferred
 
     from hypercache.config import Settings
     from hypercache.net.reactor.interfaces import IReactor
+    from hypercache.net.tls.port import PortTLS
 
 
 _log = Logger()
@@ -58,6 +62,8 @@ class Ports:
         }
         self._open: dict[str, Any] = {}
         self._host_of = cache(methodcaller("getHost"))  # INFO needs the addresses four times, and each takes a system call
+        # Clients ask often, and a renewal must not change the address that the members know.
+        self._host_for_clients = cache(self._choose_host)
         self._offer: Any = None  # listens for requests to release the default port for Redis Cluster clients
 
     def use_endpoint(self, section: str, endpoint: Any) -> None:
@@ -136,14 +142,18 @@ class Ports:
             raise ConfigurationError(f"port {port} is configured as another port of this node")
         return format_address(self.host_of("resp").host, port)
 
+    def secured(self) -> list[PortTLS]:
+        """Return the TLS state of the ports that have any."""
+        return [tls for tls in self._tls.values() if tls is not None]
+
     def expiry_dates(self) -> dict[str, float]:
         """Return when the certificates of the ports expire, in Unix seconds, by the name of their setting."""
-        return {name: date for tls in self._tls.values() if tls is not None for name, date in tls.expiry_dates().items()}
+        return {name: date for tls in self.secured() for name, date in tls.expiry_dates().items()}
 
     def reread(self) -> None:
         """Reload certificates if they have changed."""
-        for tls in self._tls.values():
-            if tls is not None:
+        for section, tls in self._tls.items():
+            if tls is not None and section in self._open:
                 tls.reread()
 
     async def close(self, *sections: str) -> None:
@@ -182,7 +192,7 @@ class Ports:
         setting = self._settings.resp.advertise
         if setting and self.host_of("resp") is not None:
             return advertised_address(setting, self.port_of("resp"), "resp.advertise")
-        return self.address_of("resp")
+        return self._default_address("resp")
 
     def cluster_client_address(self) -> str:
         """Return the address that is advertised to Redis Cluster clients; empty if it is the main client port."""
@@ -193,7 +203,54 @@ class Ports:
             return ""
         if own or shared:
             return advertised_address(own or shared, port, f"{CLUSTER_CLIENTS if own else 'resp'}.advertise")
-        return self.address_of(CLUSTER_CLIENTS)
+        return self._default_address(CLUSTER_CLIENTS)
+
+    def proxy_address(self) -> tuple[str, int] | None:
+        """Return what a proxy advertises; None for the address to which a client has connected."""
+        if not self._settings.resp.advertise and (self._client_certificate() is None or not self.port_of("resp")):
+            return None
+        return parse_address(self.client_address())
+
+    def uncertified_host(self, *, is_proxy: bool) -> str:
+        """Return a host to which clients are sent although the certificate is not for it; empty if there is none."""
+        certificate = self._client_certificate()
+        if certificate is None or not self.port_of("resp"):
+            return ""
+        for address in filter(None, self.advertised_addresses()):
+            host = parse_address(address)[0]
+            if host in ANYWHERE:
+                host = "" if is_proxy else self._host_for_members()
+            if host and not is_for_host(certificate, host):
+                return host
+        return ""
+
+    def _default_address(self, section: str) -> str:
+        """Return what a client port advertises without a setting. `ClusterTopology` replaces a wildcard host."""
+        if not (port := self.port_of(section)):
+            return self.address_of(section)
+        return format_address(self._host_for_clients(self.host_of(section).host, self._host_for_members()), port)
+
+    def _choose_host(self, listening: str, for_members: str) -> str:
+        host = for_members if listening in ANYWHERE else listening
+        if (certificate := self._client_certificate()) is not None:
+            machine, is_alone = platform.node(), not for_members
+            if name := certified_host(certificate, host or machine, machine, is_alone=is_alone):
+                return name
+        # Behind Docker's published ports, node.advertise may be a loopback address on purpose.
+        return host if is_local(host) else listening
+
+    def _host_for_members(self) -> str:
+        """Return the host that the cluster port advertises; empty if other machines cannot reach that port."""
+        if setting := self._settings.node.advertise:
+            return parse_address(advertised_address(setting, 1, "node.advertise"))[0]
+        host = getattr(self.host_of("cluster"), "host", "")
+        if host in ANYWHERE:
+            return platform.node()
+        return "" if is_local(host) else host
+
+    def _client_certificate(self) -> Certificate | None:
+        tls = self._tls.get("resp")
+        return None if tls is None else tls.certificates.own
 
     def hint(self) -> str:
         """Return the end of the ready line: the address for Redis Cluster clients, and a redis-cli command to try."""

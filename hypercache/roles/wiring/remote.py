@@ -13,6 +13,7 @@ from hypercache.framework.link_context import LinkContext
 from hypercache.net.addresses import ANYWHERE, advertised_address, format_address, parse_address
 from hypercache.net.auth.gate import RemoteGate
 from hypercache.net.auth.hmac import SharedKeyProvider
+from hypercache.net.tls.names import certified_host
 from hypercache.releases import LOWEST_LEVEL, describe_level
 from hypercache.remote._limits import REMOTE_REQUEST_MAX_BYTES
 from hypercache.remote._source_access import SourceAccess
@@ -61,7 +62,7 @@ class RemotePort:
             tls_section="remote_tls",
         )
         self._dialer = self._context.dialer(env.endpoint_for)
-        self.peers = self._context.peers
+        self.peers, self.tls = self._context.peers, self._context.tls
         asks_certificates = self._context.tls is not None and env.settings.remote_tls.clients != "none"
         self.peers.gate = RemoteGate(self._context.provider, asks_certificates=asks_certificates)
 
@@ -107,7 +108,9 @@ class RemotePort:
         if host.host not in ANYWHERE:
             return format_address(host.host, host.port)
         own = settings.node.advertise and parse_address(advertised_address(settings.node.advertise, 1, "node.advertise"))[0]
-        return format_address(own or platform.node(), host.port)
+        machine, certificate = platform.node(), self.tls and self.tls.certificates.own
+        own = own or machine
+        return format_address((certificate and certified_host(certificate, own, machine, is_alone=False)) or own, host.port)
 
     def expiry_dates(self) -> dict[str, float]:
         """Return when its certificates and keys expire, in Unix seconds, by the name of their setting."""

@@ -141,8 +141,8 @@ def test_large_replies_are_cached_per_topology_and_protocol(client: EngineClient
         client.run("hello", resp)
         for what in ("slots", "shards"):
             first = client.run("cluster", what)
-            assert topology.reply_cache[what, resp] == first
-            topology.reply_cache[what, resp] = b"+kept\r\n"
+            (key,) = (key for key, reply in topology.reply_cache.items() if reply == first)
+            topology.reply_cache[key] = b"+kept\r\n"
             assert client.run("cluster", what) == b"+kept\r\n"
 
 

@@ -19,7 +19,16 @@ from hypercache.resp.arguments import parse_int
 from hypercache.resp.metadata.traits import READS_STORE
 from hypercache.resp.replies import OK, ZERO, array, bulk, bulks, described, integer, mapping, text, verbatim
 from hypercache.resp.table import Command, CommandFunction, command, container
-from hypercache.resp.topology import StandaloneTopology, Topology, TopologyNode, format_node_id, node_of, slot_ranges
+from hypercache.resp.topology import (
+    StandaloneTopology,
+    Topology,
+    TopologyNode,
+    format_node_id,
+    local_address,
+    node_of,
+    reached_host,
+    slot_ranges,
+)
 from hypercache.slots import SLOTS, slot_of
 
 if TYPE_CHECKING:
@@ -36,26 +45,31 @@ def _topology(session: Session) -> Topology:
     return (session.server.cluster.topology or StandaloneTopology(session.server)).of(session.store.name)
 
 
-def _cached_reply(session: Session, topology: Topology, name: str, build: Callable[[int, Topology], bytes]) -> bytes:
-    """Return a reply that is cached per topology, because encoding thousands of ranges takes milliseconds."""
-    cache, key = topology.reply_cache, (name, session.resp)
+def _cached_reply(session: Session, topology: Topology, name: str, build: Callable[[Session, Topology], bytes]) -> bytes:
+    """Return a reply that is cached per topology and interface, because encoding thousands of ranges takes milliseconds."""
+    cache, key = topology.reply_cache, (f"{name} {local_address(session)[0]}", session.resp)
     reply = cache.get(key)
     if reply is None:
-        reply = cache[key] = build(session.resp, topology)
+        reply = cache[key] = build(session, topology)
     return reply
+
+
+def _nodes(session: Session, topology: Topology) -> list[TopologyNode]:
+    """Return the nodes, with the hosts at which a client reaches them."""
+    return [replace(node, host=reached_host(session, node.host)) for node in topology.nodes()]
 
 
 # Slot ownership
 
 
-def _reachable(topology: Topology) -> dict[int, TopologyNode]:
+def _reachable(session: Session, topology: Topology) -> dict[int, TopologyNode]:
     """Return the nodes with a known address, by ID. This node is always included, since the client is connected to it."""
-    return {node.node_id: node for node in topology.nodes() if node.is_self or (node.host and node.port)}
+    return {node.node_id: node for node in _nodes(session, topology) if node.is_self or (node.host and node.port)}
 
 
-def _by_shard(topology: Topology) -> dict[int, list[TopologyNode]]:
+def _by_shard(session: Session, topology: Topology) -> dict[int, list[TopologyNode]]:
     """Return the reachable masters, each followed by its replicas."""
-    reachable = _reachable(topology)
+    reachable = _reachable(session, topology)
     shards = {node_id: [node] for node_id, node in reachable.items() if node.replica_of not in reachable}
     for node in reachable.values():
         if node.replica_of in shards:
@@ -63,12 +77,13 @@ def _by_shard(topology: Topology) -> dict[int, list[TopologyNode]]:
     return shards
 
 
-def _slots(resp: int, topology: Topology) -> bytes:
+def _slots(session: Session, topology: Topology) -> bytes:
+    resp = session.resp
     encoded = {
         primary: [
             array([text(each.host), integer(each.port), bulk(format_node_id(each.node_id)), mapping(resp, [])]) for each in shard
         ]
-        for primary, shard in _by_shard(topology).items()
+        for primary, shard in _by_shard(session, topology).items()
     }
     return array(
         [
@@ -121,10 +136,10 @@ def _by_primary(topology: Topology) -> dict[int, list[tuple[int, int]]]:
     return ranges
 
 
-def _shards(resp: int, topology: Topology) -> bytes:
-    ranges = _by_primary(topology)
+def _shards(session: Session, topology: Topology) -> bytes:
+    resp, ranges = session.resp, _by_primary(topology)
     shards = []
-    for primary, shard in _by_shard(topology).items():
+    for primary, shard in _by_shard(session, topology).items():
         bounds = [integer(slot) for bound in ranges.get(primary, ()) for slot in bound]
         members = [described(resp, _details(node, "master" if node.node_id == primary else "replica")) for node in shard]
         shards.append(described(resp, {"slots": array(bounds), "nodes": array(members)}))
@@ -195,7 +210,7 @@ def _line(node: TopologyNode, version: int, ranges: str) -> str:
 def nodes(session: Session, args: list[bytes]) -> bytes:
     """Reply with one line per node, including its primary slots."""
     topology = _topology(session)
-    lines = [_line(node, topology.version, _ranges_of(topology, node.node_id)) for node in topology.nodes()]
+    lines = [_line(node, topology.version, _ranges_of(topology, node.node_id)) for node in _nodes(session, topology)]
     return verbatim(session.resp, "".join(f"{line}\n" for line in lines))
 
 
@@ -282,7 +297,7 @@ def _check_known(session: Session, hex_id: bytes) -> None:
 def _replica_lines(session: Session, hex_id: bytes) -> bytes:
     _check_known(session, hex_id)
     topology, master = _topology(session), node_of(hex_id)
-    listed = [node for node in topology.nodes() if node.replica_of == master]
+    listed = [node for node in _nodes(session, topology) if node.replica_of == master]
     return array([text(_line(node, topology.version, "")) for node in listed])
 
 

@@ -9,7 +9,7 @@ from hypercache.resp.replies import array, bulk, described, null_array, simple, 
 from hypercache.resp.sentinel import UNKNOWN_MASTER, Instance, Quorum, host_of
 from hypercache.resp.sentinel_events import label
 from hypercache.resp.table import command, container
-from hypercache.resp.topology import StandaloneTopology, format_node_id
+from hypercache.resp.topology import StandaloneTopology, format_node_id, local_address
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
@@ -35,30 +35,26 @@ def _name(session: Session, argument: bytes) -> str:
 def _own_instance(session: Session) -> Instance:
     """Return a proxy or a node without a cluster, at the address that it advertises or that the client connected to."""
     server = session.server
-    address = server.sentinel.advertised()
-    if address is None:
-        client = server.clients.get(session.client_id)
-        host, _, port = (":0" if client is None else str(client.describe()["laddr"])).rpartition(":")
-        address = host.strip("[]"), int(port)
-    return Instance(StandaloneTopology(server).own_id, *address)
+    return Instance(StandaloneTopology(server).own_id, *(server.sentinel.advertised() or local_address(session)))
 
 
 def _primary(session: Session, name: str) -> Instance | None:
     sentinel = session.server.sentinel
     if (source := sentinel.source_for(session, sentinel.store_of(name))) is not None:
         return source if source.is_up else None
-    return _own_instance(session) if sentinel.cluster is None else sentinel.cluster.primary(sentinel.store_of(name))
+    primary = _own_instance(session) if sentinel.cluster is None else sentinel.cluster.primary(sentinel.store_of(name))
+    return primary and primary.seen_by(session)
 
 
 def _replicas(session: Session, name: str, primary: Instance | None) -> list[Instance]:
     sentinel = session.server.sentinel
     holders = [_own_instance(session)] if sentinel.cluster is None else sentinel.cluster.holders(sentinel.store_of(name))
-    return [each for each in holders if primary is None or each.node_id != primary.node_id]
+    return [each.seen_by(session) for each in holders if primary is None or each.node_id != primary.node_id]
 
 
 def _other_nodes(session: Session) -> list[Instance]:
     cluster = session.server.sentinel.cluster
-    return [] if cluster is None else [each for each in cluster.nodes() if each.node_id != cluster.own_id]
+    return [] if cluster is None else [each.seen_by(session) for each in cluster.nodes() if each.node_id != cluster.own_id]
 
 
 def _quorum(session: Session) -> Quorum:
