@@ -1,6 +1,7 @@
 """A reply follows the messages and invalidations that its command has caused on other nodes, although one of the links is slow."""
 
 import re
+import shlex
 from pathlib import Path
 
 import pytest
@@ -265,12 +266,12 @@ def test_the_health_check_of_the_balancer_passes_during_a_pause_and_after_a_rota
     config = (Path(__file__).parents[2] / "etc" / "haproxy.cfg").read_text()
     (create_user,) = re.findall("ACL SETUSER .*", config)
     for command in ("AUTH secret", create_user, "CONFIG SET requirepass rotated", "CLIENT PAUSE 60000"):
-        assert admin.ask(*command.split()) == b"OK"
+        assert admin.ask(*shlex.split(command)) == b"OK"
     check = cluster.client(1)
     steps = re.findall(r'tcp-check send "(.*)\\r\\n"\n.*tcp-check expect string "?\+?([^"\n]*)', config)
     assert len(steps) == 2
     for command, expected in steps:
-        assert expected.encode() in check.ask(*command.split())
+        assert expected.encode() in check.ask(*shlex.split(command.replace("$CHECK_", "")))
 
 
 def test_the_timer_of_an_earlier_flush_sends_no_null_for_a_later_one() -> None:

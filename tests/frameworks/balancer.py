@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import subprocess
 from typing import TYPE_CHECKING
 
@@ -18,14 +19,14 @@ _EXAMPLE_PORT = 6378
 
 
 @contextlib.contextmanager
-def haproxy(directory: Path, node_ports: Iterable[int]) -> Iterator[int]:
+def haproxy(directory: Path, node_ports: Iterable[int], **variables: str) -> Iterator[int]:
     """Start HAProxy in front of three nodes, and yield its port. It may not be listening yet."""
     executable, port = program("haproxy", "haproxy"), free_port()
     text = (HERE.parents[1] / "etc" / "haproxy.cfg").read_text()
     for example, actual in enumerate((port, *node_ports), _EXAMPLE_PORT):
         text = text.replace(f":{example}\n", f":{actual}\n")
     (directory / "haproxy.cfg").write_text(text)
-    with subprocess.Popen([executable, "-db", "-q", "-f", directory / "haproxy.cfg"]) as process:
+    with subprocess.Popen([executable, "-db", "-q", "-f", directory / "haproxy.cfg"], env=os.environ | variables) as process:
         try:
             yield port
         finally:

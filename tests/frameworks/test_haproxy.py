@@ -12,6 +12,7 @@ from redis.asyncio import Redis
 from redis.asyncio.retry import Retry
 from redis.backoff import NoBackoff
 
+from tests.certificates import TestAuthority
 from tests.chaos.cluster import SOON_SECONDS, ChaosCluster, eventually
 from tests.conftest import wait_until
 from tests.frameworks.balancer import haproxy
@@ -75,3 +76,17 @@ def test_a_slow_command_closes_no_connection_so_no_write_is_resent(tmp_path):
             own = client.client_id()
             replies = client.pipeline(transaction=False).incr("n").execute_command("DEBUG", "SLEEP", 3).client_id().execute()
             assert (replies[0], replies[2]) == (1, own)
+
+
+def test_the_check_works_with_tls_and_a_password_with_spaces(tmp_path, start_node):
+    files, password = TestAuthority(tmp_path).server("localhost"), 'open "sesame" $5 \\n #1'
+    settings = (f"resp.password={password}", f"resp_tls.certificate={files.certificate}", f"resp_tls.key={files.key}")
+    node = start_node(*(f"--set={each}" for each in settings))
+    options = {"password": password, "ssl": True, "ssl_ca_certs": str(files.ca)}
+    with redis.Redis("localhost", node.resp_port, **options) as admin:
+        admin.execute_command("ACL", "SETUSER", "haproxy", "on", f">{password}", "+sentinel|ckquorum")
+        variables = {"CHECK_CA": str(files.ca), "CHECK_HOST": "localhost", "CHECK_PASSWORD": password}
+        with haproxy(tmp_path, [node.resp_port] * 3, **variables) as port, redis.Redis("localhost", port, **options) as client:
+            # HAProxy takes a node for healthy until its first checks have failed.
+            wait_until(lambda: admin.info("commandstats").get("cmdstat_sentinel|ckquorum", {}).get("calls", 0) > 9)
+            assert client.set("greeting", "hello")
