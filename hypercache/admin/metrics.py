@@ -152,7 +152,12 @@ STORES: Final = Section(
         MetricSpec("bytes", "hypercache_store_memory_bytes", _GAUGE, "Approximate memory used by the store."),
         MetricSpec("hits", "hypercache_store_hits", _COUNTER, "Look-ups that found their key."),
         MetricSpec("misses", "hypercache_store_misses", _COUNTER, "Look-ups that did not find their key."),
-        MetricSpec("expired", "hypercache_store_expired_keys", _COUNTER, "Keys that expired."),
+        MetricSpec(
+            "expired",
+            "hypercache_store_expired_keys",
+            _COUNTER,
+            "Keys that expired while this node was their primary. Every node counts those of a raft store.",
+        ),
         MetricSpec("evicted", "hypercache_store_evicted_keys", _COUNTER, "Keys evicted to free memory."),
         MetricSpec("conflicts", "hypercache_store_conflicts", _COUNTER, "Concurrent writes to one key that this node detected."),
         MetricSpec(

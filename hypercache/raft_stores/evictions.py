@@ -6,6 +6,8 @@ from hypercache.limits import RAFT_APPEND_MAX_BYTES
 from hypercache.raft_stores.batches import encode_unit
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from hypercache.store import Store
 
 
@@ -20,3 +22,9 @@ def eviction(number: int, store: Store, max_keys: int) -> bytes:
             break
         request.append(key)
     return encode_unit(number, 2, [request]) if len(request) > 1 else b""
+
+
+def count_evicted(store: Store | None, replies: Sequence[bytes] | str) -> None:
+    """Count the keys that an eviction unit has deleted, at its proposer. To the other members, it is an ordinary DEL."""
+    if store is not None and not isinstance(replies, str) and replies[0].startswith(b":"):
+        store.evicted += int(replies[0][1:])

@@ -21,7 +21,7 @@ from hypercache.raft_stores._limits import (
 )
 from hypercache.raft_stores.batches import CURRENT_RULES, LEVEL_7_RULES, batch_entry, decode_answer, encode_unit
 from hypercache.raft_stores.contention import Contention
-from hypercache.raft_stores.evictions import eviction
+from hypercache.raft_stores.evictions import count_evicted, eviction
 from hypercache.raft_stores.read_barrier import ReadBarrier
 from hypercache.raft_stores.read_sets import log_mark, written_by
 from hypercache.raft_stores.reservations import Reservation, Reservations
@@ -49,9 +49,6 @@ _BROKEN: Final = "ERR internal error, see the node's log"
 
 _Writer = tuple[int, "Callable[[Sequence[bytes] | str], None]"]
 """The number of replies that a writer expects, and its callback."""
-
-_NO_WRITER: Final[_Writer] = (1, lambda replies: None)
-"""The placeholder writer of an eviction unit."""
 
 _CURRENT_RULES: Final = encode_unit(*CURRENT_RULES)
 _LEVEL_7_RULES: Final = encode_unit(*LEVEL_7_RULES)
@@ -231,7 +228,7 @@ class Gateway:
         evicted = self._evictions(counts)
         rules = _CURRENT_RULES if self._feature_level() >= XSETID_CHECK_LEVEL else _LEVEL_7_RULES
         units = [rules, *evicted.values(), *units]
-        writers = [_RULES_WRITER, *[_NO_WRITER] * len(evicted), *writers]
+        writers = [_RULES_WRITER, *((1, partial(count_evicted, self._stores.numbered(number))) for number in evicted), *writers]
         entry = batch_entry(units)
         result = (
             self._log.propose(entry) if self._decide is None else self._log.propose(entry, partial(self._decide, self._queued_at))

@@ -6,17 +6,18 @@ from hypercache.errors import HyperCacheError
 from hypercache.limits import EXPIRY_TICK_SECONDS
 from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.raft_stores._limits import RAFT_EVICTION_BATCH_COUNT
-from hypercache.raft_stores.batches import batch_entry
-from hypercache.raft_stores.evictions import eviction
+from hypercache.raft_stores.batches import batch_entry, decode_answer
+from hypercache.raft_stores.evictions import count_evicted, eviction
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
 
     from twisted.internet.defer import Deferred
     from twisted.internet.interfaces import IReactorTime
     from twisted.python.failure import Failure
 
     from hypercache.raft_stores.stores import RaftStores
+    from hypercache.store import Store
 
 
 class MaintenanceLog(Protocol):
@@ -53,13 +54,19 @@ class RaftMaintenance:
         if self._proposed or not self._log.leads:
             return
         over = self._stores.over_bound()
-        units = [unit for number, store in over if (unit := eviction(number, store, RAFT_EVICTION_BATCH_COUNT))]
+        units = {store: unit for number, store in over if (unit := eviction(number, store, RAFT_EVICTION_BATCH_COUNT))}
         if units or self._stores.due(int(self._wall() * 1000)):
             self._proposed = True
-            self._log.propose(batch_entry(units)).addErrback(_not_now).addBoth(self._answered)
+            result = self._log.propose(batch_entry(list(units.values())))
+            result.addCallback(_count_all, units).addErrback(_not_now).addBoth(self._answered)
 
     def _answered(self, _: Any) -> None:
         self._proposed = False
+
+
+def _count_all(result: bytes, stores: Iterable[Store]) -> None:
+    for store, replies in zip(stores, decode_answer(result), strict=False):
+        count_evicted(store, replies)
 
 
 def _not_now(failure: Failure) -> None:

@@ -80,6 +80,7 @@ class RaftStores:
         report_failure: Callable[[str, Exception], None] = lambda _, failure: None,
         touched: Callable[[], None] = lambda: None,
         events: Callable[[], Events | None] = lambda: None,
+        is_own_entry: Callable[[], bool] = lambda: True,
     ) -> None:
         self.stores: dict[str, Store] = {}  # by name; `Keyspace.logged` is the same object
         self.now_ms = 0  # log time, Unix milliseconds
@@ -91,6 +92,7 @@ class RaftStores:
         self.batch_applied: Listeners[[int, list[bytes], int, bool]] = Listeners()
         self.flushed: Listeners[[str]] = Listeners()  # called with the name of a store that an entry has flushed
         self.reservation_applied: Listeners[[list[bytes]]] = Listeners()  # called with each command for store 0
+        self._is_own_entry = is_own_entry  # returns True at only one of the members that apply an entry
         self._by_number: dict[int, Store] = {}
         self._importing = False
         self._policies = built_in_policies() if policies is None else policies
@@ -204,8 +206,11 @@ class RaftStores:
                 continue
             if store.now_ms != now:
                 store.advance(now)
-            flushes = store.local_flushes
+            flushes, hits, misses = store.local_flushes, store.hits, store.misses
             replies.append(applier.run(store, resp, requests))
+            if not self._is_own_entry():
+                # Every member runs the command, but its look-ups count once.
+                store.hits, store.misses = hits, misses
             if store.local_flushes != flushes:
                 self.flushed(store.name)
             if len(requests) == 1 and (keys := batch_keys(requests[0])):

@@ -490,6 +490,7 @@ class StoreLike(Protocol):
     hits: int
     misses: int
     expired: int
+    expired_copies: int
     expired_fields: int
     evicted: int
     exchanges: int

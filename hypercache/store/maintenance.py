@@ -220,7 +220,9 @@ def _record_expiry(store: Store, key: bytes, stamp: int) -> None:
     """
     if store.dirty is None or store.alone:
         return
-    if store.replicates_expiry and store.is_primary_of(key):
+    if not store.is_primary_of(key):
+        store.expired_copies += 1
+    elif store.replicates_expiry:
         if store._histories is None:
             stamp += 1
         else:

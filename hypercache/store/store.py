@@ -178,6 +178,7 @@ class Store:
         received: the journal of keys changed by other nodes, like `dirty`; None if it has no consumer.
         invalidated: the journal of keys that expired or were changed by a Raft log, for client-side caching. None if it has no
             consumer, or if the whole content has changed.
+        expired_copies: the part of `expired` for which this node was not the primary.
         expired_fields: the number of hash fields that this node removed because they expired.
         level: the consistency level: `async`, `quorum` or `raft`.
         conflict_resolver: resolves concurrent writes (`hypercache.changes.merge`), which requires version vectors. None if the
@@ -233,6 +234,7 @@ class Store:
         "created",
         "creation_floor",
         "exchanges",
+        "expired_copies",
         "expired_fields",
         "expiry_grace_ms",
         "floor",
@@ -324,7 +326,7 @@ class Store:
         self.relocations: _relocation.Listener | None = None
         self.instance = b""
         self.level = ASYNC
-        self.expired_fields = 0
+        self.expired_copies = self.expired_fields = 0
         self.replicas = 0
         self.created = self.exchanges = self.local_flushes = self._local_flush_ms = 0
         self.awaited: Awaited | None = None

@@ -9,6 +9,7 @@ from hypercache.resp.commands.server.debug import debug_command
 from hypercache.resp.execution.engine import Engine
 from hypercache.resp.replies import OK, QUEUED, bulk
 from hypercache.resp.table import Command
+from hypercache.slots import SLOTS
 from hypercache.store import built_in_policies
 from tests.cycles.sessions import PLACEHOLDERS, requests_of
 from tests.cycles.test_commands import TABLES
@@ -242,7 +243,18 @@ def test_keys_expire():
     node.now_ms += 1000
     assert node.ask("GET read") == b"$-1\r\n"
     node.keyspace.maintain(bool)
-    assert (len(node.store), node.store.expired) == (1, 2)
+    assert (len(node.store), node.store.expired, node.store.expired_copies) == (1, 2, 0)
+
+
+def test_the_keys_that_a_replica_expires_count_as_copies():
+    node = Node()
+    node.ask("SET first v PX 10; SET second v PX 10")
+    node.freeze()
+    node.store.owned = bytes(SLOTS)
+    node.now_ms += 1000
+    node.ask("GET first")
+    node.keyspace.maintain(bool)
+    assert (node.store.expired, node.store.expired_copies) == (2, 2)
 
 
 @pytest.mark.parametrize("policy", ["lru", "s3fifo"])

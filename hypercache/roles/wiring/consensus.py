@@ -83,6 +83,7 @@ class RaftWiring:
             report_failure,
             touched=sharding.replication.changes.check_logged,
             events=lambda: keyspace.events if machine.is_own_entry else None,
+            is_own_entry=lambda: machine.is_own_entry,
         )
         read_sets = ReadSetCheck(lambda index, max_count: control.proposals_after(index, max_count))
         log_clock = LogClock(wall, reactor.seconds, lambda: raft_stores.now_ms)

@@ -96,7 +96,7 @@ class NodeStats:
                     "bytes": store.used_bytes(),
                     "hits": store.hits,
                     "misses": store.misses,
-                    "expired": store.expired,
+                    "expired": store.expired - store.expired_copies,
                     "evicted": store.evicted,
                     "conflicts": store.conflict_resolver.conflicts if store.conflict_resolver is not None else 0,
                     "resolver_failures": store.conflict_resolver.failures if store.conflict_resolver is not None else 0,

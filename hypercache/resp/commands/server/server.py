@@ -144,7 +144,7 @@ def config_resetstat(session: Session, args: list[bytes]) -> bytes:
     server.clients.reset_counters()
     server.keyspace.defragmenter.reset_counters()
     for store in session.keyspace.all_stores():
-        store.hits = store.misses = store.expired = store.expired_fields = store.evicted = 0
+        store.hits = store.misses = store.expired = store.expired_copies = store.expired_fields = store.evicted = 0
     return OK
 
 
