@@ -473,6 +473,7 @@ class Engine(Executor):
             else:
                 log.write(logged_protocol(session), requests, done)
         else:
+            self._shown = self.stalled_requests[0] if session.server.monitor.is_observed else None
             log.read(partial(self._on_replies, run))
         return False
 
