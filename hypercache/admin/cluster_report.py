@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 from twisted.internet.defer import Deferred, ensureDeferred, gatherResults
 
 from hypercache.admin._passwords import PasswordNumbers
-from hypercache.admin.health import assess
+from hypercache.admin.health import assess, member_name
 from hypercache.cluster_state.worker_ids import proxies_by_worker
 from hypercache.errors import InspectionError
 
@@ -27,17 +27,23 @@ class ClusterReport:
 
     def members(self, *types: str) -> dict[int, str]:
         """Return the names of the members that are not down, by id. ``types`` selects among cache, proxy and storage."""
-        status = self._status() or {"members": ()}
-        return {
-            member["id"]: member["name"] or str(member["id"])
-            for member in status["members"]
-            if (member["state"] != "down" or member["id"] == self._inspector.own_id) and (not types or member["type"] in types)
-        }
+        return {member["id"]: member_name(member) for member in self._of_types(types) if not self._is_down(member)}
+
+    def down_members(self, *types: str) -> list[str]:
+        """Return the names of the members that `members` leaves out."""
+        return [member_name(member) for member in self._of_types(types) if self._is_down(member)]
 
     def client_members(self) -> dict[int, str]:
         """Return the cache nodes and proxies, as `members` does, but with each worker under the name of its proxy."""
         names = self.members("cache", "proxy")
         return names | {worker: names[proxy] for worker, proxy in proxies_by_worker(names, names).items()}
+
+    def _of_types(self, types: tuple[str, ...]) -> list[dict[str, Any]]:
+        status = self._status() or {"members": ()}
+        return [member for member in status["members"] if not types or member["type"] in types]
+
+    def _is_down(self, member: dict[str, Any]) -> bool:
+        return bool(member["state"] == "down" and member["id"] != self._inspector.own_id)
 
     def collect(self) -> Deferred[dict[str, Any] | None]:
         """Return the report; None until this node has joined a cluster.

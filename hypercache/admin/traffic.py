@@ -23,6 +23,7 @@ class Traffic(msgspec.Struct, frozen=True, array_like=True):
     durations: tuple[float, ...] = ()  # a histogram: bucket n ends at 4 ** n nanoseconds
     errors: float = 0  # error replies
     forwarded: float = 0  # commands sent to other nodes
+    members: int = 0  # the cache nodes and proxies that were not down, and so had traffic; not a counter
 
 
 class TrafficHistory:
@@ -57,6 +58,7 @@ class TrafficHistory:
             tuple(map(rate, after.durations, before.durations or [0] * len(after.durations), strict=False)),
             rate(after.errors, before.errors),
             rate(after.forwarded, before.forwarded),
+            after.members,
         )
         self._rates.extendleft([rates] * min(ended, TRAFFIC_INTERVALS_COUNT))
 

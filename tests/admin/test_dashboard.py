@@ -1,6 +1,7 @@
 """The dashboard's API, on clusters in this process."""
 
 import json
+import re
 from base64 import urlsafe_b64encode
 from http.client import HTTPException
 from itertools import pairwise
@@ -8,15 +9,17 @@ from types import SimpleNamespace
 
 import pytest
 import pytest_twisted
+from hypothesis import given
+from hypothesis import strategies as st
 from twisted.internet.address import IPv4Address
 from twisted.internet.defer import ensureDeferred, gatherResults
 from twisted.web.test.requesthelper import DummyRequest
 
 from hypercache.admin._limits import ADMIN_BODY_MAX_BYTES
-from hypercache.admin.dashboard import outliers
+from hypercache.admin.dashboard import keys, outliers
 from hypercache.admin.dashboard._limits import DASHBOARD_STRING_BYTES
 from hypercache.admin.dashboard.commands import UserCommands
-from hypercache.admin.dashboard.display import display
+from hypercache.admin.dashboard.display import display, display_name
 from hypercache.admin.dashboard.events import EventLog
 from hypercache.admin.dashboard.indexes import list_indexes
 from hypercache.cluster_state.state import ControlState, Member, MemberState, NodeKind
@@ -142,6 +145,23 @@ def test_required_client_certificates_apply_to_logins():
 def test_unprintable_bytes_are_escaped_and_long_ones_cut():
     assert display("é\0\u202e".encode() + b"\xff") == "é\\x00\\u202e\\xff"
     assert display(b"abcdef", 2) == "ab… (4 more bytes)"
+    assert display("a€".encode(), 2) == "a… (3 more bytes)"
+    assert display(b"\\xff\na ") == "\\\\xff\na\\x20"
+    assert [display_name(each.encode()) for each in ("ключ:名前 é", "\u0430dmin", "a\nb")] == [
+        "ключ:名前 é",
+        "\\u0430dmin",
+        "a\\x0ab",
+    ]
+
+
+@given(
+    st.lists(st.sampled_from([b"\\", b"x", b"u", b"0", b"20", b"ff", b"85", b" ", b"\n", b"\xff", b"\xc2", b"\x85"])).map(b"".join)
+)
+def test_the_text_of_a_name_determines_its_bytes(name):
+    def unescape(match):
+        return b"\\" if match[0] == b"\\\\" else bytes.fromhex(match[1].decode()) if match[1] else chr(int(match[2], 16)).encode()
+
+    assert re.sub(rb"\\\\|\\x(..)|\\u(....)", unescape, display_name(name).encode()) == name
 
 
 async def check_values(first, call):
@@ -228,8 +248,10 @@ async def check_members(first, second, call):
 
     await first.execute("CONFIG", "SET", "slowlog-log-slower-than", 0)
     await first.execute("ECHO", "slow")
+    await first.execute("ECHO", 'a "b"')
     await first.execute("CLIENT", "SETNAME", "<b>")
-    assert ("n1", "ECHO slow") in [(row["member"], row["command"]) for row in (await call("slowlog"))["rows"]]
+    logged = {row["command"] for row in (await call("slowlog"))["rows"] if row["member"] == "n1"}
+    assert {"ECHO slow", r'ECHO "a \"b\""'} <= logged
     (client,) = [row for row in (await call("clients"))["rows"] if row["name"] == "<b>"]
 
     assert await call("clients/kill", member=client["member_id"], client=int(client["id"])) == {"closed": 1}
@@ -279,6 +301,20 @@ async def test_indexes_of_all_stores_are_listed_within_the_users_permissions(clu
     assert await seen_with("~*", "+get", status=403) == []
     # The page refreshes by itself, so denied commands would fill the log.
     assert await node.execute("ACL", "LOG") == []
+
+
+@pytest.mark.medium
+@pytest_twisted.ensureDeferred
+async def test_the_value_of_another_plugin_is_shown_as_its_dump_within_a_limit(cluster, monkeypatch):
+    (node,) = await cluster(1)
+    call = await log_in(node)
+    await node.execute("BF.ADD", "filter", "item")
+    monkeypatch.setattr(keys, "_FILTERS", {})
+    page = await call("key", key=encoded("filter"))
+    assert page["text"] == display(await node.execute("DUMP", "filter"), DASHBOARD_STRING_BYTES)
+    assert "DUMP" in page["caption"]
+    monkeypatch.setattr(keys, "DASHBOARD_WHOLE_VALUE_MAX_BYTES", 10)
+    assert "too large" in (await call("key", key=encoded("filter")))["note"]
 
 
 def test_only_the_failures_of_workers_are_events():

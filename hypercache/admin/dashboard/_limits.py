@@ -16,10 +16,12 @@ DASHBOARD_KEY_MAX_BYTES: Final = 4 * KIB
 DASHBOARD_STRING_BYTES: Final = 16 * KIB
 DASHBOARD_PAGE_COUNT: Final = 100
 DASHBOARD_PAGE_BYTES: Final = 1 * MIB
+# A JSON document or the value of a plug-in is read as a whole for each page. A larger one is not displayed.
+DASHBOARD_WHOLE_VALUE_MAX_BYTES: Final = 16 * MIB
 # The SCAN commands for one page of keys, and the highest COUNT of each.
 DASHBOARD_SCANS_MAX_COUNT: Final = 20
 DASHBOARD_SCAN_COUNT: Final = 1000
-# Per member: clients and slow commands, then hot and big keys, then events.
+# Per member: clients, slow commands and hot keys, then big keys, then events.
 DASHBOARD_ROWS_MAX_COUNT: Final = 200
 DASHBOARD_TOP_COUNT: Final = 50
 EVENTS_MAX_COUNT: Final = 200

@@ -102,7 +102,7 @@ class Api:
             "slowlog/reset": partial(self._user_rows, "slowlog/reset", _WITH_CLIENTS),
             "clients": partial(self._user_rows, "clients", _WITH_CLIENTS),
             "clients/kill": self._kill_client,
-            "hotkeys": partial(self._user_rows, "hotkeys", ("cache",)),
+            "hotkeys": self._hot_keys,
             "bigkeys": self._big_keys,
             "indexes": self._indexes,
             "keys": self._keys,
@@ -182,29 +182,40 @@ class Api:
         return {}
 
     async def _history(self, _: Request, arguments: Arguments) -> dict[str, Any]:
-        members = self._cluster.members(*_WITH_CLIENTS)
         last = int(time.time() // TRAFFIC_INTERVAL_SECONDS)
-        results, _errors = await self._inspector.gather(members, "history", count=arguments.intervals)
+        results, _names, missing = await self._gather("history", _WITH_CLIENTS, count=arguments.intervals)
         histories = [msgspec.convert(each, list[Traffic]) for each in results.values()]
-        points = [summarize(rates) for rates in zip_longest(*histories, fillvalue=Traffic())]
-        return {"interval_seconds": TRAFFIC_INTERVAL_SECONDS, "last": last, "points": points[::-1]}
+        points = []
+        for interval in zip_longest(*histories):
+            # A member's history ends with its process, but the others remember how many members there were.
+            rates = [each for each in interval if each is not None]
+            points.append(summarize(rates) | {"partial": len(rates) < max(each.members for each in rates)})
+        return {"interval_seconds": TRAFFIC_INTERVAL_SECONDS, "last": last, "points": points[::-1], "missing": missing}
 
     async def _events(self, *_: object) -> dict[str, Any]:
-        results, _errors = await self._inspector.gather(self._cluster.members("cache"), "events")
-        return {"rows": merge_events(results.values())}
+        results, _names, missing = await self._gather("events", ("cache",))
+        return {"rows": merge_events(results.values()), "missing": missing}
 
     async def _rows(self, topic: str, types: tuple[str, ...] = (), **arguments: Any) -> dict[str, Any]:
         """Return the rows of all members, and the reason for each member that sent none."""
-        names = self._cluster.client_members() if types == _WITH_CLIENTS else self._cluster.members(*types)
-        results, errors = await self._inspector.gather(names, topic, **arguments)
-        if not results and errors:
-            raise InspectionError(next(iter(errors.values())))
+        results, names, missing = await self._gather(topic, types, **arguments)
+        if not results and missing:
+            raise InspectionError(next(iter(missing.values())))
         return {
             "rows": [row | {"member": names[each], "member_id": str(each)} for each in results for row in results[each]["rows"]],
             "total": sum(result.get("total", 0) for result in results.values()),
             "cursor": min((result.get("cursor", SLOTS) for result in results.values()), default=SLOTS),
-            "missing": {names[node_id]: reason for node_id, reason in errors.items()},
+            "missing": missing,
         }
+
+    async def _gather(
+        self, topic: str, types: tuple[str, ...], **arguments: Any
+    ) -> tuple[dict[int, Any], dict[int, str], dict[str, str]]:
+        """Query the members. Return their results and their names by id, and the reason by name for each without a result."""
+        names = self._cluster.client_members() if types == _WITH_CLIENTS else self._cluster.members(*types)
+        down = dict.fromkeys(self._cluster.down_members(*types), "it is down")
+        results, errors = await self._inspector.gather(names, topic, **arguments)
+        return results, names, {names[node_id]: reason for node_id, reason in errors.items()} | down
 
     # Routes for users
 
@@ -213,6 +224,18 @@ class Api:
 
     async def _kill_client(self, user: str, arguments: Arguments) -> dict[str, Any]:
         return {"closed": await self._inspector.query(int(arguments.member), "clients/kill", user=user, client=arguments.client)}
+
+    async def _hot_keys(self, user: str, arguments: Arguments) -> dict[str, Any]:
+        """Add up what each member has seen of a key."""
+        sample = await self._user_rows("hotkeys", _WITH_CLIENTS, user, arguments)
+        merged: dict[tuple[str, str], dict[str, Any]] = {}
+        for row in sample["rows"]:
+            empty = {"store": row["store"], "name": row["name"], "key": row["key"], "samples": 0, "per_second": 0, "members": []}
+            total = merged.setdefault((row["store"], row["name"]), empty)
+            total["samples"] += row["samples"]
+            total["per_second"] += row["per_second"]
+            total["members"] = sorted({*total["members"], row["member"]})
+        return sample | {"rows": list(merged.values())}
 
     async def _big_keys(self, user: str, arguments: Arguments) -> dict[str, Any]:
         store, cursor = arguments.store, arguments.slot

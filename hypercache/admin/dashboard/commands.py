@@ -8,7 +8,6 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from hypercache.admin.dashboard._limits import DASHBOARD_COMMAND_SECONDS
-from hypercache.cluster_state.sharding import is_numbered
 from hypercache.errors import CommandError
 from hypercache.limits import DATABASES_COUNT
 from hypercache.resp import RequestParser, Session
@@ -45,9 +44,7 @@ class UserCommands:
         first = keyspace.by_index(0).name
         # A node creates a database at its first use, so after a restart the caller may not know an empty one.
         stores = sorted({*stores, *map(store_name, range(min(keyspace.databases, DATABASES_COUNT)))})
-        # A numbered store cannot be selected if its number is mapped to another store.
-        names = [name for name in stores if not is_numbered(name) or keyspace.numbers_of(name)]
-        selectable = [name for name in names if name == first or not self.denial(user, b"SELECT", name.encode(), store=name)]
+        selectable = [name for name in stores if name == first or not self.denial(user, b"SELECT", name.encode(), store=name)]
         permitted = [name for name in selectable if not self.denial(user, *request, store=name)]
         if not permitted:
             self.require(user, *request, store=first)
@@ -85,12 +82,13 @@ class UserCommands:
         engine = Engine(session, self._clients.table, RequestParser(), lambda: None)
         try:
             if store and store != session.store.name:
-                numbers = {store_name(number): number for number in range(server.keyspace.databases)}
+                # If its number is mapped to another store, a database is selected by its name.
+                numbers = {
+                    store_name(each): each for each in range(server.keyspace.databases) if each not in server.keyspace.mapped
+                }
                 (reply,) = await self._exchange(engine, [("SELECT", numbers.get(store, store))])
                 if isinstance(reply, CommandError):
                     raise reply
-                if session.store.name != store:
-                    raise CommandError(f"ERR the number of {store} is mapped to the store {session.store.name}")
             replies = await self._exchange(engine, requests)
             if (wait := session.dependencies.take()) is not None:
                 committed: Deferred[bool] = Deferred()

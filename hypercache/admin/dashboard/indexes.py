@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Any, Final
 from twisted.internet.defer import ensureDeferred, gatherResults
 
 from hypercache.admin.dashboard._limits import DASHBOARD_ROWS_MAX_COUNT
-from hypercache.admin.dashboard.display import display
+from hypercache.admin.dashboard.display import display, display_name
 from hypercache.errors import CommandError
 from hypercache.limits import MIB
 
@@ -37,7 +37,7 @@ async def list_indexes(commands: UserCommands, user: str, known: set[str]) -> di
 
 
 async def _row(commands: UserCommands, user: str, store: str, name: bytes) -> dict[str, Any]:
-    row = {"id": f"{store} {name.hex()}", "store": store, "name": display(name)}
+    row = {"id": f"{store} {name.hex()}", "store": store, "name": display_name(name)}
     try:
         commands.require(user, b"FT.INFO", name, store=store)
         (reply,) = await commands.run(user, store, ("FT.INFO", name))

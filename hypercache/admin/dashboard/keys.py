@@ -2,8 +2,15 @@
 
 from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.admin.dashboard._limits import DASHBOARD_PAGE_BYTES, DASHBOARD_PAGE_COUNT, DASHBOARD_STRING_BYTES
-from hypercache.admin.dashboard.display import display
+import msgspec
+
+from hypercache.admin.dashboard._limits import (
+    DASHBOARD_PAGE_BYTES,
+    DASHBOARD_PAGE_COUNT,
+    DASHBOARD_STRING_BYTES,
+    DASHBOARD_WHOLE_VALUE_MAX_BYTES,
+)
+from hypercache.admin.dashboard.display import display, display_json, display_name, whole_characters
 from hypercache.errors import CommandError
 
 if TYPE_CHECKING:
@@ -17,8 +24,12 @@ _TYPES: Final = {
     "set": ("SCARD", ("Member",)),
     "hash": ("HLEN", ("Field", "Value")),
     "zset": ("ZCARD", ("Member", "Score")),
-    "stream": ("XLEN", ("ID", "Fields")),
+    "stream": ("XLEN", ("ID", "Field", "Value")),
 }
+_NAME_COLUMNS: Final = ("Field", "Member")
+# The types of the bundled plug-ins. A filter does not keep its items, so a command describes it.
+_JSON: Final = "ReJSON-RL"
+_FILTERS: Final = {"MBbloom--": b"BF.INFO", "MBbloomCF": b"CF.INFO"}
 
 
 class KeyQueries:
@@ -48,23 +59,42 @@ class KeyQueries:
         (facts,) = await self.describe(user, store, [key])
         if facts is None:
             raise CommandError("ERR no such key")
-        if facts["type"] not in _TYPES:
-            return facts | {"length": None, "note": "Values of this type cannot be displayed.", "cursor": None}
-        length_command, columns = _TYPES[facts["type"]]
+        kind = facts["type"]
+        if kind in _FILTERS and self._commands.exists(_FILTERS[kind]):
+            (reply,) = await self._commands.run(user, store, (_FILTERS[kind], key))
+            rows = [(name.decode(), "none" if value is None else str(value)) for name, value in _pairs(reply)]
+            return facts | {"columns": ("Property", "Value"), "rows": rows, "cursor": None}
+        if kind not in _TYPES:
+            return facts | await self._read_whole(user, store, key, kind, _offset(cursor))
+        length_command, columns = _TYPES[kind]
         (length,) = await self._commands.run(user, store, (length_command, key))
         facts["length"] = length
-        if facts["type"] == "string":
+        if kind == "string":
             start = _offset(cursor)
-            end = start + DASHBOARD_STRING_BYTES
-            (part,) = await self._commands.run(user, store, ("GETRANGE", key, start, end - 1))
-            return facts | {"text": display(part, DASHBOARD_STRING_BYTES), "cursor": str(end) if end < length else None}
+            (part,) = await self._commands.run(user, store, ("GETRANGE", key, start, start + DASHBOARD_STRING_BYTES - 1))
+            return facts | _text_page(part, start, length)
         element_bytes = (self._memory_of(store, key) or 0) // max(1, length)
         count = min(DASHBOARD_PAGE_COUNT, DASHBOARD_PAGE_BYTES // max(1, element_bytes))
         if not count:
             return facts | {"note": "The elements are too large to display.", "cursor": None}
-        (reply,) = await self._commands.run(user, store, _page_request(facts["type"], key, cursor, count))
-        rows, next_cursor = _page(facts["type"], reply, cursor, count, length)
-        return facts | {"columns": columns, "rows": [[display(cell) for cell in row] for row in rows], "cursor": next_cursor}
+        (reply,) = await self._commands.run(user, store, _page_request(kind, key, cursor, count))
+        rows, next_cursor = _page(kind, reply, cursor, count, length)
+        formats = [display_name if title in _NAME_COLUMNS else display for title in columns]
+        texts = [[format_cell(cell) for format_cell, cell in zip(formats, row, strict=True)] for row in rows]
+        return facts | {"columns": columns, "rows": texts, "cursor": next_cursor}
+
+    async def _read_whole(self, user: str, store: str, key: bytes, kind: str, start: int) -> dict[str, Any]:
+        """Return a page of a JSON document, or of the DUMP of another plug-in's value."""
+        if (self._memory_of(store, key) or 0) > DASHBOARD_WHOLE_VALUE_MAX_BYTES:
+            return {"note": "The value is too large to display.", "cursor": None}
+        is_json = kind == _JSON and self._commands.exists(b"JSON.GET")
+        (value,) = await self._commands.run(user, store, ("JSON.GET" if is_json else "DUMP", key))
+        if value is None:
+            raise CommandError("ERR no such key")
+        if is_json and len(value) <= DASHBOARD_STRING_BYTES:
+            value = msgspec.json.format(value)
+        page = _text_page(value[start : start + DASHBOARD_STRING_BYTES], start, len(value), is_json=is_json)
+        return page if is_json else page | {"caption": "This type belongs to a plug-in. The text is the reply to DUMP."}
 
     async def change(self, user: str, store: str, request: Request) -> bool:
         """Run a command that deletes a key or changes its TTL. Return whether it had an effect."""
@@ -82,6 +112,15 @@ def _offset(cursor: str) -> int:
     return int(cursor or 0)
 
 
+def _text_page(part: bytes, start: int, length: int, *, is_json: bool = False) -> dict[str, Any]:
+    """Return the page for the part of a value that begins at the offset ``start``. No character is split between two pages."""
+    is_last = start + len(part) >= length
+    if not is_last:
+        part = whole_characters(part)
+    text = display_json(part) if is_json else display(part, DASHBOARD_STRING_BYTES)
+    return {"text": text, "cursor": None if is_last else str(start + len(part))}
+
+
 def _page_request(kind: str, key: bytes, cursor: str, count: int) -> Request:
     if kind == "stream":
         return "XRANGE", key, f"({cursor}" if cursor else "-", "+", "COUNT", count
@@ -96,8 +135,8 @@ def _page_request(kind: str, key: bytes, cursor: str, count: int) -> Request:
 def _page(kind: str, reply: Any, cursor: str, count: int, length: int) -> tuple[list[Any], str | None]:
     """Return the rows in the reply to `_page_request`, and the next cursor."""
     if kind == "stream":
-        rows = [(entry_id, b"\n".join(map(b": ".join, _pairs(fields)))) for entry_id, fields in reply]
-        return rows, rows[-1][0].decode() if len(rows) == count else None
+        rows: list[Any] = [(entry_id, *pair) for entry_id, fields in reply for pair in _pairs(fields)]
+        return rows, reply[-1][0].decode() if len(reply) == count else None
     if kind in ("hash", "set"):
         next_cursor, items = reply
         return _pairs(items) if kind == "hash" else list(zip(items)), None if next_cursor == b"0" else next_cursor.decode()
@@ -106,5 +145,5 @@ def _page(kind: str, reply: Any, cursor: str, count: int, length: int) -> tuple[
     return rows, str(start + count) if start + count < length else None
 
 
-def _pairs(items: list[bytes]) -> list[tuple[bytes, bytes]]:
+def _pairs(items: list[Any]) -> list[tuple[Any, Any]]:
     return list(zip(items[::2], items[1::2], strict=True))

@@ -33,7 +33,7 @@ class ClientQueries:
                 "id": number,
                 "time": time,
                 "microseconds": took,
-                "command": display(b" ".join(arguments), _COMMAND_MAX_BYTES),
+                "command": _command_line(arguments),
                 "client": display(name or (b"another member" if address == b"?:0" else address)),
             }
             for number, time, took, arguments, address, name in entries
@@ -57,6 +57,19 @@ class ClientQueries:
         """Close a client's connection. Return 0 if it is already closed."""
         (count,) = await self._commands.run(user, "", ("CLIENT", "KILL", "ID", client))
         return int(count)
+
+
+def _command_line(arguments: list[bytes]) -> str:
+    """Return the start of a command. An argument is in quotes if its end would be unclear."""
+    words, room = [], _COMMAND_MAX_BYTES
+    for argument in arguments:
+        if room <= 0:
+            words.append("…")
+            break
+        word = display(argument, room).replace('"', '\\"')
+        words.append(word if argument.split() == [argument] else f'"{word}"')
+        room -= len(argument) + 1
+    return " ".join(words)
 
 
 def link_rows(metrics: MessageMetrics, links: Iterable[PeerLink], seconds: float) -> dict[str, Any]:

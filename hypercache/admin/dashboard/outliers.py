@@ -1,4 +1,4 @@
-"""Finds a node's hottest and biggest keys, on request and in short steps. Only primaries count a key, so each appears once."""
+"""Finds a node's hottest and biggest keys, on request and in short steps."""
 
 import time
 from collections import Counter
@@ -12,6 +12,7 @@ from hypercache.admin._slices import next_slice
 from hypercache.admin.dashboard._limits import (
     BIG_KEYS_SECONDS,
     BIG_KEYS_STEP_SECONDS,
+    DASHBOARD_ROWS_MAX_COUNT,
     DASHBOARD_TOP_COUNT,
     HOT_KEYS_BURST_COUNT,
     HOT_KEYS_BURST_SECONDS,
@@ -39,7 +40,10 @@ def _is_primary(store: Any, key: bytes) -> bool:
 
 
 class HotKeys:
-    """Samples the keys of commands in short bursts. The compiled engine defers to Python only while a burst lasts."""
+    """Samples the keys in the commands of this member's clients, in short bursts.
+
+    The compiled engine defers to Python only while a burst lasts.
+    """
 
     def __init__(self, server: ServerContext, commands: UserCommands, clock: IReactorTime) -> None:
         self._server = server
@@ -72,7 +76,7 @@ class HotKeys:
         visible = (each for each in accesses.most_common() if self._commands.may_see(user, *each[0]))
         rows = [
             {"store": store, **key_fields(key), "samples": count, "per_second": round(count * weight, 1)}
-            for (store, key), count in islice(visible, DASHBOARD_TOP_COUNT)
+            for (store, key), count in islice(visible, DASHBOARD_ROWS_MAX_COUNT)
         ]
         return {"rows": rows, "total": self._sampled}
 
@@ -81,15 +85,15 @@ class HotKeys:
         if self._sampled >= self._burst_end:
             self._server.monitor.sample_with(None)
         entry = self._server.table.resolve(request)
-        if entry is None or entry.channels or not entry.has_keys or not entry.accepts(len(request)):
+        # A forwarded command counts at the member that its client is connected to.
+        if session.forwarded or entry is None or entry.channels or not entry.has_keys or not entry.accepts(len(request)):
             return
         for index in key_positions(entry, request)[:_COMMAND_KEYS_MAX_COUNT]:
-            if _is_primary(session.store, request[index]):
-                self._accesses[session.store.name, request[index]] += 1
+            self._accesses[session.store.name, request[index]] += 1
 
 
 class BigKeys:
-    """Scans a store for the keys that use the most memory."""
+    """Scans a store for the keys that use the most memory. Only a key's primary reports it."""
 
     def __init__(self, keyspace: Keyspace, commands: UserCommands, clock: IReactorTime) -> None:
         self._keyspace = keyspace

@@ -7,6 +7,8 @@ from functools import partial
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Protocol
 
+from msgspec.structs import replace
+
 from hypercache.admin._forwarding import forwarding_report
 from hypercache.admin._passwords import encrypted_hashes
 from hypercache.admin.cluster_report import ClusterReport
@@ -95,7 +97,7 @@ class AdminWiring:
         self._serving = serving
         self._server = server = None if clients is None else clients.server
         self._started = context.reactor.seconds()
-        self.history = TrafficHistory(Traffic if server is None else lambda: traffic_counters(server), time.time)
+        self.history = TrafficHistory(self._traffic, time.time)
         topics: dict[str, Any] = {
             "report": self._report,
             "has_importer": lambda: server is not None and has_importer(server),
@@ -166,6 +168,11 @@ class AdminWiring:
         remote = None if self._remote_port is None else self._remote_port.tls
         ports = (*self._context.ports.secured(), self._cluster_port.tls, remote)
         return {tls.section: tls.refusal for tls in ports if tls is not None and tls.refusal}
+
+    def _traffic(self) -> Traffic:
+        if self._server is None:
+            return Traffic()
+        return replace(traffic_counters(self._server), members=len(self.cluster.members("cache", "proxy")))
 
     def _missing_keys(self) -> str:
         issuers = None if self._server is None else self._server.users.token_issuers

@@ -1,9 +1,9 @@
-// Navigation and the refresh loop. A page is a function that returns its `content` and `refresh(cluster)`.
-import { getCluster, login } from "./api.js";
+// Navigation and the refresh loop. A page is a function that returns its `content`, `refresh(cluster)`, and optionally `disconnected()`.
+import { getCluster, login, probe } from "./api.js";
 import { clientsPage } from "./clients.js";
 import { html, update } from "./dom.js";
 import { eventsPage } from "./events.js";
-import { capitalized } from "./format.js";
+import { capitalized, time } from "./format.js";
 import { indexesPage } from "./indexes.js";
 import { keysPage } from "./keys.js";
 import { linksPage } from "./links.js";
@@ -16,6 +16,7 @@ import { setUpTheme } from "./theme.js";
 import { badge, stateBadge } from "./widgets.js";
 
 const REFRESH_MS = 2000;
+const PROBE_MS = 500;
 const GROUPS = {
   Cluster: [
     { id: "overview", title: "Overview", create: overviewPage },
@@ -38,12 +39,40 @@ const byId = (id) => document.getElementById(id);
 let leaving = new AbortController();
 // Whether all pages require a login, as they do on other machines.
 let isGuarded = false;
+let page = null;
+// The name of the node that serves this page, and the time of its latest report.
+let source = null;
+// The error of an action stays until the next action, that of a refresh until the next refresh, and that of the connection until the next report.
+const errors = {};
 
-/** Shows the cluster's state in the header. Without a report, the page keeps its last data in grey. */
-function showConnection(cluster) {
-  update(byId("verdict"), cluster ? stateBadge(cluster.health.verdict) : badge("No connection", "dot bad"));
-  if (cluster) update(byId("source"), `Connected to ${cluster.node.name}`);
-  byId("page").classList.toggle("stale", !cluster);
+function showErrors() {
+  update(byId("problem"), errors.connection ?? errors.refresh ?? errors.action);
+  byId("page").classList.toggle("stale", Boolean(errors.connection ?? errors.refresh));
+}
+
+function showConnected(verdict) {
+  errors.connection = null;
+  update(byId("verdict"), verdict);
+  update(byId("source"), source && `Connected to ${source.name}`);
+  showErrors();
+}
+
+function showDisconnected(error) {
+  const age = source ? ` The data below is from ${time(source.time)}. The dashboard of another member may show the cluster's state.` : "";
+  errors.connection = `${capitalized(error.message)}.${age}`;
+  update(byId("verdict"), badge("No connection", "dot bad"));
+  update(byId("source"), source?.name);
+  page.disconnected?.();
+  showErrors();
+}
+
+async function repeat(work, pauseMs, signal) {
+  while (!signal?.aborted) {
+    await work();
+    await new Promise((resolve) => setTimeout(resolve, pauseMs));
+    // A hidden tab gets no frames, so it causes no load.
+    await new Promise(requestAnimationFrame);
+  }
 }
 
 function openPage() {
@@ -52,52 +81,47 @@ function openPage() {
   const [id, query] = location.hash.slice(1).split("?");
   const route = PAGES.find((each) => each.id === id) ?? PAGES[0];
 
-  // The error of an action stays until the next action, and that of a refresh until the next refresh.
-  const errors = {};
-  async function report(source, work) {
-    errors[source] = await Promise.resolve().then(work).then(() => null, (error) => `${capitalized(error.message)}.`);
-    if (!signal.aborted) update(byId("problem"), errors.refresh ?? errors.action);
+  async function report(kind, work) {
+    const error = await Promise.resolve().then(work).then(() => null, ({ message }) => `${capitalized(message)}.`);
+    if (signal.aborted) return;
+    errors[kind] = error;
+    showErrors();
   }
 
   const create = (route.needsUser || isGuarded) && !login.current() ? loginPage : route.create;
-  const page = create({ attempt: (action) => report("action", action), signal, parameters: new URLSearchParams(query) });
+  page = create({ attempt: (action) => report("action", action), signal, parameters: new URLSearchParams(query) });
   document.title = `${route.title} · HyperCache`;
   update(byId("title"), route.title);
   update(byId("summary"), route.summary);
-  update(byId("problem"));
+  errors.refresh = errors.action = null;
+  showErrors();
   byId("page").replaceChildren(...[page.content].flat());
   for (const link of byId("pages").querySelectorAll("a")) link.ariaCurrent = link.hash === `#${route.id}` ? "page" : null;
   showAccount(byId("account"));
 
   async function refresh() {
     if (isGuarded && create === loginPage) {
-      update(byId("verdict"), badge("Not logged in", "dot"));
-      byId("page").classList.remove("stale");
+      await probe();
+      if (signal.aborted) return;
+      showConnected(badge("Not logged in", "dot"));
       return page.refresh();
     }
     let cluster;
     try {
       cluster = await getCluster();
     } catch (error) {
-      if (error.status === 401) {
-        isGuarded = true;
-        return openPage();
-      }
-      showConnection(null);
-      throw error;
+      if (signal.aborted) return;
+      if (error.status !== 401) return showDisconnected(error);
+      isGuarded = true;
+      return openPage();
     }
-    showConnection(cluster);
-    if (!signal.aborted) await page.refresh(cluster);
+    if (signal.aborted) return;
+    source = { name: cluster.node.name, time: Date.now() };
+    showConnected(stateBadge(cluster.health.verdict));
+    await page.refresh(cluster);
   }
 
-  (async () => {
-    while (!signal.aborted) {
-      await report("refresh", refresh);
-      await new Promise((resolve) => setTimeout(resolve, REFRESH_MS));
-      // A hidden tab gets no frames, so it causes no load.
-      await new Promise(requestAnimationFrame);
-    }
-  })();
+  repeat(() => report("refresh", refresh), REFRESH_MS, signal);
 }
 
 for (const [group, pages] of Object.entries(GROUPS)) {
@@ -112,3 +136,5 @@ for (const event of ["hashchange", "loginchange"]) {
 byId("skip").addEventListener("click", () => byId("title").focus());
 setUpTheme(byId("theme"));
 openPage();
+// A refresh may wait for other members, so it would notice too late that this one is frozen.
+repeat(() => probe().catch(showDisconnected), PROBE_MS);

@@ -15,10 +15,10 @@ function ticksUpTo(highest) {
   return Array.from({ length: Math.ceil(highest / step - 1e-9) + 1 }, (_, index) => index * step);
 }
 
-/** Splits points into the runs in which a field has a value. */
-function runsOf(points, field) {
+/** Returns the runs of consecutive points that pass a test. */
+function runsOf(points, test) {
   const runs = [[]];
-  for (const point of points) point[field] == null ? runs.push([]) : runs.at(-1).push(point);
+  for (const point of points) test(point) ? runs.at(-1).push(point) : runs.push([]);
   return runs.filter((run) => run.length);
 }
 
@@ -66,6 +66,10 @@ export function chart({ title, series, format, axisFormat = format, least }) {
     const moments = Array.from({ length: Math.floor(span / step) + 1 }, (_, index) => (Math.floor(end / step) - index) * step);
     const shown = shownPoint();
     plot.replaceChildren(
+      ...runsOf(points, (point) => point.partial).map((run) => {
+        const [from, to] = [x(run[0].time) - 2, x(run.at(-1).time) + 2];
+        return svg("rect", { class: "band", x: from, width: to - from, y: MARGIN.top, height: bottom - MARGIN.top });
+      }),
       ...ticks.flatMap((value) => [
         svg("line", { class: "grid", x1: left, x2: right, y1: y(value), y2: y(value) }),
         svg("text", { x: left - 8, y: y(value) + 4, "text-anchor": "end" }, value ? axisFormat(value) : "0"),
@@ -74,16 +78,17 @@ export function chart({ title, series, format, axisFormat = format, least }) {
         .filter((moment) => x(moment) >= left && x(moment) <= width - 26)
         .map((moment) => svg("text", { x: x(moment), y: bottom + 17, "text-anchor": "middle" }, time(moment))),
       ...series.flatMap(([, field], index) =>
-        runsOf(points, field).map((run) => {
+        // No line joins partial points to complete ones, because the traffic did not change there.
+        [true, false].flatMap((partial) => runsOf(points, (point) => point[field] != null && point.partial === partial)).map((run) => {
           const path = `M${run.map((point) => `${x(point.time).toFixed(1)},${y(point[field]).toFixed(1)}`).join("L")}h0`;
           const area = series.length === 1 && svg("path", { class: "area", d: `${path}V${bottom}H${x(run[0].time)}Z` });
-          return svg("g", { style: color(index) }, area, svg("path", { class: "line", d: path }));
+          return svg("g", { class: run[0].partial && "partial", style: color(index) }, area, svg("path", { class: "line", d: path }));
         }),
       ),
     );
     const isSelected = selected != null && shown != null;
     if (isSelected) plot.append(svg("line", { class: "cursor", x1: x(shown.time), x2: x(shown.time), y1: MARGIN.top, y2: bottom }));
-    const values = series.map(([name, field]) => [name, format(shown?.[field])]);
+    const values = series.map(([name, field]) => [name, format(shown?.[field]) + (shown?.partial ? " (partial)" : "")]);
     update(legend, values.map(([name, value], index) => html("span", {}, swatch(index), muted(`${name} `), value)));
     update(moment, isSelected && time(shown.time));
     plot.setAttribute("aria-label", `${title}: ${values.map((pair) => pair.join(" ")).join(", ")}`);

@@ -3,10 +3,11 @@ import { call } from "./api.js";
 import { html, update } from "./dom.js";
 import { bytes, count, duration } from "./format.js";
 import { numberColumn, table, textColumn } from "./table.js";
-import { actionButton, card, missingText } from "./widgets.js";
+import { actionButton, card, partialNote } from "./widgets.js";
 
 export function clientsPage({ attempt }) {
   const note = html("p", { class: "note" });
+  const partial = partialNote();
   const text = (title, field) => textColumn(title, (client) => client[field] || "–");
   const clients = table({
     label: "Clients",
@@ -29,7 +30,7 @@ export function clientsPage({ attempt }) {
 
   function closeButton(client) {
     const close = async () => {
-      if (!confirm(`Close the connection of ${client.addr}?`)) return;
+      if (!confirm(`Close the connection of ${client.addr} to ${client.member}?`)) return;
       await call("clients/kill", { member: client.member_id, client: Number(client.id) });
       await refresh();
     };
@@ -39,9 +40,9 @@ export function clientsPage({ attempt }) {
   async function refresh() {
     const { rows, total, missing } = await call("clients");
     clients.show(rows);
-    const omitted = total > rows.length ? `Showing the ${count(rows.length)} most recently active of ${count(total)} clients. ` : "";
-    update(note, omitted + missingText(missing));
+    partial.show(missing);
+    update(note, total > rows.length && `Showing the ${count(rows.length)} most recently active of ${count(total)} clients.`);
   }
 
-  return { content: card("Connections", null, clients.element, note), refresh };
+  return { content: card("Connections", null, partial.element, clients.element, note), refresh };
 }

@@ -2,7 +2,7 @@
 import { call } from "./api.js";
 import { capitalized, dateTime, time } from "./format.js";
 import { table, textColumn } from "./table.js";
-import { badge, card, muted } from "./widgets.js";
+import { badge, card, muted, partialNote } from "./widgets.js";
 
 const TONES = { failover: "bad", election: "info", rebalancing: "warn" };
 
@@ -19,6 +19,13 @@ export const eventTable = (formatTime = time) =>
   });
 
 export function eventsPage() {
-  const events = eventTable(dateTime);
-  return { content: card("Newest first", null, events.element), refresh: async () => events.show((await call("events")).rows) };
+  const [events, partial] = [eventTable(dateTime), partialNote()];
+  return {
+    content: card("Newest first", null, partial.element, events.element),
+    async refresh() {
+      const { rows, missing } = await call("events");
+      events.show(rows);
+      partial.show(missing);
+    },
+  };
 }

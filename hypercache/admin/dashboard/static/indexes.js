@@ -1,9 +1,10 @@
 // The search indexes of all stores.
 import { call } from "./api.js";
+import { cacheNodes, missingFrom } from "./cluster.js";
 import { html, update } from "./dom.js";
 import { bytes, count, percent } from "./format.js";
 import { numberColumn, table, textColumn } from "./table.js";
-import { badge, card, missingText, muted } from "./widgets.js";
+import { badge, card, muted, partialNote } from "./widgets.js";
 
 // Each update runs a command per store and per index.
 const REFRESH_MS = 10000;
@@ -16,6 +17,7 @@ function stateOf({ error, indexed }) {
 export function indexesPage() {
   let dueAt = 0;
   const note = html("p", { class: "note" });
+  const partial = partialNote();
   const indexes = table({
     label: "Indexes",
     key: (index) => index.id,
@@ -33,14 +35,15 @@ export function indexesPage() {
     ],
   });
   return {
-    content: card("All indexes", null, indexes.element, note),
-    async refresh() {
+    content: card("All indexes", null, partial.element, indexes.element, note),
+    async refresh(cluster) {
       if (performance.now() < dueAt) return;
       const { rows, total, missing } = await call("indexes");
       dueAt = rows.some((index) => index.indexed < 1) ? 0 : performance.now() + REFRESH_MS;
       indexes.show(rows);
       const omitted = total > rows.length ? `Showing ${count(rows.length)} of ${count(total)} indexes. ` : "";
-      update(note, `${omitted}Failures are keys that could not be indexed. Memory includes replicas. ${missingText(missing)}`);
+      update(note, `${omitted}Failures are keys that could not be indexed. Memory includes replicas.`);
+      partial.show({ ...missingFrom(cacheNodes(cluster)), ...missing });
     },
   };
 }

@@ -1,10 +1,10 @@
 // The protocol between nodes: rates, errors and latencies per link and message type.
 import { call } from "./api.js";
 import { nameById, nameOf, sortedMembers, sum } from "./cluster.js";
-import { html, update } from "./dom.js";
+import { html } from "./dom.js";
 import { count, latency, rate } from "./format.js";
 import { numberColumn, table, textColumn } from "./table.js";
-import { badge, card, missingText, selector } from "./widgets.js";
+import { badge, card, partialNote, selector } from "./widgets.js";
 
 const ALL = ["", "All"];
 const linkOf = (row) => `${row.member_id} ${row.peer}`;
@@ -52,7 +52,8 @@ export function linksPage() {
     ],
   });
   const [member, type] = ["Member", "Message"].map((label) => selector(label, ALL, showMessages));
-  const note = html("p", { class: "note" });
+  const note = html("p", { class: "note" }, "Errors and latencies cover the time since a link was opened.");
+  const partial = partialNote();
 
   function showMessages() {
     const matches = (choice, value) => !choice.value() || choice.value() === value;
@@ -61,7 +62,7 @@ export function linksPage() {
 
   return {
     content: [
-      html("div", { class: "tall" }, card("Links", null, links.element, note)),
+      html("div", { class: "tall" }, card("Links", null, partial.element, links.element, note)),
       html("div", { class: "tall" }, card("By message type", html("div", { class: "toolbar" }, member.element, type.element), messages.element)),
     ],
     async refresh(cluster) {
@@ -71,7 +72,7 @@ export function linksPage() {
       type.show([ALL, ...[...new Set(rows.map((row) => row.type))].sort().map((name) => [name, name])]);
       links.show([...Map.groupBy(latest.values(), linkOf).values()].map(totalOf));
       showMessages();
-      update(note, `Errors and latencies cover the time since a link was opened. ${missingText(missing)}`);
+      partial.show(missing);
     },
   };
 }

@@ -1,5 +1,5 @@
 // Where the resident memory of each process is.
-import { nameOf } from "./cluster.js";
+import { nameOf, sortedMembers } from "./cluster.js";
 import { html } from "./dom.js";
 import { bytes } from "./format.js";
 import { numberColumn, table, textColumn } from "./table.js";
@@ -24,6 +24,6 @@ export function memoryCard() {
   });
   return {
     element: card("Memory", null, rows.element),
-    show: (cluster) => rows.show(cluster.members.filter(({ report }) => report?.memory.process)),
+    show: (cluster) => rows.show(sortedMembers(cluster).filter(({ report }) => report?.memory.process)),
   };
 }

@@ -1,6 +1,6 @@
 // The overview: health, traffic, members, the ring and the latest events.
 import { call } from "./api.js";
-import { mainMembers, nameById, nameOf, reportsOf, storesOf, sum } from "./cluster.js";
+import { mainMembers, missingFrom, nameById, nameOf, reportsOf, stateOf, storesOf, sum } from "./cluster.js";
 import { html, svg, update } from "./dom.js";
 import { eventTable } from "./events.js";
 import { bytes, capitalized, count, duration, latency, percent } from "./format.js";
@@ -10,12 +10,13 @@ import { remotesCard } from "./remotes.js";
 import { rebalancingCard, ringCard } from "./ring.js";
 import { numberColumn, table, textColumn } from "./table.js";
 import { trafficCharts } from "./traffic.js";
-import { badge, card, muted, stateBadge, terms, toneOf } from "./widgets.js";
+import { badge, card, muted, partialNote, stateBadge, terms, toneOf } from "./widgets.js";
 
-const ICONS = { healthy: "M7.5 12.5l3 3 6-6.5", degraded: "M12 7v6m0 4v0", unavailable: "M8.5 8.5l7 7m0-7l-7 7" };
+const ICONS = { healthy: "M7.5 12.5l3 3 6-6.5", degraded: "M12 7v6m0 4v0", unavailable: "M8.5 8.5l7 7m0-7l-7 7", unknown: "M8 12h8" };
+const UNKNOWN = { verdict: "unknown", reasons: [{ text: "There is no current report on the cluster." }] };
 const EVENTS_COUNT = 4;
 
-const isUp = (member) => member.state === "up";
+const isUp = (member) => stateOf(member) === "up";
 const reasonLine = ({ text, advice }) => [text, advice && muted(` – ${advice}`)];
 
 function healthBanner({ verdict, reasons }) {
@@ -30,7 +31,7 @@ function healthBanner({ verdict, reasons }) {
 
 function headlineFigures(cluster, traffic) {
   const [reports, members] = [reportsOf(cluster), mainMembers(cluster)];
-  return terms([
+  return [
     ["Members up", `${members.filter(isUp).length} of ${members.length}`],
     ["Requests/s", count(traffic.requests_per_second)],
     ["Latency, p99", latency(traffic.p99_ms)],
@@ -39,7 +40,7 @@ function headlineFigures(cluster, traffic) {
     ["Memory", bytes(sum(reports, (report) => report.memory.used))],
     ["Resident", bytes(sum(reports, (report) => report.memory.rss))],
     ["Clients", count(sum(reports, (report) => report.clients?.connected))],
-  ]);
+  ];
 }
 
 const memoryCell = (used, { report }) => sizeOfLimit(used, report?.memory.key_limit ?? report?.memory.maxmemory);
@@ -69,7 +70,7 @@ const memberTable = () =>
     key: (member) => member.id_str,
     columns: [
       textColumn("Name", nameOf, (name, member) => html("strong", { title: `id ${member.id_str}` }, name)),
-      textColumn("State", (member) => member.state, stateBadge),
+      textColumn("State", (member) => member.shownState, stateBadge),
       textColumn("Role", (member) => member.shownRole, roleCell),
       textColumn("Zone", (member) => member.zone || "–"),
       textColumn("Address", (member) => member.client_address || member.address, muted),
@@ -79,7 +80,7 @@ const memberTable = () =>
       numberColumn("Keys held", (member) => member.report?.keys, count),
       numberColumn("Memory", (member) => member.report?.memory.used, memoryCell),
       numberColumn("Resident", (member) => member.total((report) => report.memory.rss), bytes),
-      numberColumn("Lag", (member) => member.lag_seconds, duration),
+      numberColumn("Lag", (member) => (member.report ? member.lag_seconds : null), duration),
     ],
   });
 
@@ -96,29 +97,44 @@ export function overviewPage() {
   const [level, pause, heldBack] = [html("span", { class: "muted" }), html("p", { class: "note" }), html("p", { class: "note" })];
   const occasional = [rebalancingCard(), importsCard(), externalReplicasCard(), remotesCard()];
   const memory = memoryCard();
+  const partial = partialNote();
   let latest = {};
+  let [shown, isConnected] = [null, true];
+
+  function showState() {
+    update(health, healthBanner(isConnected ? shown.health : UNKNOWN));
+    if (!shown) return;
+    update(figures, terms(headlineFigures(shown, latest).map(([name, value]) => [name, isConnected ? value : "–"])));
+    const rowOf = (member) => ({ ...member, shownRole: roleOf(shown, member), shownState: isConnected ? stateOf(member) : "unknown" });
+    members.show(mainMembers(shown).map(rowOf));
+  }
+
   return {
     content: [
-      html("section", { class: "card" }, health, figures),
+      html("section", { class: "card" }, health, figures, partial.element),
       ...occasional.map((each) => each.element),
       traffic.element,
       card("Members", level, members.element, pause, heldBack),
       memory.element,
       html("div", { class: "split" }, ring.element, card("Recent events", html("a", { href: "#events" }, "All events"), events.element)),
     ],
+    disconnected() {
+      [latest, isConnected] = [{}, false];
+      showState();
+    },
     async refresh(cluster) {
-      update(health, healthBanner(cluster.health));
-      update(figures, headlineFigures(cluster, latest));
+      [shown, isConnected] = [cluster, true];
+      showState();
+      partial.show(missingFrom(cluster.members));
       update(level, `Feature level ${cluster.feature_level}`);
       update(pause, pauseText(cluster));
       update(heldBack, heldBackText(cluster));
-      members.show(mainMembers(cluster).map((member) => ({ ...member, shownRole: roleOf(cluster, member) })));
       memory.show(cluster);
       ring.show(cluster);
       occasional.forEach((each) => each.show(cluster));
-      const [point, { rows }] = await Promise.all([traffic.refresh(), call("events")]);
+      const [point, { rows }] = await Promise.all([traffic.refresh(cluster), call("events")]);
       latest = point;
-      update(figures, headlineFigures(cluster, latest));
+      showState();
       events.show(rows.slice(0, EVENTS_COUNT));
     },
   };

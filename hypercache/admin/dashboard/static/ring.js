@@ -1,5 +1,5 @@
 // The ring: the share of the slots that each node serves and holds, and the progress of rebalancing.
-import { nameById, nameOf, reportsOf, sortedMembers, sum } from "./cluster.js";
+import { cacheNodes, nameById, nameOf, reportsOf, sum } from "./cluster.js";
 import { html, svg, update } from "./dom.js";
 import { bytes, count, percent } from "./format.js";
 import { numberColumn, table, textColumn } from "./table.js";
@@ -37,7 +37,7 @@ export function ringCard() {
   return {
     element: card("Ring", copies, html("div", { class: "ring padded" }, drawing, legend.element)),
     show(cluster) {
-      const nodes = sortedMembers(cluster).filter((member) => member.type === "cache").map((member, index) => ({
+      const nodes = cacheNodes(cluster).map((member, index) => ({
         index,
         id: member.id_str,
         name: nameOf(member),
@@ -46,10 +46,12 @@ export function ringCard() {
         weight: cluster.ring.find((each) => each.id_str === member.id_str)?.vnodes ?? 0,
       }));
       const unserved = reportsOf(cluster).flatMap((report) => report.slots?.unserved ?? []);
+      // Without a majority, a node cannot know which slots the others serve.
+      const served = cluster.majority && unserved.length ? SLOTS - Math.min(...unserved) : null;
       update(
         drawing,
         arcs(nodes),
-        svg("text", { class: "total", x: 50, y: 51 }, count(SLOTS - Math.min(SLOTS, ...unserved))),
+        svg("text", { class: "total", x: 50, y: 51 }, count(served)),
         svg("text", { x: 50, y: 61 }, "slots served"),
       );
       update(copies, `Replication factor ${cluster.replicas}`);

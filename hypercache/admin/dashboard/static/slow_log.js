@@ -1,12 +1,13 @@
 // The slow logs of all members.
 import { call } from "./api.js";
-import { html, update } from "./dom.js";
+import { html } from "./dom.js";
 import { dateTime, latency } from "./format.js";
 import { numberColumn, table, textColumn } from "./table.js";
-import { actionButton, card, missingText, muted } from "./widgets.js";
+import { actionButton, card, muted, partialNote } from "./widgets.js";
 
 export function slowLogPage({ attempt }) {
-  const note = html("p", { class: "note" });
+  const note = html("p", { class: "note" }, "The latest entries of each member, up to 200. A restart empties a member's log.");
+  const partial = partialNote();
   const entries = table({
     label: "Slow commands",
     key: (entry) => `${entry.member_id} ${entry.id}`,
@@ -24,9 +25,9 @@ export function slowLogPage({ attempt }) {
   async function load(route) {
     const { rows, missing } = await call(route);
     entries.show(rows);
-    update(note, missingText(missing));
+    partial.show(missing);
   }
 
   const reset = () => attempt(() => confirm("Empty the slow log of all members?") && load("slowlog/reset"));
-  return { content: card("Slow commands", actionButton("Reset", reset), entries.element, note), refresh: () => load("slowlog") };
+  return { content: card("Slow commands", actionButton("Reset", reset), partial.element, entries.element, note), refresh: () => load("slowlog") };
 }

@@ -1,6 +1,9 @@
 // A sortable table that updates in place.
 import { html, update } from "./dom.js";
 
+// A cell with a longer word may break anywhere, so that a long name does not push other columns out of view.
+const LONG_WORD = /\S{22}/;
+
 const compare = (a, b) =>
   typeof a === "string" ? a.localeCompare(b, "en", { numeric: true }) : (a ?? -Infinity) - (b ?? -Infinity) || 0;
 
@@ -35,7 +38,11 @@ export function table({ label, columns, key, sort, descending = true, empty = "N
 
   function rowElement(row) {
     const element = elements.get(key(row)) ?? html("tr", {}, columns.map((column) => html("td", { class: column.class })));
-    columns.forEach(({ value, format }, index) => update(element.cells[index], format ? format(value?.(row), row) : value(row)));
+    columns.forEach((column, index) => {
+      const [cell, value] = [element.cells[index], column.value?.(row)];
+      update(cell, column.format ? column.format(value, row) : value);
+      cell.classList.toggle("long", !column.class && LONG_WORD.test(cell.textContent));
+    });
     return element;
   }
 

@@ -1,27 +1,42 @@
 // The charts of the cluster's traffic. The members keep 10 minutes of history.
 import { call } from "./api.js";
 import { chart } from "./chart.js";
-import { html } from "./dom.js";
+import { html, update } from "./dom.js";
 import { compact, count, latency, percent } from "./format.js";
 
 const INTERVALS_MAX = 300;
+const STORAGE_KEY = "hypercache.history";
+const PARTIAL = "The shaded times are partial: a member that had traffic then has restarted, has left or does not answer.";
 
-// The points by interval number. They outlive the page, and with it a member whose history is lost.
-const history = new Map();
+// The points by interval number. They last as long as the browser tab, and so outlive a member whose history is lost.
+const saved = JSON.parse(sessionStorage.getItem(STORAGE_KEY));
+const history = new Map(saved?.points);
+let clusterId = saved?.clusterId;
 let intervalMs = 0;
 let fetchedAt = 0;
+let missingCount = 0;
 
-async function fetchHistory() {
-  const missed = intervalMs ? Math.ceil((performance.now() - fetchedAt) / intervalMs) + 1 : INTERVALS_MAX;
-  const { interval_seconds, last, points } = await call("history", { intervals: Math.min(missed, INTERVALS_MAX) });
+/** Returns a point for each interval. It has no values if no member has reported on that interval. */
+async function fetchHistory(cluster) {
+  if (clusterId !== cluster.cluster_id) {
+    history.clear();
+    [clusterId, fetchedAt] = [cluster.cluster_id, 0];
+  }
+  const missed = fetchedAt ? Math.ceil((Date.now() - fetchedAt) / intervalMs) + 1 : INTERVALS_MAX;
+  const { interval_seconds, last, points, missing } = await call("history", { intervals: Math.max(1, Math.min(missed, INTERVALS_MAX)) });
   intervalMs = interval_seconds * 1000;
-  fetchedAt = performance.now();
+  // A member that answers again may have its part of the earlier points.
+  fetchedAt = Object.keys(missing).length < missingCount ? 0 : Date.now();
+  missingCount = Object.keys(missing).length;
   points.forEach((point, index) => {
     const number = last - (points.length - 1 - index);
-    history.set(number, { ...point, time: number * intervalMs });
+    // A complete point is final: after all members have restarted, none of them knows what a later copy of it lacks.
+    if (history.get(number)?.partial !== false) history.set(number, point);
   });
   for (const number of history.keys()) if (number <= last - INTERVALS_MAX || number > last) history.delete(number);
-  return [...history.values()].sort((a, b) => a.time - b.time);
+  sessionStorage.setItem(STORAGE_KEY, JSON.stringify({ clusterId, points: [...history] }));
+  const first = Math.min(last, ...history.keys());
+  return Array.from({ length: last - first + 1 }, (_, index) => ({ ...history.get(first + index), time: (first + index) * intervalMs }));
 }
 
 export function trafficCharts() {
@@ -31,13 +46,15 @@ export function trafficCharts() {
     chart({ title: "Hit ratio", series: [["all stores", "hit_ratio"]], format: percent, least: 1 }),
     chart({ title: "Errors per second", series: [["all members", "errors_per_second"]], format: count, axisFormat: compact, least: 4 }),
   ];
+  const note = html("p", { class: "card note warn" });
   return {
-    element: html("div", { class: "halves" }, charts.map((each) => each.element)),
+    element: html("div", { class: "stack" }, html("div", { class: "halves" }, charts.map((each) => each.element)), note),
     /** Updates the charts, and returns the latest point. */
-    async refresh() {
-      const points = await fetchHistory();
+    async refresh(cluster) {
+      const points = await fetchHistory(cluster);
       charts.forEach((each) => each.show(points));
-      return points.at(-1) ?? {};
+      update(note, points.some((point) => point.partial) && PARTIAL);
+      return points.at(-1);
     },
   };
 }

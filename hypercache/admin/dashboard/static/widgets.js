@@ -3,7 +3,7 @@ import { html, update } from "./dom.js";
 import { capitalized } from "./format.js";
 
 const SERIES_COUNT = 8;
-const TONES = { healthy: "good", up: "good", degraded: "warn", unknown: "warn", unavailable: "bad", down: "bad" };
+const TONES = { healthy: "good", up: "good", degraded: "warn", unknown: "warn", "no response": "warn", unavailable: "bad", down: "bad" };
 
 export const toneOf = (state) => TONES[state] ?? "info";
 export const color = (index) => ({ "--color": `var(--series-${index % SERIES_COUNT})` });
@@ -11,6 +11,7 @@ export const swatch = (index) => html("span", { class: "swatch", style: color(in
 export const badge = (text, tone = "plain") => html("span", { class: `badge ${tone}` }, text);
 export const stateBadge = (state) => badge(capitalized(state), `dot ${toneOf(state)}`);
 export const muted = (text) => html("span", { class: "muted" }, text);
+export const keyName = (name) => name || html("em", { class: "muted" }, "(empty name)");
 export const terms = (pairs) => pairs.map(([name, value]) => html("div", {}, html("dt", {}, name), html("dd", {}, value)));
 
 export const card = (title, tools, ...content) =>
@@ -49,6 +50,9 @@ export function selector(label, first, onchange) {
 export const form = (attributes, submit, ...children) =>
   html("form", { ...attributes, onsubmit: (event) => (event.preventDefault(), submit()) }, children);
 
-/** Says which members are absent from a result. */
-export const missingText = (missing) =>
-  Object.entries(missing).map(([name, reason]) => `No data from ${name}: ${reason}.`).join(" ");
+/** A warning that a result is partial. `show` takes the reason for each absent member or store, by its name. */
+export function partialNote() {
+  const element = html("p", { class: "note warn", role: "status" });
+  const sentences = (missing) => Object.entries(missing).map(([name, reason]) => ` No data from ${name}: ${reason}.`).join("");
+  return { element, show: (missing) => update(element, Object.keys(missing).length > 0 && `This is partial.${sentences(missing)}`) };
+}
