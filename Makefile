@@ -1,6 +1,6 @@
 # On a fresh Debian-like machine, `make run` and `make test` install everything that they need.
 .PHONY: run test build core lint types pytest trial deterministic repeats seeds processes ecosystem pods watched sanitize sanitized-core fmt pages docs bench lock clean
-.PHONY: servers allocators newer-servers pythons fuzzer prometheus kubernetes manifest frameworks browser suites suite-sources ecosystem-tools downloads arm64 containers
+.PHONY: servers allocators newer-servers pythons fuzzer prometheus kubernetes manifest frameworks browser site-tools suites suite-sources ecosystem-tools downloads arm64 containers
 # Concurrent installations would corrupt the virtual environment. `test` enables parallelism where it is safe.
 ifndef TOGETHER
 .NOTPARALLEL:
@@ -88,7 +88,7 @@ trial: ecosystem-tools containers
 ecosystem-tools: $(VENV)/.installed-dev
 	@$(MAKE) --no-print-directory --jobs=2 TOGETHER=1 build downloads
 downloads:
-	@$(MAKE) --no-print-directory --jobs=1 servers newer-servers pythons fuzzer prometheus kubernetes frameworks browser suite-sources arm64
+	@$(MAKE) --no-print-directory --jobs=1 servers newer-servers pythons fuzzer prometheus kubernetes frameworks browser site-tools suite-sources arm64
 
 # Runs tests with the core built under ASan and UBSan. Leak detection is off, because Python leaks by design.
 SANITIZED := $(CURDIR)/build/sanitized
@@ -135,9 +135,11 @@ pages: $(VENV)/.installed-dev
 
 # Builds the manual's site in build/site, and fails on a broken link or anchor. Its tools have their own environment.
 SITE := $(VENV)/site
-docs: $(SITE)/.installed $(SITE)/node/.installed
+docs: site-tools
 	$(SITE)/bin/python tools/build_site.py
 	@echo "To read it with search, run: python3 -m http.server --bind 127.0.0.1 --directory build/site"
+
+site-tools: $(SITE)/.installed $(SITE)/node/.installed
 
 $(SITE)/.installed: locks/site.txt | $(VENV)/bin/python
 	$(PYTHON) -m venv $(SITE)

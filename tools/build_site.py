@@ -6,12 +6,14 @@ links lead to, into a folder with the layout of the repository. A linked source 
 link thus leads to a page or an image, which are the links that Zensical checks.
 """
 
+import html
 import json
 import os
 import re
 import shutil
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 from typing import Any, Final
 
@@ -24,9 +26,12 @@ SEARCH_FILTERS: Final = {"docs/guide": "User guide", "docs/reference": "Referenc
 SEARCH_LABELS: Final = {
     "docs/reference/": "Reference manual",
     "docs/internals/": "Design notes",
+    "docs/architecture": "Design notes",
     "benchmarks/": "Benchmark results",
+    "CHANGELOG": "Changes by release",
+    "CONTRIBUTING": "For contributors",
 }
-"""The search results from these folders have a label before their title."""
+"""The search results from these folders and pages have a label before their title."""
 
 _CODE: Final = r"^ *(?P<fence>```+)(?s:.*?)^ *(?P=fence)$|(?P<ticks>`+).+?(?P=ticks)"
 _CODE_OR_LINK: Final = re.compile(rf"{_CODE}|\]\((?!\w+:)(?P<path>[^)#\s]+)", re.MULTILINE)
@@ -164,6 +169,24 @@ def rank_guides_first(items: list[dict[str, Any]]) -> None:
                 item["title"] = f"{label}: {item['title']}"
 
 
+def keyword_items(items: list[dict[str, Any]], keywords: dict[str, list[str]]) -> list[dict[str, Any]]:
+    """Return an item of the search index for each keyword, which has the keyword as its title and leads to its section.
+
+    Of equal matches, Zensical ranks the earlier item higher. A term also matches the words that begin with it, so short keywords
+    come first. Raises SystemExit if a section does not exist.
+    """
+    sections = {item["location"]: item for item in items}
+    found = []
+    for link, words in keywords.items():
+        section = sections.get(link.replace("README.md", "index.html").replace(".md", ".html"))
+        if section is None:
+            sys.exit(f"tools/site/keywords.toml: there is no section {link}")
+        # A match in the path would rank high, and list the section once for each of its keywords.
+        path, see = section["path"][:1], html.escape(section["title"])
+        found += [section | {"title": word, "path": path, "text": f"<p>{word}: see “{see}”</p>"} for word in words]
+    return sorted(found, key=lambda item: len(item["title"]))
+
+
 def main() -> int:
     """Build the site, and return Zensical's exit status."""
     build = ROOT / "build"
@@ -187,7 +210,12 @@ def main() -> int:
         return status
     index_file = build / "site" / "search.json"
     index = json.loads(index_file.read_text(encoding="utf-8"))
+    keywords = keyword_items(index["items"], tomllib.loads((CONFIGURATION / "keywords.toml").read_text(encoding="utf-8")))
     rank_guides_first(index["items"])
+    for item in index["items"]:
+        # The hyphen separates words, so "plugin" would not find "plug-in". The reverse works.
+        item["text"] = re.sub(r"\b([Pp])lug-in", r"\1lugin", item["text"])
+    index["items"] = keywords + index["items"]
     index_file.write_text(json.dumps(index), encoding="utf-8")
     return 0
 
