@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 import hiredis
 
 from tests.conftest import wait_until
-from tests.pods.network import CLIENT
+from tests.pods.network import CLIENT, in_family
 
 if TYPE_CHECKING:
     import ssl
@@ -45,7 +45,8 @@ class Connection:
         addresses = [address] if address else service.addresses()
         if not addresses:
             raise ConnectionRefusedError(f"{service.name} has no endpoints")
-        self._socket = socket.create_connection(random.choice(addresses), _CONNECT_SECONDS, (CLIENT, 0))
+        host, port = random.choice(addresses)
+        self._socket = socket.create_connection((host, port), _CONNECT_SECONDS, (in_family(CLIENT, 6 if ":" in host else 4), 0))
         self._socket.settimeout(_REPLY_SECONDS)
         if service.tls is not None:
             self._socket = service.tls.wrap_socket(self._socket, server_hostname=service.name)

@@ -29,7 +29,19 @@ STRANGER: Final = "10.77.0.3"
 """The source address of a pod in another Kubernetes namespace."""
 _PODS: Final = ipaddress.ip_network("10.77.128.0/17")
 _PREFIX_BITS: Final = 16
+_IPV6_PREFIX: Final = "fd77::"
 _CLONE_NEWNET: Final = 0x40000000
+
+
+def in_family(address: str, family: int) -> str:
+    """Return a host's address in IPv4 or IPv6. The IPv6 address ends with the IPv4 address."""
+    ipv4 = ipaddress.IPv4Address(ipaddress.ip_address(address).packed[-4:])
+    return str(ipv4 if family == 4 else ipaddress.IPv6Address(f"{_IPV6_PREFIX}{ipv4}"))
+
+
+def _assignments(address: str, device: str) -> list[str]:
+    lines = [f"address add {in_family(address, 4)}/{_PREFIX_BITS} dev {device}"]
+    return lines + [f"address add {in_family(address, 6)}/64 dev {device} nodad"] * socket.has_dualstack_ipv6()
 
 
 def children(pid: int) -> list[int]:
@@ -60,7 +72,7 @@ class Sandbox:
         self.enter = ["nsenter", f"--target={self._pid}", "--net", "--pid", "--mount"]
         link = f"pod{self._pid}"
         _configure([f"link add {link} type veth peer name eth0 netns {self._pid}", f"link set {link} master bridge0 up"])
-        _configure([f"address add {address}/{_PREFIX_BITS} dev eth0", "link set eth0 up", "link set lo up"], *self.enter)
+        _configure([*_assignments(address, "eth0"), "link set eth0 up", "link set lo up"], *self.enter)
 
     def admit_only(self, rules: Iterable[tuple[str, int, int]]) -> None:
         """Drop new connections, except from the host and from each source address to its range of ports."""
@@ -87,10 +99,11 @@ class Network:
     def __init__(self, cleanup: ExitStack) -> None:
         self._cleanup = cleanup
         self.resolve: Callable[[str], list[str]] = lambda name: []
+        self.families: tuple[int, ...] = (4,)  # the IP versions in DNS; the first is that of `Sandbox.address`
         self._addresses = _PODS.hosts()
 
     def sandbox(self) -> Sandbox:
-        return self._cleanup.enter_context(closing(Sandbox(str(next(self._addresses)))))
+        return self._cleanup.enter_context(closing(Sandbox(in_family(str(next(self._addresses)), self.families[0]))))
 
     def answer(self, request: tuple[bytes, socket.socket], peer: tuple[str, int], _: object) -> None:
         """Answer a DNS query."""
@@ -100,8 +113,10 @@ class Network:
         addresses = self.resolve(str(query.name))
         reply = dns.Message(message.id, answer=1, auth=1, recAv=1, rCode=dns.OK if addresses else dns.ENAME)
         reply.queries = [query]
-        if query.type == dns.A:
-            reply.answers = [dns.RRHeader(query.name.name, payload=dns.Record_A(each)) for each in addresses]
+        for family, record in ((4, dns.Record_A), (6, dns.Record_AAAA)):
+            if family in self.families and query.type == record.TYPE:
+                records = [record(in_family(each, family)) for each in addresses]
+                reply.answers = [dns.RRHeader(query.name.name, record.TYPE, payload=each) for each in records]
         request[1].sendto(reply.toStr(), peer)
 
 
@@ -120,7 +135,7 @@ def private_network() -> Iterator[Network]:
         stack.callback(lambda: check(libc.setns(original.fileno(), _CLONE_NEWNET)))
         # Without a hardware address of its own, a bridge changes it as links come and go.
         lines = ["link set lo up", "link add bridge0 address 02:00:00:00:00:01 type bridge", "link set bridge0 up"]
-        _configure([*lines, *(f"address add {each}/{_PREFIX_BITS} dev bridge0" for each in (GATEWAY, CLIENT, STRANGER))])
+        _configure([*lines, *(line for each in (GATEWAY, CLIENT, STRANGER) for line in _assignments(each, "bridge0"))])
         network = Network(stack)
         server = stack.enter_context(socketserver.UDPServer((GATEWAY, 53), network.answer))
         threading.Thread(target=server.serve_forever, daemon=True).start()

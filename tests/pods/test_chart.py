@@ -1,5 +1,6 @@
 """The chart's pods with TLS, network policies and a full cache, through the operations of docs/guide/kubernetes.md."""
 
+import itertools
 import json
 import socket
 import ssl
@@ -15,7 +16,7 @@ from tests.pods.conftest import new_credentials
 from tests.pods.kubelet import NAMESPACE
 from tests.pods.kubernetes import LAG_SECONDS, Kubernetes
 from tests.pods.load import PASSWORD, Connection, Ledger, Service, fill
-from tests.pods.network import CLIENT, STRANGER
+from tests.pods.network import CLIENT, STRANGER, in_family
 from tools.kubernetes_manifest import CHART, MANIFEST
 
 pytestmark = pytest.mark.pods
@@ -116,6 +117,28 @@ def test_the_manifest_forms_a_cluster(kubernetes):
     assert "requires a login" in other.execute(*status).stdout
     logged_in = other.execute("env", f"REDISCLI_AUTH={PASSWORD}", *status)
     assert logged_in.returncode == 0, logged_in.stdout
+
+
+@pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="the kernel has no IPv6")
+@pytest.mark.parametrize("families", [(6,), (6, 4)], ids=["IPv6", "dual-stack"])
+def test_pods_form_a_cluster_with_ipv6_and_each_port_accepts_both_families(kubernetes, network, families):
+    network.families = families
+    kubernetes.secrets = {"cache": new_credentials(), "remote": new_credentials()}
+    values = {name: VALUES[name] for name in ("proxy", "backup")} | {"remote": {"enabled": True, "existingSecret": "remote"}}
+    kubernetes.apply(output("helm", "template", "cache", CHART, f"--namespace={NAMESPACE}", "--values=-", given=json.dumps(values)))
+    wait_for_services(kubernetes)
+    with Ledger(service(kubernetes, "cache"), service(kubernetes, "cache-proxy")).during():
+        kubernetes.delete("cache-1")
+        wait_for_services(kubernetes)
+    for name, ports in (("cache-0", {6379, 7379, 8379, 9379, 10379}), ("cache-proxy-0", {6379, 7379, 7380, 8379})):
+        sandbox = kubernetes.pods[name].sandbox
+        assert sandbox.listening_ports() == ports
+        for family, port in itertools.product((4, 6), ports):
+            socket.create_connection((in_family(sandbox.address, family), port), 5).close()
+    doctor = kubernetes.pods["cache-0"].container.execute("hypercache", "doctor")
+    assert doctor.returncode == 0, doctor.stdout
+    job = kubernetes.run_job("cache-backup")
+    assert job.container.status == 0, job.container.log
 
 
 def test_the_network_policies_admit_someone_to_each_open_port_and_clients_only_to_theirs(release, kubernetes):
