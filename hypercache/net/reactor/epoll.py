@@ -104,7 +104,7 @@ class DirectPort(tcp.Port):
 
     def createInternetSocket(self) -> socket.socket:
         """Return the socket. On ``[::]`` it accepts IPv4 too, regardless of ``net.ipv6.bindv6only``."""
-        created: socket.socket = super().createInternetSocket()  # type: ignore[no-untyped-call]
+        created: socket.socket = super().createInternetSocket()
         if created.family == socket.AF_INET6:
             created.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
         return created
