@@ -217,6 +217,10 @@ class View:
         """Return the slots whose primary is one of ``nodes`` (`slots_in`). ``count`` 0 means whole lists."""
         return self.table.slots_where([node in nodes for node in self.acting(count or self.table.length)])
 
+    def is_primary(self, node_id: int) -> bool:
+        """Return whether a node is the primary of any slot in any store."""
+        return any(each.served_by((node_id,)) for each in (self, *self.stores.values()))
+
     def by_primary(self, slots: int, count: int = 0) -> dict[int, int]:
         """Split a slot mask by primary (`slots_in`). ``count`` 0 means whole lists."""
         return self._split(slots, self.acting(count or self.table.length))

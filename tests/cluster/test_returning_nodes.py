@@ -192,6 +192,9 @@ def test_a_takeover_across_a_dead_link_drops_the_replica_and_says_why_slots_are_
     # Each of the two takes over slots that the other holds.
     (dropped,) = successor.parts.data.sharding.ring.view.syncing
     assert dropped in (successor.identity.node_id, replica.identity.node_id)
+    refusals = {each.identity.node_id: each.parts.data.sharding.no_quorum_reason(has_leader=True) for each in nodes}
+    assert "has no link to the primary" in refusals.pop(dropped)
+    assert not any(refusals.values())
     assert findings(nodes)[0].startswith("critical: slots of default, async are not served")
     assert any("is dead, and no node relays it; repair the network" in each for each in findings(nodes))
     replica.kill()

@@ -63,7 +63,7 @@ class RemoteTracking:
         """Return whether a link ends in order, and its node stops or is no primary."""
         if self._view is None:
             return False
-        return link.shutdown.is_peer_stopping or (link.usable and not _is_primary(self._view, link.node_id))
+        return link.shutdown.is_peer_stopping or (link.usable and not self._view.is_primary(link.node_id))
 
     def link_moved(self, old: PeerLink, new: PeerLink) -> None:
         """Start over on another link to the same node."""
@@ -77,7 +77,7 @@ class RemoteTracking:
             return
         self._trackers.invalidate_all()
         unlinked = after.live - before.live - {after.own_id, *(link.node_id for link in self._sent)}
-        if any(_is_primary(after, node) for node in unlinked):
+        if any(map(after.is_primary, unlinked)):
             self._trackers.close_broadcast_clients()
 
     # Incoming messages
@@ -118,7 +118,3 @@ class RemoteTracking:
         if names != sent:
             self._sent[link] = frozenset(names)
             send_interests([link], [(name, int(name in names)) for name in sorted(names ^ sent)])
-
-
-def _is_primary(view: View, node: int) -> bool:
-    return any(each.served_by((node,)) for each in (view, *view.stores.values()))

@@ -26,6 +26,7 @@ class Probes:
     Args:
         state: returns the applied cluster state.
         progress: returns how many slots this node has yet to copy, and how many records it has copied.
+        is_linked: returns whether this node has a link to a member.
         is_founder: whether the node has started without other members.
     """
 
@@ -37,6 +38,7 @@ class Probes:
         *,
         state: Callable[[], ControlState],
         progress: Callable[[], tuple[int, int]],
+        is_linked: Callable[[int], bool],
         is_founder: bool,
     ) -> None:
         self._serving = serving
@@ -44,6 +46,7 @@ class Probes:
         self._identity = identity
         self._state = state
         self._progress = progress
+        self._is_linked = is_linked
         self._is_founder = is_founder
 
     def not_ready_reason(self, *, has_leader: bool) -> str:
@@ -52,7 +55,16 @@ class Probes:
 
     def no_quorum_reason(self, *, has_leader: bool) -> str:
         """Return why SENTINEL CKQUORUM fails even if a majority is reachable. A node that is catching up forwards, and passes."""
-        return self._not_serving_reason(has_leader=has_leader) or self._serving.texts().get(ELECTION_OVERDUE.name, "")
+        reason = self._not_serving_reason(has_leader=has_leader) or self._serving.texts().get(ELECTION_OVERDUE.name, "")
+        return reason or self._unlinked_reason()
+
+    def _unlinked_reason(self) -> str:
+        """Return why this node cannot forward. Nodes in sync pass, or all would fail until a dead primary is replaced."""
+        view = self._ring.view
+        if view.own_id in view.live:
+            return ""
+        unlinked = [each for each in sorted(view.live) if not self._is_linked(each) and view.is_primary(each)]
+        return f"it is not in sync, and has no link to the primary {self._state().format_nodes(*unlinked)}" if unlinked else ""
 
     def _not_serving_reason(self, *, has_leader: bool) -> str:
         """Return why this node fails commands that another node may serve; empty if it does not.

@@ -116,7 +116,15 @@ class ShardingWiring(DataPlane):
             wall=wall,
         )
         self.candidacy = Candidacy(keyspace, self.replication, self._state, lambda: self.data_since() or identity.boot)
-        self._probes = Probes(self.serving, self.ring, identity, state=self._state, progress=self._copy_progress, is_founder=alone)
+        self._probes = Probes(
+            self.serving,
+            self.ring,
+            identity,
+            state=self._state,
+            progress=self._copy_progress,
+            is_linked=lambda node_id: self.links.link_to(node_id) is not None,
+            is_founder=alone,
+        )
 
     def _state(self) -> ControlState:
         return self.control_machine.state
