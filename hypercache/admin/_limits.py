@@ -16,6 +16,8 @@ HEALTH_EXPIRY_SECONDS: Final = 14 * 86_400.0
 HEALTH_MEMORY_SHARE: Final = 0.95
 # A reason not to serve that ends by itself, as after a stall or during an election, is only a notice for this long.
 HEALTH_REASON_SECONDS: Final = 3.0
+# A TLS failure with a member is reported for this long. It exceeds the default wait between two attempts to link.
+HEALTH_TLS_FAILURE_SECONDS: Final = 15.0
 # The age from which keys for tokens that cannot be read again are a warning instead of a notice.
 HEALTH_TOKEN_KEYS_SECONDS: Final = 600
 # A longer request body closes its connection to the admin port.

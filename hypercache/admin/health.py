@@ -43,6 +43,7 @@ _NO_MAJORITY_ADVICE: Final = (
 )
 _VOTERS_ADVICE: Final = "check the network between the voters, and their logs"
 _LINK_ADVICE: Final = "repair the network between the two, or restart them with cluster.relay = true"
+_TLS_ADVICE: Final = "correct the files of cluster_tls on the two (docs/guide/security.md)"
 _DUPLICATE_ADVICE: Final = "stop this process; to add it as another node, empty its data directory first"
 _DISK_ADVICE: Final = "free space on that disk, or repair it; the node then recovers by itself"
 _FAULT_ADVICE: Final = {
@@ -68,10 +69,12 @@ def assess(cluster: dict[str, Any]) -> dict[str, Any]:
     # A member that is not up often explains the state of the others.
     members = sorted(cluster["members"], key=lambda member: (member["state"] == "up", member_name(member)))
     reasons = [*_cluster_reasons(cluster), *loss_reasons(members)]
+    running = {failure["id"] for member in members for failure in _tls_failures_of(member)}
     reasons += reasons_of_members(
-        members, lambda member: [*_member_reasons(member), *_serving_reasons(member), *_client_reasons(member)]
+        members, lambda member: [*_member_reasons(member, running), *_serving_reasons(member), *_client_reasons(member)]
     )
     reasons += _wait_reasons(members)
+    reasons += _link_reasons(cluster, members)
     reasons += _password_reasons(members)
     reasons += _source_reasons(members)
     reasons += _unsynced_reasons(cluster, members)
@@ -102,7 +105,6 @@ def reasons_as_json(reasons: Iterable[Reason]) -> list[dict[str, str]]:
 
 
 def _cluster_reasons(cluster: dict[str, Any]) -> Iterator[Reason]:
-    names = {member["id"]: member_name(member) for member in cluster["members"]}
     reports = [member["report"] for member in cluster["members"] if member["report"]]
     if not cluster["majority"]:
         yield (
@@ -117,9 +119,6 @@ def _cluster_reasons(cluster: dict[str, Any]) -> Iterator[Reason]:
     unserved = min((report["slots"]["unserved"] for report in reports if "slots" in report), default=0)
     if unserved:
         yield CRITICAL, f"{unserved:,} slots have no primary", "start the nodes that are down"
-    for link in cluster.get("dead_links", ()):
-        one, other, relay = (names.get(each, each) for each in (*link["between"], link["relay"]))
-        yield WARNING, f"the link between {one} and {other} is dead; {relay} relays it", "repair the network between the two"
     if cluster["plan"] is not None:
         yield NOTICE, f"rebalancing: {cluster['plan']['reason']}", "wait for it: hypercache rebalance --watch"
     importers = [report["importers"] for report in reports if report.get("importers") is not None]
@@ -149,13 +148,14 @@ def loss_reasons(members: list[dict[str, Any]]) -> list[Reason]:
     return list(reasons.values())
 
 
-def _member_reasons(member: dict[str, Any]) -> Iterator[Reason]:
+def _member_reasons(member: dict[str, Any], running: set[int]) -> Iterator[Reason]:
+    """``running`` has the members that respond, but with which TLS fails."""
     name, state, report = member_name(member), member["state"], member["report"]
     if state in ("down", "unknown", "rejoining"):
         yield (
             WARNING,
             f"{name} is {'unreachable' if state == 'unknown' else state}",
-            "start it, or remove it with hypercache node remove",
+            "it runs, but TLS with it fails" if member["id"] in running else "start it, or remove it with hypercache node remove",
         )
         return
     if state != "up":
@@ -259,20 +259,39 @@ def _password_list(numbers: tuple[int, ...]) -> str:
 
 
 def _wait_reasons(members: list[dict[str, Any]]) -> Iterator[Reason]:
-    """Yield the slots that wait for a replica, and the dead links that no node relays."""
+    """Yield the slots that wait for a replica."""
     if stores := {name for member in members for name in serving_of(member).get("short_of_replicas", ())}:
         yield (
             CRITICAL,
             f"slots of {store_list(stores)} are not served, because fewer than half of their copies are in sync",
             "start the nodes that are down, and let them catch up; or remove them with hypercache node remove",
         )
+
+
+def _link_reasons(cluster: dict[str, Any], members: list[dict[str, Any]]) -> Iterator[Reason]:
+    """Yield one reason for each dead link. A relay also carries the handshakes that fail."""
     names = {member["id"]: member_name(member) for member in members}
     unlinked = {member["id"]: serving_of(member).get("unlinked", ()) for member in members}
+    reasons: dict[frozenset[int], Reason] = {}
+    for link in cluster.get("dead_links", ()):
+        one, other, relay = (names.get(each, each) for each in (*link["between"], link["relay"]))
+        text = f"the link between {one} and {other} is dead; {relay} relays it"
+        reasons[frozenset(link["between"])] = WARNING, text, "repair the network between the two"
+    for node_id, peers in unlinked.items():
+        for peer in peers:
+            if node_id < peer and node_id in unlinked.get(peer, ()):
+                text = f"the link between {names[node_id]} and {names[peer]} is dead, and no node relays it"
+                reasons[frozenset((node_id, peer))] = WARNING, text, _LINK_ADVICE
     for member in members:
-        name = member_name(member)
-        for peer in unlinked[member["id"]]:
-            if member["id"] < peer and member["id"] in unlinked.get(peer, ()):
-                yield WARNING, f"the link between {name} and {names[peer]} is dead, and no node relays it", _LINK_ADVICE
+        for failure in _tls_failures_of(member):
+            if failure["id"] in names:
+                text = f"{member_name(member)} cannot link to {names[failure['id']]}, because TLS fails: {failure['reason']}"
+                reasons[frozenset((member["id"], failure["id"]))] = WARNING, text, _TLS_ADVICE
+    yield from reasons.values()
+
+
+def _tls_failures_of(member: dict[str, Any]) -> list[dict[str, Any]]:
+    return list((member["report"] or {}).get("tls_failures", ()))
 
 
 def _unsynced_reasons(cluster: dict[str, Any], members: list[dict[str, Any]]) -> Iterator[Reason]:

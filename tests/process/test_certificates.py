@@ -63,6 +63,13 @@ def test_members_keep_their_certificates_until_all_have_the_new_ca(tmp_path):
         second.start()
         wait_until(second.is_ready)
 
+        # A start loads any files.
+        second.kill()
+        issue(2, old)
+        second.start()
+        wait_until(lambda: "n1 cannot link to n2, because TLS fails: its certificate (CN=node 2) is from" in doctor(first))
+        assert "start it, or remove it" not in doctor(first)
+
 
 @pytest.mark.parametrize("listen", ["0", "off"])
 def test_single_node_on_all_interfaces_reports_the_address_that_the_client_has_used(start_node, listen):

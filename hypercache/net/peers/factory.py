@@ -91,6 +91,7 @@ class PeerFactory(Factory):
         parts: the reassembly budget for fragmented messages, shared by all links.
         non_member_message_bytes: the largest fragmented message that a non-member may send; 0 if it may not fragment.
         reports: rate-limited log for errors that any peer can trigger.
+        failed_dials: by node id, when and why TLS last failed on a link that this side dialled.
         links: the open links, oldest first.
         introduced: called with a link after its handshake, and after each of the peer's declarations.
         before_responses: called when a read has been fully dispatched, before its responses are written.
@@ -137,6 +138,7 @@ class PeerFactory(Factory):
         self.parts = ReassemblyBudget()
         self.non_member_message_bytes = 0
         self.reports = LogLimiter(_log, clock, "peer errors")
+        self.failed_dials: dict[int, tuple[float, str]] = {}
         self.links: dict[PeerLink, None] = {}
         self.introduced: Listeners[[PeerLink]] = Listeners()
         self.lost: Listeners[[PeerLink]] = Listeners()

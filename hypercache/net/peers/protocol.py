@@ -375,7 +375,10 @@ class PeerLink(SendingLink):
             self.factory.metrics.tls_failures += 1
             # The dialer knows whether the peer may be stopping, and logs an error if not.
             report = self.factory.reports.warn if explained == CLOSED_IN_HANDSHAKE else self.factory.reports.error
-            report("TLS with {address} failed: {reason}", address=self.address, reason=explained)
+            peer = f"a node behind the relay {self.address}" if self.relay else self.address
+            report("TLS with {address} failed: {reason}", address=peer, reason=explained)
+            if self.expected_peer is not None and explained != CLOSED_IN_HANDSHAKE:
+                self.factory.failed_dials[self.expected_peer.node_id] = self.factory.clock.seconds(), explained
         self.ending = self.ending or explained or CONNECTION_LOST
         self.connected_now = False
         self.ended = self._closed = True

@@ -279,11 +279,13 @@ class PortTLS:
         self._waiting = self._agreed = None
         self.refusal = self._reported = ""
         self.reloads += 1
-        loaded = self._settings.ca
+        loaded = [f"CAs: {len(new.authorities.certificates)}"] if self._settings.ca else []
         if (own := new.own) is not None:
-            loaded = f"{own.subject.rfc4514_string()}, until {format_time(own.not_valid_after_utc)}"
+            loaded.insert(0, f"{own.subject.rfc4514_string()}, until {format_time(own.not_valid_after_utc)}")
         _log.info(
-            "{section}: loaded new certificates: {loaded}; open connections are not affected", section=self.section, loaded=loaded
+            "{section}: loaded new certificates: {loaded}; open connections are not affected",
+            section=self.section,
+            loaded="; ".join(loaded),
         )
 
     def _refuse(self, reason: str) -> None:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from msgspec.structs import replace
 
 from hypercache.admin._forwarding import forwarding_report
+from hypercache.admin._limits import HEALTH_TLS_FAILURE_SECONDS
 from hypercache.admin._passwords import encrypted_hashes
 from hypercache.admin.cluster_report import ClusterReport
 from hypercache.admin.dashboard.access import Logins
@@ -169,6 +170,13 @@ class AdminWiring:
         ports = (*self._context.ports.secured(), self._cluster_port.tls, remote)
         return {tls.section: tls.refusal for tls in ports if tls is not None and tls.refusal}
 
+    def _tls_failures(self) -> list[dict[str, Any]]:
+        """Return the members to which this one has no link, because TLS has failed lately."""
+        peers, since = self._cluster_port.peers, self._context.reactor.seconds() - HEALTH_TLS_FAILURE_SECONDS
+        linked = {link.node_id for link in peers.links if link.usable}
+        failures = sorted(peers.failed_dials.items())
+        return [{"id": node_id, "reason": reason} for node_id, (at, reason) in failures if at > since and node_id not in linked]
+
     def _traffic(self) -> Traffic:
         if self._server is None:
             return Traffic()
@@ -240,6 +248,7 @@ class AdminWiring:
             "settings": {name: attrgetter(name)(settings) for name in SHARED_SETTINGS},
             "unprotected_ports": unprotected_ports(settings, server),
             "refused_certificates": self._refused_certificates(),
+            "tls_failures": self._tls_failures(),
             "uncertified_host": self._context.ports.uncertified_host(is_proxy=self._context.role == "proxy"),
             "second_password": server is not None and server.users.accepts_second_password,
             "differing_logins": {} if server is None else server.users.differing_settings,
