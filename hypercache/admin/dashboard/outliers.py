@@ -21,7 +21,7 @@ from hypercache.admin.dashboard._limits import (
 from hypercache.admin.dashboard.display import key_fields
 from hypercache.errors import CommandError
 from hypercache.resp.placement import key_positions
-from hypercache.slots import SLOTS, slot_of
+from hypercache.slots import SLOTS
 from hypercache.values import type_name_of
 
 if TYPE_CHECKING:
@@ -33,10 +33,6 @@ if TYPE_CHECKING:
 
 _STEP_KEYS_COUNT: Final = 200
 _COMMAND_KEYS_MAX_COUNT: Final = 16
-
-
-def _is_primary(store: Any, key: bytes) -> bool:
-    return store.owned is None or bool(store.owned[slot_of(key)])
 
 
 class HotKeys:
@@ -127,7 +123,7 @@ class BigKeys:
             (size, key)
             for key in keys
             if (size := store.memory_of(key) or 0) > threshold
-            and _is_primary(store, key)
+            and store.is_primary_of(key)
             and not self._commands.denial(user, b"MEMORY", b"USAGE", key, store=store.name)
         ]
         return nlargest(DASHBOARD_TOP_COUNT, biggest + candidates)
