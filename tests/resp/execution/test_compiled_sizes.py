@@ -32,7 +32,7 @@ from tests.resp.execution.test_compiled_settings import python_commands
 def test_everyday_commands_run_in_the_core_at_any_size(create, commands, count):
     client = EngineClient()
     # An entry of the slow log finds its keys in Python.
-    client.run("config", "set", "slowlog-log-slower-than", "-1")
+    client.server.monitor.slow.threshold = -1
     client.run(*create.format(count=count, pairs=" ".join(f"{number} {number}" for number in range(count))).split())
     assert python_commands(client, commands) == []
 
