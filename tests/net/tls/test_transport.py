@@ -291,7 +291,7 @@ def test_failure_flood_is_rate_limited_in_the_log_but_fully_counted(files: Files
     def flood() -> list[str]:
         with logged("TLS") as lines:
             for _ in range(1000):
-                factory.report(address, "it is at fault")
+                factory.report(address, "it is at fault", None)
         return lines
 
     lines = flood()
