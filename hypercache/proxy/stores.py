@@ -1,6 +1,7 @@
 """Store and member commands on a proxy. Lists come from its copy of the cluster state; changes are forwarded."""
 
-from typing import TYPE_CHECKING, Any, Final
+from functools import cached_property
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -9,10 +10,9 @@ from hypercache.cluster_state.sharding import sharding_of
 from hypercache.raft_stores.named_stores import await_switch, database_limits, follow_levels, request_of, sharding_facts
 from hypercache.raft_stores.state_waiters import StateWaiters
 from hypercache.raft_stores.stores import dropped_log
-from hypercache.resp.acl.account import NODE, Account
-from hypercache.resp.client_writes import ClientWrites
 from hypercache.resp.definitions import LimitsRequest, MemberFacts, ShardingFacts, StoreFacts, StoreRequest
 from hypercache.resp.replies import OK, error
+from hypercache.resp.session import Session
 from hypercache.store import DEFAULT_STORE
 from hypercache.store.eviction import NO_EVICTION
 
@@ -24,25 +24,14 @@ if TYPE_CHECKING:
     from hypercache.cluster.control.observer import ClusterObserver
     from hypercache.cluster_state.state import ControlState, StoreDefinition
     from hypercache.proxy.any_node import AnyNode
+    from hypercache.resp.context import ServerContext
     from hypercache.resp.contracts import Barrier
-    from hypercache.resp.table import Command, CommandTable
+    from hypercache.resp.table import Command
     from hypercache.store import Keyspace
 
     Done = Callable[[bytes], None]
 
 _UNKNOWN_STORE: Final = b"-ERR no such store"
-
-
-class _InternalSession(msgspec.Struct, frozen=True):
-    """Stand-in for a client session in the proxy's own requests."""
-
-    store: Any
-    resp: int = 2
-    trace: None = None
-    account: Account = NODE
-    tracking: None = None
-    import_source: bool = False
-    writes: ClientWrites = msgspec.field(default_factory=ClientWrites)
 
 
 class ClusterClient:
@@ -51,16 +40,14 @@ class ClusterClient:
     def __init__(
         self,
         any_node: AnyNode,
-        table: CommandTable,
-        keyspace: Keyspace,
+        server: Callable[[], ServerContext],
         observer: ClusterObserver,
         *,
         clock: IReactorTime,
         timeout: float,
     ) -> None:
         self._any_node = any_node
-        self._table = table
-        self._session = _InternalSession(keyspace.by_name(DEFAULT_STORE))
+        self._server = server
         self._observer = observer
         self._clock = clock
         self._timeout = timeout
@@ -71,9 +58,17 @@ class ClusterClient:
         """The proxy's copy of the cluster state."""
         return self._observer.state
 
+    @cached_property
+    def _session(self) -> Session:
+        server = self._server()
+        session = Session(0, server.keyspace, server, server.keyspace.now_ms)
+        session.trust()
+        session.store = server.keyspace.by_name(DEFAULT_STORE) or session.store
+        return session
+
     def request(self, request: list[bytes], done: Done) -> None:
         """Forward a command to a cache node, and call ``done`` asynchronously with the reply."""
-        entry = self._table.resolve(request)
+        entry = self._server().table.resolve(request)
         assert entry is not None, f"{request[0]!r} is a command of every node"
         self._clock.callLater(0, self._request, entry, request, done)
 

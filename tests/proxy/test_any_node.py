@@ -106,9 +106,7 @@ class ProxyFixture:
         identity: Any = None
         self.observer = ClusterObserver(identity)
         any_node = AnyNode(lambda: [1], lambda node: self.link, clock=net.clock)  # type: ignore[arg-type,return-value]
-        self.client = ClusterClient(
-            any_node, self.proxy.server.table, self.proxy.keyspace, self.observer, clock=net.clock, timeout=5.0
-        )
+        self.client = ClusterClient(any_node, lambda: self.proxy.server, self.observer, clock=net.clock, timeout=5.0)
         self.stores = self.proxy.server.cluster.stores = ProxyStores(self.client, self.proxy.keyspace)
         self.members = self.proxy.server.cluster.members = ProxyMembers(self.client, 99, lambda: {7: 16384})
 
@@ -149,6 +147,16 @@ def test_store_recover_is_forwarded_to_a_node() -> None:
     fixture = ProxyFixture(OK)
     assert fixture.proxy.client().run("HYPERCACHE.STORE", "RECOVER", "catalog", "ACCEPT-LOSS") == OK
     assert fixture.link.requests == [request("hypercache.store", "recover", "catalog", "ACCEPT-LOSS")]
+
+
+@pytest.mark.parametrize(("later", "expected"), [([OK], b"+OK"), ([], b"-CLUSTERDOWN")])
+def test_a_change_that_a_node_does_not_run_is_retried_until_the_timeout(later: list[bytes], expected: bytes) -> None:
+    fixture = ProxyFixture(GenericError(ErrorCode.NOT_LEADER, 0, "not now"), *later)
+    client = fixture.proxy.client()
+    client.send(request("HYPERCACHE.STORE", "RECOVER", "default", "ACCEPT-LOSS"))
+    fixture.clock.pump([0.1] * int(20 * FORWARD_TIMEOUT_SECONDS))
+    assert len(fixture.link.requests) > 1
+    assert client.raw(b"").startswith(expected)
 
 
 def test_a_refusal_is_passed_on() -> None:

@@ -95,7 +95,7 @@ class ProxyWiring:
             grace_period=cluster_port.busy.grace_period,
         )
         self._writes = ProxyWriteHistory(self.ring, self.router.count_of, lambda: observer.state.voters, context.wall)
-        self._client = client = ClusterClient(self._any_node, table, keyspace, observer, clock=reactor, timeout=timeout)
+        self._client = client = ClusterClient(self._any_node, lambda: self._server, observer, clock=reactor, timeout=timeout)
         self._barrier = ClusterBarrier(reactor, settings.cluster.heartbeat, self._catch_up)
         serving = Serving()
         self.stalls = StallMonitor(serving, self._is_linked, reactor)
