@@ -7,6 +7,7 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
 import msgspec
+from cryptography.x509 import Certificate
 from OpenSSL import SSL, crypto
 
 from hypercache.errors import ConfigurationError
@@ -17,8 +18,6 @@ from hypercache.net.tls.pem import Bundle, as_file, read_bundle, read_key
 
 if TYPE_CHECKING:
     from collections.abc import Callable
-
-    from cryptography.x509 import Certificate
 
     from hypercache.config import TLSSettings
 
