@@ -85,7 +85,7 @@ def start_cluster(start_node, tmp_path):
 
 @pytest.fixture
 def take_tour(tmp_path):
-    """Return a function that runs a tour of tour.js at an admin port, and calls each of the actions when the tour asks for it.
+    """Return a function that runs a tour of tour.js at an admin port, and calls each of the actions when the tour requests it.
 
     The tour receives the result of an action if that is a string.
     """
@@ -213,7 +213,7 @@ def test_a_frozen_or_killed_node_shows_at_once_on_its_own_page(start_cluster, ta
     take_tour("outage", node.admin, {"freeze": freeze, "thaw": thaw, "kill": node.kill})
 
 
-def test_figures_are_right_or_marked_as_partial(start_cluster, take_tour):
+def test_statistics_are_right_or_marked_as_partial(start_cluster, take_tour):
     nodes = start_cluster("memory.maxmemory=64mb", "memory.policy=lru")
     with ExitStack() as stack:
         client, *readers = (stack.enter_context(connect(node, protocol=2)) for node in (nodes[0], *nodes))
@@ -251,7 +251,7 @@ def test_figures_are_right_or_marked_as_partial(start_cluster, take_tour):
             stack.enter_context(repeating(partial(read, replica)))
 
         actions = {"count evictions": count_evictions, "load": load, "kill": nodes[2].kill, "restart": nodes[2].start}
-        take_tour("figures", nodes[0].admin, actions)
+        take_tour("statistics", nodes[0].admin, actions)
 
 
 def test_long_names_push_no_column_out_of_view(start_cluster, take_tour):

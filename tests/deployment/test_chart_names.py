@@ -150,7 +150,7 @@ def test_two_dependencies_share_no_name_and_each_selector_matches_one_kind_of_po
         assert selected is not SHOP_LABELS
 
 
-def test_an_api_server_accepts_a_dependency_beside_the_parents_service_and_long_names(tmp_path, upgrade):
+def test_an_api_server_accepts_a_dependency_with_the_parents_service_and_long_names(tmp_path, upgrade):
     chart = shop(tmp_path, "")
     (chart / "templates").mkdir()
     (chart / "templates" / "service.yaml").write_text(json.dumps(SHOP_SERVICE))

@@ -134,4 +134,4 @@ def test_doctor_and_the_log_name_a_host_that_the_certificate_lacks(tmp_path):
         with socket.create_connection(("127.0.0.1", node.resp_at)) as raw, pytest.raises(OSError, match="Hostname mismatch"):
             context.wrap_socket(raw, server_hostname="cache-1")
         wait_until(lambda: "TLS with" in node.log.read_text())
-        assert "it has asked for cache-1, and this side's certificate names cache-1.example.com" in node.log.read_text()
+        assert "it has requested cache-1, and this side's certificate names cache-1.example.com" in node.log.read_text()

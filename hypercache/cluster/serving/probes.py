@@ -54,7 +54,7 @@ class Probes:
         return self._not_serving_reason(has_leader=has_leader) or ("" if self._is_founder else self._missing_replicas())
 
     def no_quorum_reason(self, *, has_leader: bool) -> str:
-        """Return why SENTINEL CKQUORUM fails even if a majority is reachable. A node that is catching up forwards, and passes."""
+        """Return why SENTINEL CKQUORUM fails even if a majority is reachable. A node that catches up passes if it can forward."""
         reason = self._not_serving_reason(has_leader=has_leader) or self._serving.texts().get(ELECTION_OVERDUE.name, "")
         return reason or self._unlinked_reason()
 

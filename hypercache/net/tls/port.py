@@ -72,8 +72,8 @@ class PortTLS:
         identity: the node named by the port's own certificate; None if it names none.
         refusal: why the port does not use the files as they are now; empty if it does.
         cluster_ca: for a port for clients, returns the CAs that the node's cluster port uses.
-        ask_members: for a cluster port, passes its keyword arguments to `judge` of the linked members. Returns their answers by
-            name, with None for a member that does not respond.
+        query_members: for a cluster port, passes its keyword arguments to `judge` of the linked members. Returns their answers
+            by name, with None for a member that does not respond.
         failures: the number of connections that TLS errors ended, excluding cluster links, which have their own counter.
         handshakes: the handshakes in progress, excluding those of cluster links.
         reloads: the number of successful certificate reloads.
@@ -109,10 +109,10 @@ class PortTLS:
         self._expiry = PeriodicTask(self._warn_if_expiring, clock)
         self.refusal = ""
         self.cluster_ca: Callable[[], Bundle] = Bundle
-        self.ask_members: Callable[..., Awaitable[dict[str, Any]]] | None = None
+        self.query_members: Callable[..., Awaitable[dict[str, Any]]] | None = None
         self._waiting: Certificates | None = None  # new files that have passed the local checks
         self._agreed: Certificates | None = None  # new files to which no member has objected
-        self._is_asking = False
+        self._is_querying = False
         # Start from the state before the files are read, so that a concurrent change is not missed.
         paths = [path for path in (settings.certificate, settings.key, settings.ca) if path]
         self._watch = FileWatch(paths, clock=clock, interval=TLS_CHECK_SECONDS, changed=self._reload)
@@ -227,7 +227,7 @@ class PortTLS:
             self._refuse(str(error))
             return False
         self._waiting = new
-        if not self._is_asking:
+        if not self._is_querying:
             ensureDeferred(self._switch(new))
         return new == self.certificates
 
@@ -260,9 +260,9 @@ class PortTLS:
 
     async def _switch(self, new: Certificates) -> None:
         """Use the new files, unless a member objects."""
-        self._is_asking = True
+        self._is_querying = True
         try:
-            answers = {} if self.ask_members is None else await self.ask_members(old=offer(self.certificates), new=offer(new))
+            answers = {} if self.query_members is None else await self.query_members(old=offer(self.certificates), new=offer(new))
             if new != self._waiting:
                 return
             self._agreed = None
@@ -275,7 +275,7 @@ class PortTLS:
             self._refuse(str(error))
             return
         finally:
-            self._is_asking = False
+            self._is_querying = False
         self._waiting = self._agreed = None
         self.refusal = self._reported = ""
         self.reloads += 1
@@ -300,7 +300,7 @@ class PortTLS:
         if text == NOT_ACCEPTED and (own := self.certificates.own) is not None:
             host = repr(server_name or b"")[2:-1]
             if host and not is_for_host(own, host):
-                text = f"it has asked for {host}, and this side's certificate names {list_hosts(own)}"
+                text = f"it has requested {host}, and this side's certificate names {list_hosts(own)}"
             elif not host:
                 text += f"; it may have used an IP address, and the certificate names {list_hosts(own)}"
         self.failures += 1

@@ -110,7 +110,7 @@ class AdminWiring:
         if events is not None:
             topics["events"] = events.recent
         if (tls := cluster_port.tls) is not None:
-            topics["certificates"], tls.ask_members = tls.judge, self._ask_about_certificates
+            topics["certificates"], tls.query_members = tls.judge, self._query_certificates
             for each in context.ports.secured():
                 each.cluster_ca = lambda: tls.certificates.authorities
         policy, data = access_policy(context.settings), None
@@ -158,8 +158,8 @@ class AdminWiring:
 
         self.cluster.collect().addCallbacks(done, failed)
 
-    async def _ask_about_certificates(self, **chains: Any) -> dict[str, Any]:
-        """See `PortTLS.ask_members`. Members of release 0.7.0 do not know the topic, and are left out."""
+    async def _query_certificates(self, **chains: Any) -> dict[str, Any]:
+        """See `PortTLS.query_members`. Members of release 0.7.0 do not know the topic, and are left out."""
         names = self.cluster.members()
         results, errors = await self.inspector.gather(names.keys() - {self.inspector.own_id}, "certificates", **chains)
         results |= {node_id: None for node_id, error in errors.items() if error == "no response"}

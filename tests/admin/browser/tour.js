@@ -285,7 +285,7 @@ async function outage(page, { verdict, press, inspect }) {
   assert.match(await page.getByRole("alert").innerText(), /does not answer/);
 }
 
-async function figures(page, { rows, cells, verdict, press, inspect }) {
+async function statistics(page, { rows, cells, verdict, press, inspect }) {
   await verdict("Healthy");
   await press("link", "Stores");
   const counters = { Keys: "1", Expired: "100", "Hit ratio": "50%" };
@@ -427,7 +427,7 @@ async function values(page, { rows, cells, press, inspect }) {
   const page = await browser.newPage({ viewport: { width: 1360, height: 800 } });
   page.setDefaultTimeout(PATIENCE_MS);
   try {
-    await { operation, migration, standby, visitor, stores, outage, figures, longNames, values }[tour](page, await open(page));
+    await { operation, migration, standby, visitor, stores, outage, statistics, longNames, values }[tour](page, await open(page));
     assert.deepEqual(problems, []);
   } catch (error) {
     await page.screenshot({ path: `${screenshots}/failure.png`, fullPage: true });

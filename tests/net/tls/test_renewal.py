@@ -25,7 +25,7 @@ PORTS = {
     "cluster without client certificates": ("cluster_tls", "none", {"dials": True}),
     "program": ("cluster_tls", "require", {"dials": True, "listens": False}),
     "resp": ("resp_tls", "require", {}),
-    "resp beside a cluster port": ("resp_tls", "none", {}),
+    "resp with a cluster port": ("resp_tls", "none", {}),
     "admin with a public CA": ("admin_tls", "none", {}),
     "resp with an unknown CA": ("resp_tls", "none", {}),
 }
@@ -57,7 +57,7 @@ def start(tmp_path: Path, clock: Clock, monkeypatch: pytest.MonkeyPatch) -> Any:
         section, clients, options = PORTS[kind]
         settings = TLSSettings(str(files.certificate), str(files.key), str(files.ca) if kind in WITH_CA_FILE else "", clients)
         tls = PortTLS(settings, section, clock=clock, **options)
-        if kind == "resp beside a cluster port":
+        if kind == "resp with a cluster port":
             tls.cluster_ca = lambda: read_bundle("ca", str(files.ca))
         if kind == "admin with a public CA":
             monkeypatch.setenv("SSL_CERT_FILE", str(files.ca))
@@ -158,7 +158,7 @@ def test_refusal_ends_when_a_link_points_to_the_old_file_again(start: Any, clock
     assert tls.refusal == ""
 
 
-@pytest.mark.parametrize("kind", sorted(WITH_CA_FILE | {"resp beside a cluster port"}))
+@pytest.mark.parametrize("kind", sorted(WITH_CA_FILE | {"resp with a cluster port"}))
 @pytest.mark.parametrize("cas", [ROOT.pem + NEW_ROOT.pem, NEW_ROOT.pem], ids=["both CAs", "the new CA"])
 def test_new_ca_is_followed_in_any_order_of_the_files(start: Any, clock: Clock, kind: str, cas: bytes) -> None:
     new = leaf(NEW_ISSUER)
@@ -175,14 +175,14 @@ def test_new_ca_is_followed_in_any_order_of_the_files(start: Any, clock: Clock, 
 
 @pytest.fixture
 def members(start: Any) -> list[tuple[PortTLS, Files]]:
-    """Return three cluster ports that ask each other."""
+    """Return three cluster ports that query each other."""
     ports = [start("cluster") for _ in range(3)]
     for tls, _ in ports:
 
-        async def ask(own: PortTLS = tls, **chains: Any) -> dict[str, Any]:
+        async def query(own: PortTLS = tls, **chains: Any) -> dict[str, Any]:
             return {f"n{number}": other.judge(**chains) for number, (other, _) in enumerate(ports) if other is not own}
 
-        tls.ask_members = ask
+        tls.query_members = query
     return ports
 
 
@@ -218,10 +218,10 @@ def test_each_step_of_a_ca_rotation_waits_for_the_other_members(members: Any, cl
 def test_proxy_waits_for_a_node_that_waits_for_another_proxy(members: Any, clock: Clock) -> None:
     (proxy, _), (node, _), _ = members
 
-    async def ask_node(**chains: Any) -> dict[str, Any]:
+    async def query_node(**chains: Any) -> dict[str, Any]:
         return {"node": node.judge(**chains)}
 
-    proxy.ask_members = ask_node
+    proxy.query_members = query_node
     for _, files in members:
         assert [tls.reloads for tls, _ in members] == [0, 0, 0]
         leaf(NEW_ISSUER).write(files, NEW_ISSUER)
