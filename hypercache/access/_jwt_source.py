@@ -84,8 +84,10 @@ def _jwk_of(label: str, pem: bytes) -> object:
     if "PRIVATE" in label:
         raise ValueError("it has a private key; extract the public one with: openssl pkey -pubout")
     with suppress(UnsupportedAlgorithm, PyJWTError):
-        der = b64decode(pem.split(b"-----")[2])
-        key = parse_certificate(der).public_key() if label.endswith("CERTIFICATE") else load_pem_public_key(pem)
+        if label.endswith("CERTIFICATE"):
+            key: object = parse_certificate(b64decode(pem.split(b"-----")[2])).public_key()
+        else:
+            key = load_pem_public_key(pem)
         if isinstance(key, rsa.RSAPublicKey):
             return RSAAlgorithm.to_jwk(key, as_dict=True)
         if isinstance(key, ec.EllipticCurvePublicKey):

@@ -108,9 +108,11 @@ class RemotePort:
         if host.host not in ANYWHERE:
             return format_address(host.host, host.port)
         own = settings.node.advertise and parse_address(advertised_address(settings.node.advertise, 1, "node.advertise"))[0]
-        machine, certificate = platform.node(), self.tls and self.tls.certificates.own
+        machine = platform.node()
         own = own or machine
-        return format_address((certificate and certified_host(certificate, own, machine, is_alone=False)) or own, host.port)
+        if self.tls is not None and (certificate := self.tls.certificates.own) is not None:
+            own = certified_host(certificate, own, machine, is_alone=False) or own
+        return format_address(own, host.port)
 
     def expiry_dates(self) -> dict[str, float]:
         """Return when its certificates and keys expire, in Unix seconds, by the name of their setting."""
